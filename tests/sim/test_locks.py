@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from quorate.client import Database, RemoteExecutor
+from quorate.client import Database, LocalExecutor, RemoteExecutor
 from quorate.env import Env
 from quorate.kernel import SECOND, Duration, NodeId
-from quorate.kernel.errors import Fenced, LeaseLost, QuorateError
-from quorate.lab.campaigns.cluster import SimCluster
+from quorate.kernel.errors import Conflict, Fenced, LeaseLost, QuorateError
+from quorate.lab.campaigns import Fleet, SimCluster
 from quorate.sim import Host, World
 from quorate.sim.env import make_env
 
@@ -217,3 +217,40 @@ def test_a_release_wakes_only_the_next_client() -> None:
             await db.close()
 
         world.run(main(), timeout=Duration(60 * SECOND))
+
+
+def test_members_of_a_cluster_exclude_each_other() -> None:
+    """All embedded members once drew the same holder name, so each of them got the lock."""
+    with World(1) as world:
+        fleet = Fleet(world)
+
+        async def main(db: Database) -> list[int]:
+            await db.put("ready", 1)
+            nodes = [server.node for server in fleet.cluster.live().values()]
+            locks = [Database(LocalExecutor(node, node.env)).lock("job") for node in nodes]
+            return [await db.execute(*lock._request) for lock in locks]
+
+        assert fleet.run(main) == [1, 0, 0]
+
+
+def test_a_key_that_is_bound_to_a_tenure_ends_with_it() -> None:
+    """A client that does not wait leaves no place in the queue, and a former holder cannot bind a key."""
+
+    async def main(db: Database) -> None:
+        lock = db.lock("job", lease=1)
+        held = await lock.acquire()
+        await db.put("owner", "me")
+        await db.execute("QUORATE.ATEND", "job", held.fencing_token, "DEL", "owner")
+        with pytest.raises(Conflict):
+            await db.lock("job", wait=False).acquire()
+        await asyncio.sleep(3)
+        assert await db.get("owner") == b"me"
+        lock.stop_renewals()
+        await asyncio.sleep(2)
+        assert await db.get("owner") is None
+        assert await db.execute("QUORATE.HOLDERS", "job") == []
+        with pytest.raises(Fenced):
+            await db.execute("QUORATE.ATEND", "job", held.fencing_token, "DEL", "owner")
+
+    with World(1) as world:
+        Fleet(world).run(main)

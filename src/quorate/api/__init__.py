@@ -1,21 +1,15 @@
 """The Python API: open an embedded store, join a cluster as a member, or connect to one.
 
-All three return the same `Database`. `quorate.sync` is the synchronous version for scripts.
+All three return the same `Client`. `quorate.sync` is the synchronous version for scripts.
 """
 
 from quorate.api.asynchronous import Member, connect, join, open_
 from quorate.api.backup import restore_snapshot, save_snapshot
+from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
+from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
 from quorate.api.joining import join_snapshots
 from quorate.api.maintenance import examine
 from quorate.api.process import load_config, read_text, run_local_cluster, run_node, serve_real, write_local_configs
-from quorate.api.synchronous import (
-    SyncDatabase,
-    SyncKeyspace,
-    SyncTransaction,
-    connect_sync,
-    join_sync,
-    open_sync,
-)
 
 __all__ = [
     "Member",

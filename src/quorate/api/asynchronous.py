@@ -8,21 +8,22 @@ from pathlib import Path
 from typing import Any
 
 from quorate.api.process import serve_real
-from quorate.client import Database, LocalExecutor, RemoteExecutor
+from quorate.client import LocalExecutor, RemoteExecutor
 from quorate.env import Env
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import ConfigError, Unreachable, UsageError
 from quorate.runtime import client_context, real_env
 from quorate.server import Config, Listen, Node, Server, check_keyspaces, parse_address, to_keyspaces
+from quorate.services import Client
 
 SCHEME = "quorate://"
 
 
-class Member(Database):
+class Member(Client):
     """A database whose node is part of this process."""
 
     def __init__(self, server: Server) -> None:
-        super().__init__(LocalExecutor(server.node), server.stop)
+        super().__init__(LocalExecutor(server.node, server.node.env), server.stop)
         self.server = server
 
     @property
@@ -123,7 +124,7 @@ async def connect(
     certificate: str = "",
     key: str = "",
     authority: str = "",
-) -> AsyncIterator[Database]:
+) -> AsyncIterator[Client]:
     """Connect to a cluster.
 
     Args:
@@ -148,7 +149,7 @@ async def connect(
         raise UsageError("certificate, key and authority are needed together")
     tls = client_context(certificate, key, authority) if certificate else None
     executor = RemoteExecutor(client_env(), addresses, user=user, password=password, timeout=seconds(timeout), tls=tls)
-    async with Database(executor) as database:
+    async with Client(executor) as database:
         yield database
 
 

@@ -2,7 +2,8 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+import contextvars
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
 
@@ -68,6 +69,7 @@ class Database:
         self.executor = executor
         self._on_close = on_close
         self._is_closed = False
+        self._tasks: dict[asyncio.Task[Any], None] = {}
 
     async def get(self, key: Key, *, consistency: Consistency = "linearizable") -> bytes | None:
         """Return the value of a key, or None if it is absent."""
@@ -166,7 +168,7 @@ class Database:
                         if versions.get(item.key) != item.version:
                             versions[item.key] = item.version
                             yield item
-                    for key in versions.keys() - found.keys():
+                    for key in sorted(versions.keys() - found.keys()):
                         del versions[key]
                         yield Item(key, None, 0)
                     async for change in changes:
@@ -183,7 +185,7 @@ class Database:
         """Return a keyspace by its name. If the cluster does not declare it, the first call on it fails."""
         return Keyspace(self.executor, name)
 
-    def lock(self, name: Key, *, lease: float = 15.0) -> Lock:
+    def lock(self, name: Key, *, lease: float = 15.0, wait: bool = True) -> Lock:
         """Return a lock: `async with db.lock("invoices") as held`. At most one client of the cluster holds it.
 
         For a leader election, use a lock: the client that holds it leads.
@@ -191,8 +193,9 @@ class Database:
         Args:
             name: The name of the lock.
             lease: Seconds after which others get the lock if this client is gone. It is renewed in the background.
+            wait: If False, raise Conflict if another client holds it.
         """
-        return Lock(self.executor, to_bytes(name), lease)
+        return Lock(self.executor, to_bytes(name), lease, wait=wait)
 
     def semaphore(self, name: Key, slots: int, *, lease: float = 15.0) -> Lock:
         """Return one of the places of a semaphore. At most `slots` clients hold one; all must give the same number."""
@@ -229,13 +232,25 @@ class Database:
 
     async def execute(self, *args: Key | int) -> Any:
         """Run any Redis command through the log and return its reply as plain values."""
-        if not args:
-            raise UsageError("execute() needs a command")
-        return await self.executor.write([to_bytes(args[0]).upper(), *(to_bytes(arg) for arg in args[1:])])
+        return await self.executor.write(_to_command(args))
+
+    def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+        """Run background work of a service. `close` cancels it, and waits for it while the cluster is still usable."""
+        if self._is_closed:
+            work.close()
+            raise UsageError("this database is closed")
+        # An empty context: the work must not inherit the deadline or the trace of its first caller.
+        task = asyncio.create_task(work, name=name, context=contextvars.Context())
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+        return task
 
     async def close(self) -> None:
-        """Close all connections, and the node if it is part of this process."""
+        """End background work. Close all connections, and the node if it is part of this process."""
         self._is_closed = True
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         await self.executor.close()
         if self._on_close is not None:
             await self._on_close()
@@ -247,6 +262,12 @@ class Database:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
+
+
+def _to_command(args: tuple[Key | int, ...]) -> list[bytes]:
+    if not args:
+        raise UsageError("execute() needs a command")
+    return [to_bytes(args[0]).upper(), *map(to_bytes, args[1:])]
 
 
 def _check_held(value: object) -> None:
@@ -294,6 +315,18 @@ class Transaction:
         name = to_bytes(key)
         self._values[name] = None
         self._commands.append(Command(0, [b"DEL", name]))
+
+    def execute(self, *args: Key | int) -> None:
+        """Run any Redis command when the transaction is applied. `get` does not see its effect.
+
+        Its reply is in `replies`. As in MULTI, a command that fails does not undo the others.
+        """
+        self._commands.append(Command(0, _to_command(args)))
+
+    def require(self, held: Held) -> None:
+        """Apply the transaction only while this client holds a lock; otherwise it raises Fenced."""
+        _check_held(held)
+        self._holds.append(held.hold)
 
     async def commit(self) -> list[Any]:
         """Apply the transaction and return the replies. Raise Conflict if a key that it read has changed."""

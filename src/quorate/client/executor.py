@@ -6,6 +6,8 @@ from typing import Any, Literal, Protocol
 
 import msgspec
 
+from quorate.env import Env
+
 Consistency = Literal["linearizable", "local"]
 """linearizable: as if there were one copy. local: the answering node's applied state; fast, possibly stale."""
 
@@ -23,7 +25,9 @@ class KeyChange(msgspec.Struct, frozen=True):
 class Executor(Protocol):
     """Runs commands. The type of an error says whether the command happened; see `kernel.errors`."""
 
-    # Spreads the retries of concurrent callers.
+    # Clock and network of this process.
+    env: Env
+    # Spreads retries and names holders of locks, so it must differ between processes.
     rng: random.Random
 
     async def write(self, args: list[bytes]) -> Any:

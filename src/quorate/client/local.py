@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from quorate.client.executor import Consistency, KeyChange
-from quorate.kernel import Seeds
+from quorate.env import Env
 from quorate.kernel.errors import NotLeader, from_code
 from quorate.store import (
     Answer,
@@ -49,9 +49,10 @@ def plain(reply: Any) -> Any:
 class LocalExecutor:
     """Runs commands on a node in this process."""
 
-    def __init__(self, node: Backend) -> None:
+    def __init__(self, node: Backend, env: Env) -> None:
         self.node = node
-        self.rng = Seeds(0).stream("retries")
+        self.env = env
+        self.rng = env.rng
         # Listeners of open watches.
         self._listeners: dict[Callable[[KeyChange | None], None], None] = {}
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from quorate.client.executor import Executor
 from quorate.client.watch import Watch
-from quorate.kernel.errors import ConnectionLost, LeaseLost, QuorateError, UsageError
+from quorate.kernel.errors import Conflict, ConnectionLost, LeaseLost, QuorateError, UsageError
 from quorate.store import GRANTED_PREFIX, Hold
 
 LEASE_S_MIN: Final = 1.0
@@ -56,7 +56,9 @@ class Lock:
         LeaseLost: Raised at the end of the block. The lease could not be renewed, so the block was cancelled.
     """
 
-    def __init__(self, executor: Executor, name: bytes, lease: float, slot_count: int = 1) -> None:
+    def __init__(
+        self, executor: Executor, name: bytes, lease: float, slot_count: int = 1, *, wait: bool = True
+    ) -> None:
         if not isinstance(lease, int | float) or not LEASE_S_MIN <= lease <= LEASE_S_MAX:
             raise UsageError(f"lease must be from {LEASE_S_MIN:g} to {LEASE_S_MAX:g} seconds, got {lease!r}")
         if not 1 <= len(name) <= NAME_BYTES_MAX:
@@ -68,6 +70,9 @@ class Lock:
         self._lease = lease
         self._holder = b"%016x" % executor.rng.getrandbits(64)
         self._request = [b"QUORATE.TAKE", name, self._holder, b"%d" % round(lease * 1000), b"%d" % slot_count]
+        self._may_wait = wait
+        if not wait:
+            self._request.append(b"NOWAIT")
         self._held: Held | None = None
         self._renewal: asyncio.Task[None] | None = None
         # Cancels the block when the lease ends; None without a block.
@@ -79,11 +84,13 @@ class Lock:
             raise UsageError("a lock object is used only once; call db.lock() again")
         try:
             epoch, ends_at = await self._take()
-            if not epoch:
+            if not epoch and self._may_wait:
                 epoch, ends_at = await self._wait()
         except BaseException:
             self._release_later()
             raise
+        if not epoch:
+            raise Conflict(f"another client holds the lock {self._name.decode(errors='replace')!r}")
         held = self._held = Held(self._name, epoch, ends_at)
         self._renewal = asyncio.create_task(self._renew(held), name="renew a lock")
         return held

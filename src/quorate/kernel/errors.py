@@ -115,6 +115,12 @@ class Fenced(DefiniteError):
     code = "FENCED"
 
 
+class BadPayload(DefiniteError):
+    """A stored or received value does not fit the type that the program expects."""
+
+    code = "BADPAYLOAD"
+
+
 class Refused(DefiniteError):
     """The command is valid but was refused; the message gives the reason."""
 

@@ -3,6 +3,7 @@
 from quorate.lab.campaigns.campaign import CampaignOptions, run_one
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.lab.campaigns.display import CampaignDisplay, print_failure, print_result
+from quorate.lab.campaigns.fleet import Fleet
 from quorate.lab.campaigns.options import Level, Outcome, SimOptions
 from quorate.lab.campaigns.runner import run_campaign
 from quorate.lab.campaigns.shrink import schedule_lines
@@ -10,6 +11,7 @@ from quorate.lab.campaigns.shrink import schedule_lines
 __all__ = [
     "CampaignDisplay",
     "CampaignOptions",
+    "Fleet",
     "Level",
     "Outcome",
     "SimCluster",

@@ -3,11 +3,12 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from quorate.client import Connection
+from quorate.client import Connection, RemoteExecutor
 from quorate.env import Address, Env
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import QuorateError, StorageError, SyncFailed
 from quorate.server import Config, Keyspace, Limits, Listen, Node, Replica, Server, Storage, Timing
+from quorate.services import Client
 from quorate.sim import Host, World
 from quorate.storage import DiskBase
 
@@ -109,6 +110,10 @@ class SimCluster:
     def address_of(self, place: int) -> Address:
         """Return the address of a node's Redis port, by the node's position, counted from 0."""
         return Address(self.hosts[place].ip, REDIS_PORT)
+
+    def connect(self, env: Env) -> Client:
+        """Return a client of all nodes for the program of a host."""
+        return Client(RemoteExecutor(env, [self.address_of(place) for place in range(len(self.hosts))]))
 
     def administer(self, node: NodeId, name: bytes, args: list[bytes]) -> None:
         """Execute an administrator's command on a node's own loop; the reply is ignored."""

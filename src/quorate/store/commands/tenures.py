@@ -18,10 +18,10 @@ from typing import Final
 
 import msgspec
 
-from quorate.store.command import command
+from quorate.store.command import Command, command, find
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
-from quorate.store.reply import CommandError, Reply, printable
+from quorate.store.reply import OK, CommandError, Reply, printable
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end
 from quorate.store.state.space import Change, Space
 
@@ -31,6 +31,9 @@ SLOT_COUNT_MAX: Final = 10_000
 WAITING_COUNT_MAX: Final = 1_000
 NAME_BYTES_MAX: Final = 400
 HOLDER_BYTES_MAX: Final = 64
+CLEANUP_BYTES_MAX: Final = 2_048
+# Only cheap commands that cannot end another tenure.
+_CLEANUP_COMMANDS: Final = (b"DEL", b"HDEL", b"SREM", b"ZREM")
 
 GRANTED_PREFIX: Final = b"quorate:tenure:"
 """A watch of this prefix and the name of a holder reports when that holder has got a tenure for which it waited."""
@@ -48,6 +51,8 @@ class Holder(msgspec.Struct, array_like=True):
     renewed_index: int
     # 0 while it waits.
     epoch: int = 0
+    # Run when its tenure ends, in this order.
+    cleanups: list[Command] = []
 
 
 class _Tenure(msgspec.Struct, array_like=True):
@@ -106,6 +111,13 @@ def is_held(space: Space, name: bytes, epoch: int) -> bool:
     return any(holder.epoch == epoch for holder in _find(space, name).holders)
 
 
+def fenced(name: bytes, epoch: int) -> CommandError:
+    """Return the error for a command of a former holder."""
+    return CommandError(
+        "FENCED", f"the lock {printable(name)!r} with token {epoch} is no longer held; nothing was done"
+    )
+
+
 def all_tenures(table: Space) -> Iterator[tuple[bytes, Holder]]:
     """Yield all clients that hold a tenure or wait for one, with its name. Complexity: O(keys of the table)."""
     for key in list(keys_in_order(table, _PREFIX, prefix_end(_PREFIX))):
@@ -115,15 +127,15 @@ def all_tenures(table: Space) -> Iterator[tuple[bytes, Holder]]:
 
 
 @command(
-    "QUORATE.TAKE name holder lease-ms [slots]: takes or renews a tenure; returns its epoch, 0 while others hold it",
+    "QUORATE.TAKE name holder lease-ms [slots [NOWAIT]]: takes or renews a tenure; returns its epoch, or 0",
     -4,
     "write denyoom",
     ONE,
 )
 def _take(space: Space, args: list[bytes]) -> Reply:
     name, client = args[1], args[2]
-    lease_ms, slot_count = integer(args[3]), integer(args[4]) if len(args) == 5 else 1
-    if len(args) > 5:
+    lease_ms, slot_count = integer(args[3]), integer(args[4]) if len(args) > 4 else 1
+    if [word.upper() for word in args[5:]] not in ([], [b"NOWAIT"]):
         raise syntax_error()
     for what, text, bytes_max in (("a name", name, NAME_BYTES_MAX), ("a holder", client, HOLDER_BYTES_MAX)):
         if not 1 <= len(text) <= bytes_max:
@@ -141,6 +153,8 @@ def _take(space: Space, args: list[bytes]) -> Reply:
         )
     holder = next((one for one in (*tenure.holders, *tenure.waiting) if one.name == client), None)
     if holder is None:
+        if len(args) > 5 and len(tenure.holders) >= slot_count:
+            return 0
         if len(tenure.waiting) >= WAITING_COUNT_MAX:
             raise CommandError("OVERLOADED", f"{WAITING_COUNT_MAX} clients already wait for {printable(name)!r}")
         holder = Holder(client, lease_ms, 0)
@@ -166,8 +180,36 @@ def _release(space: Space, args: list[bytes]) -> Reply:
                 space.store.renewals[name, client] = (0, 0)
                 _grant(space, name, tenure)
                 _save(space, name, tenure)
+                for cleanup in holder.cleanups:
+                    space.store.run(cleanup)
                 return 1
     return 0
+
+
+@command(
+    "QUORATE.ATEND name epoch command key [argument …]: runs a command, such as DEL, when a tenure ends",
+    -5,
+    "write denyoom",
+    (1, 4, 3),
+)
+def _at_end(space: Space, args: list[bytes]) -> Reply:
+    name, epoch, cleanup = args[1], integer(args[2]), Command(space.db, [args[3].upper(), *args[4:]])
+    spec = find(args[3])
+    if spec is None or spec.upper_name not in _CLEANUP_COMMANDS:
+        names = b", ".join(_CLEANUP_COMMANDS).decode()
+        raise CommandError("ERR", f"the command must be one of {names}, got {printable(args[3])!r}")
+    if not spec.accepts(len(cleanup.args)):
+        return spec.arity_error()
+    tenure = _find(space, name)
+    holder = next((one for one in tenure.holders if one.epoch == epoch), None)
+    if holder is None:
+        raise fenced(name, epoch)
+    if cleanup not in holder.cleanups:
+        holder.cleanups.append(cleanup)
+        if len(_ENCODER.encode(holder.cleanups)) > CLEANUP_BYTES_MAX:
+            raise CommandError("TOOLARGE", f"the commands of one holder may have at most {CLEANUP_BYTES_MAX} bytes")
+        _save(space, name, tenure)
+    return OK
 
 
 @command("QUORATE.HOLDERS name: returns holder, epoch and lease in ms of all that hold a tenure", 2, "readonly", ONE)

@@ -17,9 +17,9 @@ from quorate.store.command import Command, command, find, keys_of
 from quorate.store.commands.arguments import ALL, ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.commands.strings import check_put
-from quorate.store.commands.tenures import is_held
+from quorate.store.commands.tenures import fenced, is_held
 from quorate.store.limits import ORDERED
-from quorate.store.reply import NIL_ARRAY, CommandError, Reply, printable
+from quorate.store.reply import NIL_ARRAY, CommandError, Reply
 from quorate.store.state.space import Space
 
 
@@ -124,10 +124,7 @@ def _exec(space: Space, args: list[bytes]) -> Reply:
             check_put(space, inner.args[1], inner.args[2])  # now, because nothing can be undone later
     for hold in body.holds:
         if not is_held(space, hold.name, hold.epoch):
-            raise CommandError(
-                "FENCED",
-                f"the lock {printable(hold.name)!r} with token {hold.epoch} is no longer held; nothing was done",
-            )
+            raise fenced(hold.name, hold.epoch)
     for watch in body.watches:
         if not 0 <= watch.db < len(store.spaces):
             raise CommandError("ERR", "DB index is out of range")

@@ -1,0 +1,114 @@
+"""Turns asynchronous methods into synchronous ones, which run on an event loop in another thread."""
+
+import asyncio
+import functools
+import threading
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from concurrent.futures import CancelledError
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+
+from quorate.kernel.errors import Stopped, UsageError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Loop:
+    """An event loop in a daemon thread."""
+
+    def __init__(self) -> None:
+        self.is_closed = False
+        self._loop = asyncio.new_event_loop()
+        # No call is submitted after the loop has begun to close.
+        self._lock = threading.Lock()
+        self._thread = threading.Thread(target=self._loop.run_forever, name="quorate", daemon=True)
+        self._thread.start()
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine on the loop and return its result. Cancel it if the caller is interrupted.
+
+        Raises:
+            UsageError: the database is closed, or was opened before this process was forked.
+            Stopped: the database was closed during the call, which may have happened.
+        """
+        with self._lock:
+            if self.is_closed or not self._thread.is_alive():
+                work.close()
+                reason = "is closed" if self.is_closed else "belongs to the parent process; open it again after fork()"
+                raise UsageError(f"this database {reason}")
+            future = asyncio.run_coroutine_threadsafe(work, self._loop)
+        try:
+            return future.result()
+        except CancelledError:
+            raise Stopped("the database was closed during the call, which may have happened") from None
+        except BaseException:
+            future.cancel()
+            raise
+
+    def close(self) -> None:
+        """End all calls in progress, then stop the loop and its thread."""
+        with self._lock:
+            self.is_closed = True
+        if self._thread.is_alive():  # not after fork()
+            asyncio.run_coroutine_threadsafe(self._end_calls(), self._loop).result()
+            self._loop.call_soon_threadsafe(self._loop.stop)
+            self._thread.join()
+            self._loop.close()
+
+    async def _end_calls(self) -> None:
+        calls = asyncio.all_tasks() - {asyncio.current_task()}
+        for call in calls:
+            call.cancel()
+        await asyncio.gather(*calls, return_exceptions=True)
+        await self._loop.shutdown_asyncgens()
+
+
+class Twin(Generic[T]):
+    """The synchronous version of an object whose methods run on a `Loop`."""
+
+    def __init__(self, loop: Loop, inner: T) -> None:
+        self._loop = loop
+        self._inner = inner
+
+
+def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+    """Return the synchronous version of an asynchronous method, with the same arguments and documentation."""
+
+    @functools.wraps(method)
+    def run(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
+        result: T = self._loop.run(method(self._inner, *args, **options))
+        return result
+
+    return run
+
+
+def wrapped(
+    method: Callable[Concatenate[Any, P], Any], kind: Callable[[Loop, Any], T]
+) -> Callable[Concatenate[Any, P], T]:
+    """Return a method whose result is the synchronous version of what an ordinary method returns."""
+
+    @functools.wraps(method)
+    def wrap(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
+        return kind(self._loop, method(self._inner, *args, **options))
+
+    return wrap
+
+
+def iterated(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Callable[Concatenate[Any, P], Iterator[T]]:
+    """Return the synchronous version of a method that yields items."""
+
+    @functools.wraps(method)
+    def iterate(self: Any, /, *args: P.args, **options: P.kwargs) -> Iterator[T]:
+        source: Any = method(self._inner, *args, **options)
+        try:
+            while True:
+                try:
+                    item = self._loop.run(anext(source))
+                except StopAsyncIteration:
+                    return
+                yield item
+        finally:
+            if not self._loop.is_closed:
+                self._loop.run(source.aclose())
+
+    return iterate

@@ -1,0 +1,99 @@
+"""The synchronous version of `Client`, and the functions that open it."""
+
+import functools
+import inspect
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from types import TracebackType
+from typing import ParamSpec, Self, TypeVar
+
+from quorate.api.asynchronous import connect, join, open_
+from quorate.api.blocking.bridge import Loop, blocking, iterated, wrapped
+from quorate.api.blocking.store import SyncKeyspace, SyncLock, SyncTransaction, SyncWatch
+from quorate.client import (
+    back_off,
+)
+from quorate.kernel.errors import Conflict
+from quorate.services import Client
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class SyncDatabase:
+    """See `Client`."""
+
+    def __init__(self, context: AbstractAsyncContextManager[Client]) -> None:
+        self._loop = Loop()
+        self._context = context
+        try:
+            self._inner = self._loop.run(self._enter())
+        except BaseException:
+            self._loop.close()
+            raise
+
+    async def _enter(self) -> Client:
+        return await self._context.__aenter__()
+
+    get = blocking(Client.get)
+    get_versioned = blocking(Client.get_versioned)
+    put = blocking(Client.put)
+    delete = blocking(Client.delete)
+    increment = blocking(Client.increment)
+    execute = blocking(Client.execute)
+    watch = wrapped(Client.watch, SyncWatch)
+    keyspace = wrapped(Client.keyspace, SyncKeyspace)
+    lock = wrapped(Client.lock, SyncLock)
+    semaphore = wrapped(Client.semaphore, SyncLock)
+    transaction = wrapped(Client.transaction, SyncTransaction)
+
+    scan = iterated(Client.scan)
+    follow = iterated(Client.follow)
+
+    def run(self, body: Callable[[SyncTransaction], T], *, attempt_count_max: int = 20) -> T:
+        """Run a transaction body until it commits without a conflict."""
+        for number in range(attempt_count_max - 1):
+            try:
+                with self.transaction() as attempt:
+                    result = body(attempt)
+            except Conflict:
+                self._loop.run(back_off(self._inner.executor, number))
+                continue
+            return result
+        with self.transaction() as attempt:
+            return body(attempt)
+
+    def close(self) -> None:
+        """Close all connections, and the node if it is part of this process. A second call does nothing."""
+        if not self._loop.is_closed:
+            try:
+                self._loop.run(self._leave())
+            finally:
+                self._loop.close()
+
+    async def _leave(self) -> None:
+        await self._context.__aexit__(None, None, None)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+
+def _open(context: Callable[P, AbstractAsyncContextManager[Client]]) -> Callable[P, SyncDatabase]:
+    """Return the synchronous version of a function that opens a database, with the same arguments."""
+
+    @functools.wraps(context)
+    def enter(*args: P.args, **options: P.kwargs) -> SyncDatabase:
+        return SyncDatabase(context(*args, **options))
+
+    enter.__signature__ = inspect.signature(context).replace(return_annotation=SyncDatabase)  # type: ignore[attr-defined]
+    return enter
+
+
+open_sync = _open(open_)
+connect_sync = _open(connect)
+join_sync = _open(join)

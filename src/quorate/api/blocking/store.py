@@ -1,0 +1,126 @@
+"""Synchronous transactions, watches, locks and keyspaces."""
+
+from collections.abc import Iterator
+from types import TracebackType
+from typing import Self
+
+from quorate.api.blocking.bridge import Loop, Twin, blocking, wrapped
+from quorate.client import (
+    Held,
+    KeyChange,
+    Keyspace,
+    KeyspaceSession,
+    Lock,
+    Transaction,
+    Watch,
+)
+
+Key = str | bytes
+
+
+class SyncTransaction(Twin[Transaction]):
+    """See `Transaction`."""
+
+    get = blocking(Transaction.get)
+
+    def put(self, key: Key, value: Key | int) -> None:
+        """Set a key when the transaction is applied."""
+        self._inner.put(key, value)
+
+    def delete(self, key: Key) -> None:
+        """Remove a key when the transaction is applied."""
+        self._inner.delete(key)
+
+    def execute(self, *args: Key | int) -> None:
+        """Run any Redis command when the transaction is applied."""
+        self._inner.execute(*args)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._loop.run(self._inner.__aexit__(kind, error, trace))
+
+
+class SyncWatch(Twin[Watch]):
+    """See `Watch`."""
+
+    def __enter__(self) -> Self:
+        self._loop.run(self._inner.start())
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if not self._loop.is_closed:
+            self._loop.run(self._inner.aclose())
+
+    def __iter__(self) -> Iterator[KeyChange]:
+        return self if self._inner.is_started else self._iterate()
+
+    def _iterate(self) -> Iterator[KeyChange]:
+        """Start the watch; close it when the iteration ends."""
+        with self:
+            yield from self
+
+    def __next__(self) -> KeyChange:
+        try:
+            return self._loop.run(self._inner.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+
+class SyncLock(Twin[Lock]):
+    """See `Lock`. The block cannot be cancelled: pass `while_held=held` to writes, or look at `held.remaining`."""
+
+    _held: Held | None = None
+
+    def __enter__(self) -> Held:
+        self._held = self._loop.run(self._inner.acquire())
+        return self._held
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        assert self._held is not None, "the block was entered"
+        is_lost = not self._held.remaining
+        self._loop.run(self._inner.release())
+        if is_lost and error is None:
+            raise self._inner.lease_lost()
+
+
+class SyncKeyspace(Twin[Keyspace]):
+    """See `Keyspace`."""
+
+    @property
+    def name(self) -> str:
+        """The name of the keyspace."""
+        return self._inner.name
+
+    get = blocking(Keyspace.get)
+    put = blocking(Keyspace.put)
+    delete = blocking(Keyspace.delete)
+    siblings = blocking(Keyspace.siblings)
+    resolve = blocking(Keyspace.resolve)
+    increment = blocking(Keyspace.increment)
+    add = blocking(Keyspace.add)
+    remove = blocking(Keyspace.remove)
+    members = blocking(Keyspace.members)
+    set_fields = blocking(Keyspace.set_fields)
+    remove_fields = blocking(Keyspace.remove_fields)
+    fields = blocking(Keyspace.fields)
+    session = wrapped(Keyspace.session, lambda *given: SyncKeyspaceSession(*given))  # noqa: PLW0108  (defined below)
+
+
+class SyncKeyspaceSession(SyncKeyspace):
+    """See `KeyspaceSession`."""
+
+    def __init__(self, loop: Loop, inner: KeyspaceSession) -> None:
+        super().__init__(loop, inner)
+        self._session = inner
+
+    def export(self) -> bytes:
+        """Return the session as bytes, for `session(resume=...)` in another process."""
+        return self._session.export()

@@ -1,0 +1,10 @@
+"""Application services on top of the store. `Client` offers all of them.
+
+Every service owns its work through a tenure (`client/locks.py`), so a process that lost the work cannot write.
+"""
+
+from quorate.services.client import Client
+
+__all__ = [
+    "Client",
+]

@@ -1,0 +1,54 @@
+"""Arguments that all services share: names, time spans and payloads."""
+
+import re
+from datetime import timedelta
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from quorate.kernel.errors import BadPayload, TooLarge, UsageError
+
+Span: TypeAlias = float | str | timedelta
+"""A time span: seconds, a timedelta, or text such as "250ms", "30s", "5m", "2h" and "7d"."""
+
+PAYLOAD_BYTES_MAX: Final = 1 << 20
+NAME_BYTES_MAX: Final = 128
+_SPAN_S_MAX: Final = 100 * 365 * 86_400
+_UNITS_S: Final = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
+_SPAN: Final = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d)")
+
+
+def to_seconds(span: Span, what: str, *, least: float = 0.0) -> float:
+    """Return a span in seconds. Raise UsageError, which names the argument `what`, if it is invalid."""
+    value = span.total_seconds() if isinstance(span, timedelta) else span
+    if isinstance(value, str) and (match := _SPAN.fullmatch(value)):
+        value = float(match[1]) * _UNITS_S[match[2]]
+    if not isinstance(value, int | float) or not least <= value <= _SPAN_S_MAX:
+        raise UsageError(f'{what} must be from {least:g} s to 100 years, in seconds or like "5m", got {span!r}')
+    return float(value)
+
+
+def check_name(name: str, what: str) -> str:
+    """Return a name that can be part of a key. Raise UsageError if it cannot."""
+    if not isinstance(name, str) or not name.isprintable() or not 1 <= len(name.encode()) <= NAME_BYTES_MAX:
+        raise UsageError(f"{what} must be printable text of 1 to {NAME_BYTES_MAX} bytes, got {name!r}")
+    return name
+
+
+def encode(value: object, what: str) -> bytes:
+    """Return a value as JSON. Raise UsageError for a type that JSON cannot hold, and TooLarge."""
+    try:
+        data = msgspec.json.encode(value)
+    except (TypeError, ValueError, RecursionError) as cause:
+        raise UsageError(f"{what} cannot be stored as JSON: {cause}") from cause
+    if len(data) > PAYLOAD_BYTES_MAX:
+        raise TooLarge(f"{what} may have at most {PAYLOAD_BYTES_MAX:,} bytes as JSON, got {len(data):,}")
+    return data
+
+
+def decode(data: bytes | msgspec.Raw, kind: Any, what: str) -> Any:
+    """Return JSON as a value of a type, such as a dataclass or `Any`. Raise BadPayload if it does not fit."""
+    try:
+        return msgspec.json.decode(data, type=kind)
+    except (ValueError, RecursionError) as cause:
+        raise BadPayload(f"{what} cannot be read: {cause}") from cause
