@@ -35,6 +35,15 @@ def check(
 
 
 @app.command()
+def locks(rounds: int = 5, seconds: float = 1.0) -> None:
+    """Benchmark uncontended locks with 64 clients, compared with plain writes, Redlock and etcd."""
+    from benchmarks.locks import compare_locks
+    from quorate.runtime import run
+
+    typer.echo("\n".join(run(compare_locks(rounds, seconds)) or []))
+
+
+@app.command()
 def parts(names: Annotated[list[str] | None, typer.Argument(help=f"{', '.join(PARTS)}; none: all.")] = None) -> None:
     """Benchmark clocks, replicated types, sketches, placements and replicas, compared with installed alternatives."""
     for name in names or PARTS:

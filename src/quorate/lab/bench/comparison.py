@@ -120,7 +120,7 @@ def run_bench(options: BenchOptions, *, console: Console | None = None) -> Bench
 async def _run(options: BenchOptions, names: Sequence[str], console: Console) -> BenchResult:
     result = BenchResult(options=options, systems=tuple(names))
     async with contextlib.AsyncExitStack() as stack:
-        clusters = {name: await _started(name, stack) for name in names}
+        clusters = {name: await start_cluster(name, stack) for name in names}
         for name in names:  # so that reads find every key
             await _measure(clusters[name], name, "fill", 64, 0, options)
         for kind in options.kinds:
@@ -133,7 +133,8 @@ async def _run(options: BenchOptions, names: Sequence[str], console: Console) ->
     return result
 
 
-async def _started(name: str, stack: contextlib.AsyncExitStack) -> StartedSystem:
+async def start_cluster(name: str, stack: contextlib.AsyncExitStack) -> StartedSystem:
+    """Start three nodes of a system and wait for a leader. The stack stops them."""
     system = _SYSTEMS[name][0]()
     stack.push_async_callback(system.close)
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"quorate-bench-{name}-")))
