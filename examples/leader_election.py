@@ -1,4 +1,4 @@
-"""A leader election: the client that holds a lock leads. If it fails, the next candidate leads after the lease.
+"""A leader election: one candidate leads at a time. If it fails, the next candidate leads after the lease.
 
 Prints:
     each of 3 candidates led once, in growing terms: True
@@ -8,14 +8,14 @@ import asyncio
 import sys
 
 import quorate
-from quorate.client import Database
+from quorate.services import Client
 
 
-async def candidate(db: Database, name: str, terms: list[tuple[int, str]]) -> None:
+async def candidate(db: Client, name: str, terms: list[tuple[int, str]]) -> None:
     """Wait to become the leader, lead once, and resign. The block is cancelled if leadership is lost."""
-    async with db.lock("election:reports", lease=5) as leadership:
+    async with db.leadership("reports", name, lease=5) as leadership:
         terms.append((leadership.fencing_token, name))
-        await db.put("reports:leader", name, while_held=leadership)
+        await db.put("reports:author", name, while_held=leadership)
 
 
 async def main(url: str | None = None) -> None:

@@ -28,6 +28,7 @@ from quorate.kernel.errors import (
 from quorate.protocols.ordering import TransferLeadership
 from quorate.runtime import new_loop
 from quorate.server import Config, Listen
+from quorate.services import Client
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -350,8 +351,8 @@ def test_the_twin_has_every_method_and_they_mean_the_same(tmp_path: Path, served
     use_twin(quorate.sync.open(":memory:"))
     use_twin(quorate.sync.join(tmp_path / "member", name="twin", node=1, peers={1: "127.0.0.1:0"}))
     use_twin(quorate.sync.connect(served))
-    public = {name for name in vars(Database) if not name.startswith("_")}
-    assert public <= {name for name in vars(SyncDatabase) if not name.startswith("_")}
+    public = {name for name in dir(Client) if not name.startswith("_")} - {"spawn", "is_closed"}  # for services
+    assert public <= {name for name in dir(SyncDatabase) if not name.startswith("_")}
 
 
 def test_the_twin_works_while_an_event_loop_runs() -> None:

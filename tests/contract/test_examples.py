@@ -98,13 +98,6 @@ def test_the_example_of_the_readme_runs(
     assert capsys.readouterr().out.splitlines() == expected
 
 
-def test_the_example_of_the_page_on_locks_runs(capsys: pytest.CaptureFixture[str]) -> None:
-    """It opens a store of its own."""
-    exec(python_of(ROOT / "docs" / "locks.md"), {"__name__": "__main__"})
-
-    assert "at most three clients" in capsys.readouterr().out
-
-
 def test_the_examples_of_the_first_page_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -11,6 +11,7 @@ from quorate.env import Env
 from quorate.kernel import SECOND, Duration, NodeId
 from quorate.kernel.errors import Conflict, Fenced, LeaseLost, QuorateError
 from quorate.lab.campaigns import Fleet, SimCluster
+from quorate.services import Client
 from quorate.sim import Host, World
 from quorate.sim.env import make_env
 
@@ -254,3 +255,28 @@ def test_a_key_that_is_bound_to_a_tenure_ends_with_it() -> None:
 
     with World(1) as world:
         Fleet(world).run(main)
+
+
+def test_candidates_wait_through_an_outage_and_the_leader_can_be_looked_up() -> None:
+    """The name of a leader ends with its lease."""
+
+    async def lead(db: Client) -> None:
+        async with db.leadership("reports", str(db.executor.env.node), lease=3):
+            await asyncio.Event().wait()
+
+    async def main(db: Client) -> None:
+        for node in fleet.cluster.hosts:
+            node.crash()
+        await asyncio.sleep(30)
+        for node in fleet.cluster.hosts:
+            node.restart()
+        while candidates:
+            await asyncio.sleep(8)
+            candidates.pop(await db.leader("reports")).crash()
+        await asyncio.sleep(8)
+        assert await db.leader("reports") is None
+
+    with World(1) as world:
+        fleet = Fleet(world)
+        candidates = {str(host.node): host for host in fleet.start(lead, 2)}
+        fleet.run(main)

@@ -9,6 +9,7 @@ import quorate.sync
 from quorate.api import Member, SyncDatabase, SyncTransaction
 from quorate.client import Database, Item, KeyChange, Keyspace, KeyspaceSession, Siblings, Transaction, Versioned, Watch
 from quorate.server import Node
+from quorate.services import Client
 
 
 async def of_a_database(db: Database) -> None:
@@ -65,7 +66,7 @@ async def of_the_doors() -> None:
         assert_type(opened.node, Node)
         await of_a_database(opened)
     async with quorate.connect("quorate://localhost:6380", password="p", timeout=3) as connected:
-        assert_type(connected, Database)
+        assert_type(connected, Client)
     async with quorate.join("./data", name="c", node=1, peers={1: "localhost:7100"}) as member:
         assert_type(member, Member)
         await member.wait_until_ready(timeout=1.0)

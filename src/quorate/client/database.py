@@ -70,6 +70,13 @@ class Database:
         self._on_close = on_close
         self._is_closed = False
         self._tasks: dict[asyncio.Task[Any], None] = {}
+        # Locks that are being released in the background.
+        self.releases: dict[asyncio.Task[None], None] = {}
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called."""
+        return self._is_closed
 
     async def get(self, key: Key, *, consistency: Consistency = "linearizable") -> bytes | None:
         """Return the value of a key, or None if it is absent."""
@@ -172,6 +179,8 @@ class Database:
                         del versions[key]
                         yield Item(key, None, 0)
                     async for change in changes:
+                        if change.revision <= versions.get(change.key, 0):
+                            continue  # an earlier read has already returned this change
                         now = [item async for item in self.scan(start=change.key, end=change.key + b"\0")]
                         item = now[0] if now else Item(change.key, None, 0)
                         if versions.get(item.key, 0) != item.version:
@@ -188,18 +197,16 @@ class Database:
     def lock(self, name: Key, *, lease: float = 15.0, wait: bool = True) -> Lock:
         """Return a lock: `async with db.lock("invoices") as held`. At most one client of the cluster holds it.
 
-        For a leader election, use a lock: the client that holds it leads.
-
         Args:
             name: The name of the lock.
             lease: Seconds after which others get the lock if this client is gone. It is renewed in the background.
             wait: If False, raise Conflict if another client holds it.
         """
-        return Lock(self.executor, to_bytes(name), lease, wait=wait)
+        return Lock(self.executor, to_bytes(name), lease, wait=wait, releases=self.releases)
 
     def semaphore(self, name: Key, slots: int, *, lease: float = 15.0) -> Lock:
         """Return one of the places of a semaphore. At most `slots` clients hold one; all must give the same number."""
-        return Lock(self.executor, to_bytes(name), lease, slots)
+        return Lock(self.executor, to_bytes(name), lease, slots, releases=self.releases)
 
     def transaction(self, *, while_held: Held | None = None) -> "Transaction":
         """Return a transaction. Leaving its block applies all writes, or none if a key that it read has changed.
@@ -251,6 +258,7 @@ class Database:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*self.releases, return_exceptions=True)
         await self.executor.close()
         if self._on_close is not None:
             await self._on_close()

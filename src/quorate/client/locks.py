@@ -21,8 +21,7 @@ NAME_BYTES_MAX: Final = 400
 # Clocks of client and leader may differ by this share in speed.
 _DRIFT_SHARE: Final = 0.02
 _RELEASE_S_MAX: Final = 2.0
-# Releases in progress: event loops do not keep their tasks alive.
-_RELEASES: Final[set[asyncio.Task[None]]] = set()
+_RETRY_S: Final = 0.1
 
 
 class Held:
@@ -57,7 +56,14 @@ class Lock:
     """
 
     def __init__(
-        self, executor: Executor, name: bytes, lease: float, slot_count: int = 1, *, wait: bool = True
+        self,
+        executor: Executor,
+        name: bytes,
+        lease: float,
+        slot_count: int = 1,
+        *,
+        wait: bool = True,
+        releases: dict[asyncio.Task[None], None],
     ) -> None:
         if not isinstance(lease, int | float) or not LEASE_S_MIN <= lease <= LEASE_S_MAX:
             raise UsageError(f"lease must be from {LEASE_S_MIN:g} to {LEASE_S_MAX:g} seconds, got {lease!r}")
@@ -66,6 +72,8 @@ class Lock:
         if not isinstance(slot_count, int) or slot_count < 1:
             raise UsageError(f"slots must be an integer of at least 1, got {slot_count!r}")
         self._executor = executor
+        # Releases in progress in the background; the database waits for them before it closes.
+        self._releases = releases
         self._name = name
         self._lease = lease
         self._holder = b"%016x" % executor.rng.getrandbits(64)
@@ -74,7 +82,7 @@ class Lock:
         if not wait:
             self._request.append(b"NOWAIT")
         self._held: Held | None = None
-        self._renewal: asyncio.Task[None] | None = None
+        self._renewal: asyncio.Task[None] | asyncio.TimerHandle | None = None
         # Cancels the block when the lease ends; None without a block.
         self._limit: asyncio.Timeout | None = None
 
@@ -83,17 +91,21 @@ class Lock:
         if self._held is not None:
             raise UsageError("a lock object is used only once; call db.lock() again")
         try:
-            epoch, ends_at = await self._take()
-            if not epoch and self._may_wait:
-                epoch, ends_at = await self._wait()
+            epoch, ends_at = await self._obtain()
         except BaseException:
             self._release_later()
             raise
         if not epoch:
             raise Conflict(f"another client holds the lock {self._name.decode(errors='replace')!r}")
         held = self._held = Held(self._name, epoch, ends_at)
-        self._renewal = asyncio.create_task(self._renew(held), name="renew a lock")
+        # Most locks are released before their first renewal, and a timer costs less than a task.
+        self._renewal = asyncio.get_running_loop().call_later(self._renewal_delay(held), self._start_renewals, held)
         return held
+
+    async def _obtain(self) -> tuple[int, float]:
+        """Like `_take`, but wait for the lock if the caller wants that."""
+        epoch, ends_at = await self._take()
+        return await self._wait() if not epoch and self._may_wait else (epoch, ends_at)
 
     async def _take(self) -> tuple[int, float]:
         """Ask for the lock, or renew it; return the epoch (0: others hold it) and when the lease ends."""
@@ -115,17 +127,24 @@ class Lock:
                         with contextlib.suppress(TimeoutError):
                             async with asyncio.timeout(self._lease / 3):
                                 await anext(grants)
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(_RETRY_S)
+
+    def _renewal_delay(self, held: Held) -> float:
+        """Return the time until a third of the lease has passed; a short time if it has already."""
+        return max(_RETRY_S, held.remaining - self._lease * 2 / 3)
+
+    def _start_renewals(self, held: Held) -> None:
+        self._renewal = asyncio.create_task(self._renew(held), name="renew a lock")
 
     async def _renew(self, held: Held) -> None:
         while held.remaining:
-            await asyncio.sleep(min(self._lease / 3, held.remaining))
             with contextlib.suppress(QuorateError, TimeoutError):
                 async with asyncio.timeout(self._lease / 3):
                     epoch, ends_at = await self._take()
                 held.ends_at = ends_at if epoch == held.fencing_token else 0.0
                 if self._limit is not None and not self._limit.expired():
                     self._limit.reschedule(held.ends_at)
+            await asyncio.sleep(self._renewal_delay(held))
 
     def stop_renewals(self) -> None:
         """Stop renewing, so that the lease ends by itself."""
@@ -135,6 +154,8 @@ class Lock:
     async def release(self) -> None:
         """Give up the lock, or the wait for it. If no node answers soon, the lease ends by itself."""
         self.stop_renewals()
+        if self._held is not None:
+            self._held.ends_at = 0.0
         with contextlib.suppress(QuorateError, TimeoutError):
             async with asyncio.timeout(_RELEASE_S_MAX):
                 await self._executor.write([b"QUORATE.RELEASE", self._name, self._holder])
@@ -142,8 +163,8 @@ class Lock:
     def _release_later(self) -> None:
         """Release in the background, so that the caller does not wait for nodes that may be unreachable."""
         task = asyncio.create_task(self.release(), name="release a lock")
-        _RELEASES.add(task)
-        task.add_done_callback(_RELEASES.discard)
+        self._releases[task] = None
+        task.add_done_callback(self._releases.pop)
 
     def lease_lost(self) -> LeaseLost:
         """Return the error for a block whose lease ended."""
@@ -158,9 +179,14 @@ class Lock:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         assert self._limit is not None, "the block was entered"
+        self.stop_renewals()
         try:
             await self._limit.__aexit__(kind, error, trace)
         except TimeoutError:
             self._release_later()
             raise self.lease_lost() from None
-        await asyncio.shield(self.release())
+        try:
+            await self.release()
+        except asyncio.CancelledError:
+            self._release_later()
+            raise

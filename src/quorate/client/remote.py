@@ -7,7 +7,7 @@ once and returns the first result. It fails with an indefinite error only after 
 import asyncio
 import contextlib
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from itertools import zip_longest
 from typing import Any, ClassVar
@@ -15,17 +15,19 @@ from typing import Any, ClassVar
 import msgspec
 
 from quorate.client.executor import Consistency, KeyChange
+from quorate.client.watch_connection import WatchConnection
 from quorate.client.wire import Connection
 from quorate.env import Address, Env
 from quorate.kernel import Duration, Instant, seconds
 from quorate.kernel.errors import (
+    Conflict,
     DiskFull,
+    Fenced,
     IndefiniteError,
     NotLeader,
     Overloaded,
     QuorateError,
     Stale,
-    TimedOut,
     TooLarge,
     Unreachable,
     UsageError,
@@ -40,9 +42,7 @@ _DELAY_S_MAX = 0.5
 _RETRY_S = 0.1
 _MEMBERS_INTERVAL_S = 10.0
 """Average interval at which the client asks its node for the members."""
-_PROBE_INTERVAL_S = 5.0
-"""Interval at which the client checks that the node of a watch still has a majority."""
-_PROBE = [b"QUORATE.READ", b"LINEARIZABLE", b"EXISTS", b"-"]
+_TENURE_COMMANDS = (b"QUORATE.TAKE", b"QUORATE.RELEASE")
 
 
 class SessionForgotten(IndefiniteError):
@@ -110,8 +110,10 @@ class RemoteExecutor:
         # Idle sessions by the group that stores them; None for commands that go to every group.
         self._sessions: dict[int | None, list[_Session]] = {}
         self._slots = asyncio.Semaphore(SESSION_COUNT_MAX)
-        # Connections of watches, each with the task that checks it.
-        self._watchers: dict[Connection, asyncio.Task[None]] = {}
+        # Renewals of leases must not wait behind thousands of other writes.
+        self._tenure_slots = asyncio.Semaphore(SESSION_COUNT_MAX)
+        self._watches: WatchConnection | None = None
+        self._connecting_watches = asyncio.Lock()
         self._is_closed = False
         # The event loop of the first request; connections and locks belong to it.
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -121,19 +123,24 @@ class RemoteExecutor:
     async def write(self, args: list[bytes]) -> Any:
         """Run a command through the log, once."""
         deadline = self._deadline()
+        slots = self._tenure_slots if args[0] in _TENURE_COMMANDS else self._slots
         try:
-            async with asyncio.timeout(self.timeout / 1e9):
-                await self._slots.acquire()
+            async with asyncio.timeout(self.timeout / 1e9) if slots.locked() else contextlib.nullcontext():
+                await slots.acquire()
         except TimeoutError:
             raise Overloaded(f"{SESSION_COUNT_MAX} writes of this client are in progress; nothing was sent") from None
         try:
             idle = self._sessions.setdefault(await self._place_of(args), [])
             session = idle.pop() if idle else _Session()
-            reply = await self._write_once(session, args, deadline)
-            idle.append(session)  # after an error the session is not used again, because its request may still arrive
+            try:
+                reply = await self._write_once(session, args, deadline)
+            except (Conflict, Fenced):  # replies of the state machine
+                idle.append(session)
+                raise
+            idle.append(session)  # after other errors it is not used again, because its request may still arrive
             return reply
         finally:
-            self._slots.release()
+            slots.release()
 
     async def _write_once(self, session: _Session, args: list[bytes], deadline: Instant) -> Any:
         while True:
@@ -218,12 +225,8 @@ class RemoteExecutor:
             await asyncio.sleep(delay_s * (0.5 + self.env.rng.random() / 2))
             delay_s = min(delay_s * 2, _DELAY_S_MAX)
 
-    async def _ask(self, connection: Connection, args: list[bytes], deadline: float) -> Any:
-        try:
-            async with asyncio.timeout(max(0.0, deadline - self.env.clock.now()) / 1e9):
-                return await connection.request(args)
-        except TimeoutError:
-            raise TimedOut("no answer in time; the request may still happen") from None
+    def _ask(self, connection: Connection, args: list[bytes], deadline: float) -> Awaitable[Any]:
+        return connection.request(args, max(0.0, deadline - self.env.clock.now()) / 1e9)
 
     # -- connections --------
 
@@ -235,6 +238,8 @@ class RemoteExecutor:
             raise UsageError(
                 "this client belongs to another event loop, perhaps of a parent process; open a client in each loop"
             )
+        if self._connection is not None and self._connection.is_open:
+            return self._connection
         async with self._connecting:
             if self._is_closed:
                 raise Unreachable("this client is closed; nothing was sent")
@@ -267,23 +272,19 @@ class RemoteExecutor:
         self._next += 1
         return self._addresses[self._next % len(self._addresses)]
 
-    async def _open(
-        self, address: Address, deadline: Instant, on_push: Callable[[list[Any]], None] | None = None
-    ) -> Connection:
-        now = self.env.clock.now()
-        left_ns = min(deadline, now + self.attempt_timeout) - now
+    async def _open(self, address: Address, deadline: Instant) -> Connection:
+        left_ns = min(deadline - self.env.clock.now(), self.attempt_timeout)
         try:
             async with asyncio.timeout(max(0, left_ns) / 1e9):
-                return await Connection.open(
-                    self.env.streams,
-                    address,
-                    user=self._user,
-                    password=self._password,
-                    on_push=on_push,
-                    tls=self._tls,
+                connection = await Connection.open(
+                    self.env.streams, address, user=self._user, password=self._password, tls=self._tls
                 )
         except (TimeoutError, IndefiniteError):  # only the login was sent
             raise Unreachable(f"no answer from {address}; nothing was sent") from None
+        if self._is_closed:
+            connection.close()
+            raise Unreachable("this client is closed; nothing was sent")
+        return connection
 
     def _drop(self, connection: Connection | None) -> None:
         """Close a connection; the next attempt goes to another node."""
@@ -322,55 +323,20 @@ class RemoteExecutor:
         return _to_address(status.leader_address or "")
 
     async def watch(self, prefix: bytes, listener: Callable[[KeyChange | None], None]) -> Callable[[], None]:
-        """Call a listener for every change, over a separate connection."""
-
-        def on_push(items: list[Any]) -> None:
-            if items and items[0] == b"quorate.change":
-                _, _prefix, kind, key, revision, _db = items
-                listener(KeyChange(key, kind.decode(), revision))
-
-        def on_lost() -> None:
-            listener(None)
-
-        if self._is_closed:
-            raise Unreachable("this client is closed; nothing was sent")
+        """Call a listener for every change. All watches share one connection."""
         deadline = self._deadline()
-        failure: QuorateError | None = None
-        for _ in self._addresses:
-            try:
-                connection = await self._open(self._next_address(), deadline, on_push)
-            except Unreachable as cause:
-                failure = cause
-                continue
-            break
-        else:
-            raise failure or UsageError("no address")
-        connection.on_lost = on_lost
-        try:
-            await self._ask(connection, [b"QUORATE.WATCH", prefix], deadline)
-        except BaseException:
-            connection.close()
-            raise
-        self._watchers[connection] = asyncio.create_task(self._probe(connection, on_lost), name="probe a watch")
+        async with self._connecting_watches:
+            if self._watches is None or not self._watches.connection.is_open:
+                self._watches = WatchConnection(await self._open_any(deadline), self.attempt_timeout / 1e9)
+        return await self._watches.watch(prefix, listener)
 
-        def end() -> None:
-            connection.on_lost = None
-            probe = self._watchers.pop(connection, None)
-            if probe is not None:
-                probe.cancel()
-            connection.close()
-
-        return end
-
-    async def _probe(self, connection: Connection, on_lost: Callable[[], None]) -> None:
-        """Report a watch as lost if its node is unreachable, removed or without a majority, and so sends no changes."""
-        while connection.is_open:
-            await asyncio.sleep(_PROBE_INTERVAL_S)
-            try:
-                await self._ask(connection, _PROBE, self.env.clock.now() + self.attempt_timeout)
-            except QuorateError:
-                on_lost()
-                connection.close()
+    async def _open_any(self, deadline: Instant) -> Connection:
+        # A random order: with `_next_address`, this connection and the other one could each return to a failed node.
+        *others, last = self.rng.sample(self._addresses, len(self._addresses))
+        for address in others:
+            with contextlib.suppress(Unreachable):
+                return await self._open(address, deadline)
+        return await self._open(last, deadline)
 
     async def close(self) -> None:
         """Close all connections. Requests in flight fail with their known outcome; watches fail as lost."""
@@ -378,5 +344,5 @@ class RemoteExecutor:
         if self._member_updates is not None:
             self._member_updates.cancel()
         self._drop(self._connection)
-        for connection in list(self._watchers):
-            connection.close()
+        if self._watches is not None:
+            self._watches.connection.close()

@@ -9,7 +9,7 @@ from typing import Any, cast
 import hiredis
 
 from quorate.env import Address, Streams
-from quorate.kernel.errors import ConnectionLost, QuorateError, Unreachable, from_code
+from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable, from_code
 
 _NOTHING = object()
 """Returned by the parser while a reply is incomplete."""
@@ -30,13 +30,15 @@ def to_error(text: str) -> QuorateError:
 class Connection(asyncio.Protocol):
     """A connection to one node. A request fails with a definite error if nothing was sent, else an indefinite one."""
 
-    def __init__(self, on_push: Callable[[list[Any]], None] | None = None) -> None:
+    def __init__(self) -> None:
         self.is_open = False
         # Called once when the connection ends, unless cleared.
         self.on_lost: Callable[[], None] | None = None
-        self._on_push = on_push
+        self.on_push: Callable[[list[Any]], None] | None = None
         self._transport: asyncio.Transport | None = None
-        self._waiting: deque[asyncio.Future[Any]] = deque()
+        self._waiting: deque[tuple[asyncio.Future[Any], asyncio.TimerHandle | None]] = deque()
+        # The newest requests. They are written together, which saves system calls on both sides.
+        self._unsent: list[bytes] = []
         self._reader = hiredis.Reader(protocolError=ConnectionLost, replyError=to_error, notEnoughData=_NOTHING)
 
     @classmethod
@@ -47,11 +49,10 @@ class Connection(asyncio.Protocol):
         *,
         user: str = "default",
         password: str = "",
-        on_push: Callable[[list[Any]], None] | None = None,
         tls: ssl.SSLContext | None = None,
     ) -> "Connection":
         """Connect and log in. Raise Unreachable, or the node's error."""
-        connection = cls(on_push)
+        connection = cls()
         try:
             await streams.connect(address, lambda: connection, tls=tls)
         except OSError as cause:
@@ -64,22 +65,52 @@ class Connection(asyncio.Protocol):
             raise
         return connection
 
-    async def request(self, args: Sequence[bytes]) -> Any:
-        """Send a request and return its reply. Raise an error reply as an exception."""
-        if not self.is_open or self._transport is None or self._transport.is_closing():
-            raise Unreachable("the connection is closed; nothing was sent")
-        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self._waiting.append(future)
-        self._transport.write(encode_request(args))
-        reply = await future
+    async def request(self, args: Sequence[bytes], timeout_s: float | None = None) -> Any:
+        """Send a request and return its reply. Raise an error reply as an exception.
+
+        Without a reply after `timeout_s`, raise TimedOut and close the connection. It is closed even if the caller was
+        cancelled, so that callers with short timeouts of their own do not stay with a silent node.
+        """
+        reply = await self.send(args, timeout_s)
         if isinstance(reply, QuorateError):
             raise reply
         return reply
 
+    def send(self, args: Sequence[bytes], timeout_s: float | None = None) -> asyncio.Future[Any]:
+        """Send a request at the end of this turn of the event loop. The future's result is the reply or the error."""
+        if not self.is_open:
+            raise Unreachable("the connection is closed; nothing was sent")
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[Any] = loop.create_future()
+        timer = None if timeout_s is None else loop.call_later(timeout_s, self._time_out, future)
+        self._waiting.append((future, timer))
+        if not self._unsent:
+            loop.call_soon(self._flush)
+        self._unsent.append(encode_request(args))
+        return future
+
+    def _flush(self) -> None:
+        if self._unsent and self._transport is not None and not self._transport.is_closing():
+            self._transport.write(b"".join(self._unsent))
+            self._unsent.clear()
+
+    def _time_out(self, future: asyncio.Future[Any]) -> None:
+        if not future.done():
+            future.set_result(TimedOut("no answer in time; the request may still happen"))
+        self.close()
+
+    def _answer(self, reply: Any) -> None:
+        future, timer = self._waiting.popleft()
+        if timer is not None:
+            timer.cancel()
+        if not future.done():
+            future.set_result(reply)
+
     def close(self) -> None:
-        """Close the connection. Pending requests fail with an indefinite error."""
+        """Close the connection at once. Requests that were sent fail with an indefinite error."""
+        self.is_open = False
         if self._transport is not None:
-            self._transport.close()
+            self._transport.abort()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Store the transport."""
@@ -98,19 +129,18 @@ class Connection(asyncio.Protocol):
             if reply is _NOTHING:
                 return
             if isinstance(reply, hiredis.PushNotification):
-                if self._on_push is not None:
-                    self._on_push(list(reply))
+                if self.on_push is not None:
+                    self.on_push(list(reply))
             elif self._waiting:
-                future = self._waiting.popleft()
-                if not future.done():
-                    future.set_result(reply)
+                self._answer(reply)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Fail all pending requests; they may have happened."""
+        """Fail all pending requests."""
         self.is_open = False
         if self.on_lost is not None:
             self.on_lost()
+        while len(self._waiting) > len(self._unsent):
+            self._answer(ConnectionLost("the connection broke; the request may have happened"))
         while self._waiting:
-            future = self._waiting.popleft()
-            if not future.done():
-                future.set_exception(ConnectionLost("the connection broke; the request may have happened"))
+            self._answer(Unreachable("the connection broke; nothing was sent"))
+        self._unsent.clear()

@@ -264,7 +264,7 @@ def test_changes_come_with_key_kind_and_revision(world: World) -> None:
 
     found = town.run(main())
     assert (found.key, found.kind, found.revision) == (b"w/1", "put", 42)
-    assert town.executor._watchers == {}
+    assert town.executor._watches._listeners == {}
 
 
 def test_a_watch_ends_when_its_node_cannot_follow_the_cluster_any_longer(world: World) -> None:
@@ -277,6 +277,34 @@ def test_a_watch_ends_when_its_node_cannot_follow_the_cluster_any_longer(world: 
                 await asyncio.wait_for(anext(changes), 20)
 
     town.run(main())
+
+
+def test_watches_share_a_connection_until_the_last_one_of_a_prefix_ends(world: World) -> None:
+    town = Town(world, lambda _request: b"%0\r\n")
+
+    async def main() -> None:
+        async with town.db.watch("a"):
+            async with town.db.watch("a"), town.db.watch("b"):
+                pass
+            await asyncio.sleep(1)
+            assert town.heard[3:] == [[b"QUORATE.UNWATCH", b"b"]]
+        await asyncio.sleep(1)
+        assert town.heard[4:] == [[b"QUORATE.UNWATCH", b"a"]]
+
+    town.run(main())
+
+
+def test_the_client_leaves_a_silent_node_even_if_its_callers_give_up_first(world: World) -> None:
+    """Renewals of a short lease are such callers."""
+    town = Town(world, lambda _request: None, lambda _request: b":1\r\n")
+
+    async def main() -> int:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(town.db.increment("k"), 0.3)
+        await asyncio.sleep(1)
+        return await asyncio.wait_for(town.db.increment("k"), 0.3)
+
+    assert town.run(main()) == 1
 
 
 def test_a_watch_tries_the_next_node(world: World) -> None:

@@ -44,6 +44,8 @@ class SyncDatabase:
     watch = wrapped(Client.watch, SyncWatch)
     keyspace = wrapped(Client.keyspace, SyncKeyspace)
     lock = wrapped(Client.lock, SyncLock)
+    leadership = wrapped(Client.leadership, SyncLock)
+    leader = blocking(Client.leader)
     semaphore = wrapped(Client.semaphore, SyncLock)
     transaction = wrapped(Client.transaction, SyncTransaction)
 

@@ -1,5 +1,6 @@
 """QUORATE.WATCH: pushes key changes to connections as this node applies them."""
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from quorate.doors.resp.pubsub import Subscribers, push
@@ -15,25 +16,36 @@ class Watches(Subscribers[tuple[int, bytes]]):
     def __init__(self, backend: Backend) -> None:
         super().__init__(lambda session: session.prefixes)
         self._backend = backend
+        # Length of a watched prefix → number of such prefixes.
+        self._lengths: Counter[int] = Counter()
 
     def begin(self, connection: "Connection", db: int, prefix: bytes) -> int:
         """Push every change from now on to a connection; return the current revision of this node."""
         revision = self._backend.watch(self._on_change)
+        if (db, prefix) not in self:
+            self._lengths[len(prefix)] += 1
         self.add(connection, (db, prefix))
         return revision
 
     def remove(self, connection: "Connection", name: tuple[int, bytes]) -> None:
         """Stop pushing changes of a prefix to a connection. Idempotent."""
+        was_watched = name in self
         super().remove(connection, name)
+        if was_watched and name not in self:
+            length = len(name[1])
+            self._lengths[length] -= 1
+            if not self._lengths[length]:
+                del self._lengths[length]
         if not self:
             self._backend.unwatch(self._on_change)
 
     def _on_change(self, change: Change) -> None:
         """Push a change to all connections that watch a matching prefix.
 
-        Complexity: O(watched prefixes) per change.
+        Complexity: O(different lengths of watched prefixes) per change.
         """
-        for (db, prefix), watchers in self.items():
-            if db == change.db and change.key.startswith(prefix):
+        for length in list(self._lengths):
+            prefix = change.key[:length]
+            if len(prefix) == length and (watchers := self.get((change.db, prefix))):
                 kind = change.kind.encode()
                 push(watchers, [b"quorate.change", prefix, kind, change.key, change.revision, change.db])

@@ -1,0 +1,67 @@
+"""One connection that carries all watches of a client."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias
+
+from quorate.client.executor import KeyChange
+from quorate.client.wire import Connection
+from quorate.kernel.errors import ConnectionLost, QuorateError
+
+Listener: TypeAlias = Callable[[KeyChange | None], None]
+
+_PROBE_INTERVAL_S: Final = 5.0
+_PROBE: Final = [b"QUORATE.READ", b"LINEARIZABLE", b"EXISTS", b"-"]
+
+
+class WatchConnection:
+    """Passes pushed changes to the listeners of their prefix. When the connection ends, all of them get None."""
+
+    def __init__(self, connection: Connection, timeout_s: float) -> None:
+        self.connection = connection
+        self._timeout_s = timeout_s
+        self._listeners: dict[bytes, list[Listener]] = {}
+        self._probes = asyncio.create_task(self._probe(), name="probe the node of the watches")
+        connection.on_push, connection.on_lost = self._on_push, self._on_lost
+
+    async def watch(self, prefix: bytes, listener: Listener) -> Callable[[], None]:
+        """Call a listener for every change after this call returns. Return a function that ends the watch."""
+        if not self.connection.is_open:
+            raise ConnectionLost("the connection broke before the watch began")
+        listeners = self._listeners.setdefault(prefix, [])
+        listeners.append(listener)
+
+        def end() -> None:
+            if listener in listeners:
+                listeners.remove(listener)
+                if not listeners and self.connection.is_open:
+                    del self._listeners[prefix]
+                    self.connection.send([b"QUORATE.UNWATCH", prefix])
+
+        try:
+            await self.connection.request([b"QUORATE.WATCH", prefix], self._timeout_s)
+        except BaseException:
+            end()
+            raise
+        return end
+
+    def _on_push(self, items: list[Any]) -> None:
+        if items and items[0] == b"quorate.change":
+            _, prefix, kind, key, revision, _db = items
+            for listener in list(self._listeners.get(prefix, ())):
+                listener(KeyChange(key, kind.decode(), revision))
+
+    def _on_lost(self) -> None:
+        self._probes.cancel()
+        lost, self._listeners = self._listeners, {}
+        for listener in [one for listeners in lost.values() for one in listeners]:
+            listener(None)
+
+    async def _probe(self) -> None:
+        """Close the connection if its node is unreachable, removed or without a majority, and so sends no changes."""
+        while self.connection.is_open:
+            await asyncio.sleep(_PROBE_INTERVAL_S)
+            try:
+                await self.connection.request(_PROBE, self._timeout_s)
+            except QuorateError:
+                self.connection.close()

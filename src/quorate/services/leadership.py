@@ -1,0 +1,39 @@
+"""Leader election: a lock, and a key that names its holder for as long as it holds the lock."""
+
+import asyncio
+from typing import Final
+
+from quorate.client import Database, Held, Lock
+from quorate.kernel.errors import Fenced, IndefiniteError, NotLeader, Overloaded, Unreachable
+from quorate.services.values import check_name
+
+_RETRY_S: Final = 0.5
+
+
+def leader_key(name: str) -> bytes:
+    """Return the name of the lock of an election, which is also the key that names its leader."""
+    return f"quorate:leader:{{{check_name(name, 'the name of an election')}}}".encode()
+
+
+class Leadership(Lock):
+    """A candidate's lock. A candidate may wait for months, so it also waits through outages of the cluster."""
+
+    def __init__(self, db: Database, name: str, candidate: str, lease: float) -> None:
+        super().__init__(db.executor, leader_key(name), lease, releases=db.releases)
+        self._db = db
+        self._candidate = check_name(candidate, "candidate")
+
+    async def _obtain(self) -> tuple[int, float]:
+        while True:
+            try:
+                epoch, ends_at = await super()._obtain()
+                held = Held(self._name, epoch, ends_at)
+                async with self._db.transaction(while_held=held) as tx:
+                    tx.put(self._name, self._candidate)
+                    tx.execute("QUORATE.ATEND", self._name, epoch, "DEL", self._name)
+                if held.remaining:
+                    return epoch, ends_at
+            except (IndefiniteError, Unreachable, NotLeader, Overloaded, Fenced):
+                if self._db.is_closed:
+                    raise
+                await asyncio.sleep(_RETRY_S)
