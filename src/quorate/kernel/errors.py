@@ -115,6 +115,12 @@ class Fenced(DefiniteError):
     code = "FENCED"
 
 
+class QueueFull(DefiniteError):
+    """The queue has reached its capacity."""
+
+    code = "QUEUEFULL"
+
+
 class BadPayload(DefiniteError):
     """A stored or received value does not fit the type that the program expects."""
 

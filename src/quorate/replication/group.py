@@ -276,7 +276,7 @@ class Group:
                 self._take_back(token)
 
     def _stamp_ms(self) -> int:
-        return max(self.env.clock.wall_ns() // 1_000_000, self.state.time_ms)
+        return max(self.env.clock.wall_ns() // 1_000_000, 0)
 
     def _take_back(self, token: int) -> None:
         """Return a batch that was definitely not proposed to the front of the queue, for the next tick."""

@@ -4,7 +4,15 @@ Every service owns its work through a tenure (`client/locks.py`), so a process t
 """
 
 from quorate.services.client import Client
+from quorate.services.queues.queue import Counts, FailedJob, Queue
+from quorate.services.queues.worker import Drop, Job, Worker
 
 __all__ = [
     "Client",
+    "Counts",
+    "Drop",
+    "FailedJob",
+    "Job",
+    "Queue",
+    "Worker",
 ]

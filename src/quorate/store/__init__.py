@@ -19,6 +19,7 @@ from quorate.store.commands.tenures import GRANTED_PREFIX, all_tenures
 from quorate.store.commands.transactions import Hold, Watch, named_keys, needs_space, transaction, transaction_parts
 from quorate.store.glob import Glob
 from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
+from quorate.store.queues import messages as queue_messages
 from quorate.store.reply import (
     NEEDS_LOG,
     NIL_ARRAY,
@@ -91,6 +92,7 @@ __all__ = [
     "needs_space",
     "place_of",
     "prefix_end",
+    "queue_messages",
     "slot_of",
     "transaction",
     "transaction_parts",

@@ -33,7 +33,7 @@ NAME_BYTES_MAX: Final = 400
 HOLDER_BYTES_MAX: Final = 64
 CLEANUP_BYTES_MAX: Final = 2_048
 # Only cheap commands that cannot end another tenure.
-_CLEANUP_COMMANDS: Final = (b"DEL", b"HDEL", b"SREM", b"ZREM")
+_CLEANUP_COMMANDS: Final = (b"DEL", b"HDEL", b"SREM", b"ZREM", b"QUORATE.QLEAVE")
 
 GRANTED_PREFIX: Final = b"quorate:tenure:"
 """A watch of this prefix and the name of a holder reports when that holder has got a tenure for which it waited."""

@@ -16,6 +16,7 @@ from quorate.kernel import Codec, Malformed
 from quorate.store.command import Command, command, find, keys_of
 from quorate.store.commands.arguments import ALL, ONE
 from quorate.store.commands.numbers import integer, syntax_error
+from quorate.store.commands.queues import check_queue_commands
 from quorate.store.commands.strings import check_put
 from quorate.store.commands.tenures import fenced, is_held
 from quorate.store.limits import ORDERED
@@ -130,6 +131,7 @@ def _exec(space: Space, args: list[bytes]) -> Reply:
             raise CommandError("ERR", "DB index is out of range")
         if not watch.is_unchanged(store.spaces[watch.db]):
             return NIL_ARRAY
+    check_queue_commands(space, body.commands)
     store.admit()
     store.spend(ORDERED * len(body.commands))
     return [store.run(inner) for inner in body.commands]

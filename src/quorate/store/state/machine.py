@@ -75,6 +75,8 @@ class KeyValueStore:
         self.revision = 0
         # Log time in ms since 1970: the highest timestamp of all batches so far.
         self.time_ms = 0
+        # The leader's wall clock in the entry being applied. It may decrease. Not valid in queries.
+        self.stamp_ms = 0
         # Keys that expire by this time are invisible: log time, or in a query the later of log time and wall clock.
         self.horizon_ms = 0
         self.is_querying = False
@@ -121,6 +123,7 @@ class KeyValueStore:
         assert index > self.applied_index, "an entry is applied once"
         self.applied_index = index
         self._draw_count = self._entry_element_count = 0
+        self.stamp_ms = time_ms
         self.time_ms = max(self.time_ms, time_ms)
         self.horizon_ms = self.time_ms
         if self.expiries.heap:

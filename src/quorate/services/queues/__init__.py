@@ -1,0 +1,1 @@
+"""Durable job queues, and schedules on top of them."""

@@ -1,0 +1,199 @@
+"""A durable queue, as producers and operators use it."""
+
+import hashlib
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from quorate.client import Database, Transaction
+from quorate.kernel.errors import TooLarge, UsageError
+from quorate.services.queues.worker import Handler, Worker
+from quorate.services.telemetry import observe, traceparent
+from quorate.services.values import Span, check_name, decode, encode, to_seconds
+from quorate.store import queue_messages as messages
+
+ATTEMPT_COUNT_MAX: Final = 1_000_000
+
+
+class Counts(NamedTuple):
+    """The numbers of jobs by state, and of workers."""
+
+    ready: int
+    # Not due yet, or waiting for a retry. While no worker runs, due jobs may still be counted here.
+    delayed: int
+    # Behind another job of their turn.
+    blocked: int
+    running: int
+    failed: int
+    # Since the queue was first used.
+    done: int
+    workers: int
+
+
+class FailedJob(NamedTuple):
+    """A dead letter: a job that was dropped or has no attempts left."""
+
+    id: int
+    payload: Any
+    attempts: int
+    error: str
+
+
+def check_integer(value: int, what: str, least: int, most: int) -> int:
+    """Return an integer. Raise UsageError if it is out of range."""
+    if not isinstance(value, int) or not least <= value <= most:
+        raise UsageError(f"{what} must be an integer from {least:,} to {most:,}, got {value!r}")
+    return value
+
+
+def _to_ms(span: Span, what: str, least: float = 0.0) -> int:
+    return round(to_seconds(span, what, least=least) * 1000)
+
+
+def _digest(text: str | None, what: str) -> bytes:
+    if text is None:
+        return b""
+    if not isinstance(text, str) or not text:
+        raise UsageError(f"{what} must be None or text that is not empty, got {text!r}")
+    return hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=16).hexdigest().encode()
+
+
+class Queue:
+    """Jobs that run at least once. What they write through `job.tx` is applied exactly once.
+
+    Args:
+        db: The cluster.
+        name: The name of the queue.
+        attempts: After this many failures a job becomes a dead letter; None for no limit.
+        backoff: The wait after the first failure, and the limit up to which it doubles.
+        keep_failed: How long dead letters are kept.
+        keep_keys: How long the `key` of a finished job still prevents another put.
+        capacity: A put raises QueueFull if the queue would have more unfinished jobs. This is the only setting that
+            producers apply; workers apply the others.
+    """
+
+    def __init__(
+        self,
+        db: Database,
+        name: str,
+        *,
+        attempts: int | None = 5,
+        backoff: tuple[Span, Span] = (1, 600),
+        keep_failed: Span = "7d",
+        keep_keys: Span = "1h",
+        capacity: int = messages.CAPACITY_MAX,
+    ) -> None:
+        if "}" in check_name(name, "the name of a queue"):
+            raise UsageError(f"the name of a queue must not contain '}}', got {name!r}")
+        if not isinstance(backoff, tuple | list) or len(backoff) != 2:
+            raise UsageError(f"backoff must be the first and the longest wait, such as (1, 600), got {backoff!r}")
+        first_ms = _to_ms(backoff[0], "the first backoff", 0.001)
+        self.db = db
+        self.name = name
+        self.key = messages.HEADER_PREFIX + b"{%b}" % name.encode()
+        self.policy = messages.Policy(
+            0 if attempts is None else check_integer(attempts, "attempts", 1, ATTEMPT_COUNT_MAX),
+            first_ms,
+            _to_ms(backoff[1], "the longest backoff", first_ms / 1000),
+            _to_ms(keep_failed, "keep_failed"),
+            _to_ms(keep_keys, "keep_keys"),
+        )
+        self._capacity = check_integer(capacity, "capacity", 1, messages.CAPACITY_MAX)
+
+    async def put(
+        self, payload: object, *, delay: Span = 0, key: str | None = None, turn: str | None = None, priority: int = 0
+    ) -> int:
+        """Add a job and return its id.
+
+        Args:
+            payload: Any value that JSON can hold, including dataclasses.
+            delay: The job is due after this time.
+            key: If a job with this key is unfinished, or finished within `keep_keys`, add nothing and return its id.
+            turn: Jobs with the same turn run one at a time, in the order in which they become due.
+            priority: Among the jobs that are ready, higher priorities run first.
+        """
+        with observe("queue.put", self.name):
+            ids: list[int] = await self.db.executor.write(self._put([payload], delay, key, turn, priority))
+        return ids[0]
+
+    async def put_many(
+        self, payloads: Iterable[object], *, delay: Span = 0, turn: str | None = None, priority: int = 0
+    ) -> list[int]:
+        """Add up to 1,000 jobs with up to 1 MiB in total, all or none, and return their ids."""
+        with observe("queue.put", self.name):
+            ids: list[int] = await self.db.executor.write(self._put(payloads, delay, None, turn, priority))
+        return ids
+
+    def put_in(
+        self,
+        tx: Transaction,
+        payload: object,
+        *,
+        delay: Span = 0,
+        key: str | None = None,
+        turn: str | None = None,
+        priority: int = 0,
+    ) -> None:
+        """Add a job when a transaction is applied. If the queue is full, none of the transaction is applied."""
+        tx.execute(*self._put([payload], delay, key, turn, priority))
+
+    def _put(
+        self, payloads: Iterable[object], delay: Span, key: str | None, turn: str | None, priority: int
+    ) -> list[bytes]:
+        check_integer(priority, "priority", -messages.PRIORITY_MAX, messages.PRIORITY_MAX)
+        options = (_to_ms(delay, "delay"), _digest(key, "key"), _digest(turn, "turn"), priority, traceparent().encode())
+        jobs = [messages.NewJob(encode(payload, "the payload"), *options) for payload in payloads]
+        size_bytes = sum(len(job.payload) for job in jobs)
+        if len(jobs) > messages.BATCH_COUNT_MAX or size_bytes > messages.BATCH_BYTES_MAX:
+            raise TooLarge(
+                f"one call may put {messages.BATCH_COUNT_MAX:,} jobs with {messages.BATCH_BYTES_MAX:,} bytes, "
+                f"got {len(jobs):,} with {size_bytes:,}; split them"
+            )
+        return [b"QUORATE.QPUT", self.key, msgspec.msgpack.encode(messages.Put(self._capacity, jobs))]
+
+    async def cancel(self, job: int | str) -> bool:
+        """Remove a waiting job by its id or key, and free its key. Return False if it is running or has finished."""
+        return bool(await self.db.execute(*self._cancel(job)))
+
+    def cancel_in(self, tx: Transaction, job: int | str) -> None:
+        """Like `cancel`, when a transaction is applied."""
+        tx.execute(*self._cancel(job))
+
+    def _cancel(self, job: int | str) -> list[bytes]:
+        which = [b"ID", b"%d" % job] if isinstance(job, int) else [b"KEY", _digest(job, "key")]
+        return [b"QUORATE.QCANCEL", self.key, *which]
+
+    async def counts(self) -> Counts:
+        """Return the numbers of jobs by state."""
+        counts = await self.db.executor.read([b"QUORATE.QCOUNTS", self.key], "linearizable")
+        return Counts(*(counts[name.encode()] for name in Counts._fields))
+
+    async def failed(self) -> AsyncIterator[FailedJob]:
+        """Yield the dead letters, oldest first. It yields at most as many as there were at its start."""
+        # Without the limit, a loop that retries jobs which fail again would never end.
+        cursor, left_count = b"", (await self.counts()).failed
+        while left_count > 0 and (
+            page := await self.db.executor.read([b"QUORATE.QFAILED", self.key, cursor], "linearizable")
+        ):
+            for _, job_id, payload, attempts, error in page[:left_count]:
+                yield FailedJob(job_id, decode(payload, Any, "the payload"), attempts, error.decode(errors="replace"))
+            cursor, left_count = page[-1][0], left_count - len(page)
+
+    async def retry(self, job_id: int) -> bool:
+        """Put a dead letter at the end of the queue with all its attempts. Return whether it existed."""
+        return bool(await self.db.execute("QUORATE.QRETRY", self.key, "ID", job_id))
+
+    async def discard(self, job_id: int) -> bool:
+        """Remove a dead letter. Return whether it existed."""
+        return bool(await self.db.execute("QUORATE.QDISCARD", self.key, "ID", job_id))
+
+    def worker(self, *, concurrency: int = 20, lease: Span = 15) -> Callable[[Handler], Worker]:
+        """Return a decorator that runs `async def handle(job: Job[T])` for jobs, until it is stopped.
+
+        Args:
+            concurrency: How many jobs this worker runs at the same time.
+            lease: After this time its jobs go to other workers if this process is gone. Jobs may take longer.
+        """
+        check_integer(concurrency, "concurrency", 1, messages.BATCH_COUNT_MAX)
+        return lambda handler: Worker(self, handler, concurrency, to_seconds(lease, "lease"))

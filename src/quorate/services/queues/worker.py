@@ -1,0 +1,236 @@
+"""Workers. A worker holds one tenure for all its jobs, and reports outcomes and takes jobs in one request."""
+
+import asyncio
+import contextlib
+import inspect
+import logging
+import typing
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
+
+import msgspec
+
+from quorate.client import Held, Transaction
+from quorate.kernel.errors import (
+    Conflict,
+    DiskFull,
+    Fenced,
+    IndefiniteError,
+    NotLeader,
+    Overloaded,
+    QuorateError,
+    Unreachable,
+    UsageError,
+)
+from quorate.services.telemetry import observe
+from quorate.services.values import Span, decode, to_seconds
+from quorate.store import queue_messages as messages
+
+if TYPE_CHECKING:
+    from quorate.services.queues.queue import Queue
+
+log = logging.getLogger("quorate.queues")
+
+T = TypeVar("T")
+Handler: TypeAlias = "Callable[[Job[Any]], Awaitable[object]]"
+
+_OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
+_RETRY_S: Final = 0.5
+_LEAVE_S_MAX: Final = 2.0
+# An idle worker still asks this often, to remove old dead letters and to notice a clock that was set back.
+_IDLE_S_MAX: Final = 30.0
+_TAKEN: Final = msgspec.msgpack.Decoder(messages.Taken)
+
+
+class Drop(Exception):
+    """Raised by a handler to make its job a dead letter without further attempts."""
+
+
+@dataclass(slots=True)
+class Job(Generic[T]):
+    """One delivery of a job."""
+
+    id: int
+    payload: T
+    # 1, plus the number of earlier deliveries that failed or lost their worker.
+    attempt: int
+    # The worker's tenure. Writes with `while_held=job.held` are refused once the worker has lost its jobs.
+    held: Held
+    # The leader's wall clock at the delivery, in seconds since 1970.
+    taken_at: float
+    _begin: Callable[[], Transaction] = field(repr=False)
+    _tx: Transaction | None = field(default=None, repr=False)
+
+    @property
+    def tx(self) -> Transaction:
+        """A transaction that is applied together with the acknowledgement, after the handler has returned."""
+        if self._tx is None:
+            self._tx = self._begin()
+        return self._tx
+
+    def rollback(self) -> None:
+        """Forget all reads and writes of `tx`."""
+        self._tx = None
+
+
+def _payload_type(handler: Handler) -> Any:
+    """Return the T of a handler's `job: Job[T]`, or Any."""
+    if not inspect.iscoroutinefunction(handler):
+        raise UsageError(f"the handler must be an `async def` function, got {handler!r}; or use quorate.sync")
+    try:
+        signature = inspect.signature(handler, eval_str=True)
+        signature.bind(None)
+    except (NameError, TypeError) as cause:
+        raise UsageError(f"the handler must take one job, with a type that its module defines: {cause}") from cause
+    return (*typing.get_args(next(iter(signature.parameters.values())).annotation), Any)[0]
+
+
+class Worker:
+    """Runs jobs in the background, through any outage, until `stop` or until the database is closed."""
+
+    def __init__(self, queue: "Queue", handler: Handler, concurrency: int, lease_s: float) -> None:
+        queue.db.lock(queue.key, lease=lease_s)  # raises now if the lease is invalid
+        self.queue = queue
+        self.handler = handler
+        self.payload_type = _payload_type(handler)
+        # 0 while it stops.
+        self.concurrency = concurrency
+        # Set when there is a reason for another step.
+        self.wake = asyncio.Event()
+        self._task = queue.db.spawn(self._work(lease_s), f"work on the queue {queue.name}")
+
+    async def stop(self, grace: Span = 30) -> None:
+        """Take no more jobs, and wait for the running ones. After `grace`, cancel them and return them to the queue."""
+        grace_s = to_seconds(grace, "grace")
+        self.concurrency = 0
+        self.wake.set()
+        try:
+            await asyncio.wait([self._task], timeout=grace_s)
+        finally:
+            self._task.cancel()
+        await asyncio.wait([self._task])
+
+    async def _work(self, lease_s: float) -> None:
+        db, key = self.queue.db, self.queue.key
+        while self.concurrency and not db.is_closed:
+            name = b"%016x" % db.executor.rng.getrandbits(64)
+            try:
+                async with db.lock(messages.worker_tenure(key, name), lease=lease_s) as held:
+                    await db.execute("QUORATE.ATEND", held.name, held.fencing_token, "QUORATE.QLEAVE", key, name)
+                    await _Shift(self, name, held).run()
+            except QuorateError as error:
+                log.warning("a worker of the queue %r starts again: %s", self.queue.name, error)
+                await asyncio.sleep(_RETRY_S)
+
+
+class _Shift:
+    """The work of a worker during one tenure."""
+
+    def __init__(self, worker: Worker, name: bytes, held: Held) -> None:
+        self._worker = worker
+        self._queue = worker.queue
+        self._db = worker.queue.db
+        self._name = name
+        self._held = held
+        # The handlers that run, by job and step.
+        self._tasks: dict[tuple[int, int], asyncio.Task[None]] = {}
+        # Outcomes are sent with every step until one is answered.
+        self._outcomes: list[messages.Outcome] = []
+        self._number = self._answered = 0
+        self._is_over = False
+
+    async def run(self) -> None:
+        listener = asyncio.create_task(self._listen(), name="wait for jobs")
+        try:
+            while self._worker.concurrency or self._tasks or self._outcomes:
+                try:
+                    await self._take()
+                except _OUTAGES:
+                    await asyncio.sleep(_RETRY_S)
+        finally:
+            self._is_over = True
+            tasks = [listener, *self._tasks.values()]
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks, timeout=_LEAVE_S_MAX)
+            with contextlib.suppress(QuorateError, TimeoutError):
+                async with asyncio.timeout(_LEAVE_S_MAX):
+                    # After a lost lease the jobs stay under suspicion: one of them may have blocked the event loop.
+                    await self._step(0, is_last=self._held.remaining > 0)
+
+    async def _listen(self) -> None:
+        while True:
+            with contextlib.suppress(QuorateError):
+                async with self._db.watch(self._held.name) as calls:
+                    self._worker.wake.set()  # the queue may have called before the watch began
+                    async for _ in calls:
+                        self._worker.wake.set()
+            await asyncio.sleep(_RETRY_S)
+
+    async def _take(self) -> None:
+        """Make a step, start its jobs, and wait for a reason to make the next one."""
+        worker = self._worker
+        worker.wake.clear()
+        taken = await self._step(max(0, worker.concurrency - len(self._tasks)))
+        for delivery in taken.deliveries:
+            work = self._run_job(delivery, self._number, taken.wall_ms / 1000)
+            self._tasks[delivery.id, self._number] = asyncio.create_task(work, name="run a job")
+        await asyncio.sleep(0)  # short jobs finish now, and are reported in the next step
+        if worker.concurrency or self._tasks:
+            wait_s = _IDLE_S_MAX if taken.wait_ms is None else min(taken.wait_ms / 1000, _IDLE_S_MAX)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await worker.wake.wait()
+
+    async def _step(self, free_count: int, *, is_last: bool = False) -> messages.Taken:
+        self._number += 1
+        epoch, policy, outcomes = self._held.fencing_token, self._queue.policy, self._outcomes[:]
+        step = messages.Step(self._name, epoch, self._number, self._answered, policy, outcomes, free_count, is_last)
+        reply = await self._db.executor.write([b"QUORATE.QSTEP", self._queue.key, msgspec.msgpack.encode(step)])
+        self._answered = self._number
+        del self._outcomes[: len(outcomes)]
+        return _TAKEN.decode(reply)
+
+    async def _run_job(self, delivery: messages.Delivery, step: int, taken_at: float) -> None:
+        def begin() -> Transaction:
+            tx = self._db.transaction(while_held=self._held)
+            tx.execute("QUORATE.QACK", self._queue.key, self._name, delivery.id, step)
+            return tx
+
+        outcome = messages.Outcome(delivery.id, step, "done")
+        try:
+            with observe("queue.process", self._queue.name, link=delivery.traceparent.decode()):
+                payload = decode(delivery.payload, self._worker.payload_type, "the payload")
+                job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
+                await self._worker.handler(job)
+                if job._tx is not None:
+                    await self._commit(job.tx, outcome)
+        except (Exception, asyncio.CancelledError) as error:
+            if self._is_over:
+                return
+            outcome.verdict = "dropped" if isinstance(error, Drop) else "failed"
+            outcome.error = f"{type(error).__name__}: {error}".encode(errors="replace")[: messages.ERROR_BYTES_MAX]
+            log.warning(
+                "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=True
+            )
+        del self._tasks[delivery.id, step]
+        self._outcomes.append(outcome)
+        self._worker.wake.set()
+
+    async def _commit(self, tx: Transaction, outcome: messages.Outcome) -> None:
+        """Apply a job's transaction. Sending it again is safe, because its acknowledgement succeeds only once."""
+        while True:
+            try:
+                await tx.commit()
+            except _OUTAGES:
+                if self._is_over:
+                    raise
+                await asyncio.sleep(_RETRY_S)
+                continue
+            except Conflict:
+                outcome.verdict = "conflict"
+            except Fenced as error:
+                # Not logged: usually an earlier request was applied, and then the queue ignores this outcome.
+                outcome.verdict, outcome.error = "failed", str(error).encode()[: messages.ERROR_BYTES_MAX]
+            return

@@ -1,0 +1,141 @@
+"""The commands of job queues. `queues/messages.py` defines their bodies."""
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from quorate.store.command import COMMANDS, Command, command
+from quorate.store.commands.arguments import ONE
+from quorate.store.commands.numbers import integer, syntax_error
+from quorate.store.queues.dispatch import Dispatch
+from quorate.store.queues.jobs import JOB_COST, Jobs, unpack
+from quorate.store.queues.messages import BATCH_BYTES_MAX, BATCH_COUNT_MAX, Outcome, Put, Step
+from quorate.store.reply import OK, CommandError, Reply, printable
+from quorate.store.state.space import Space
+
+_PUTS: Final = msgspec.msgpack.Decoder(Put)
+_STEPS: Final = msgspec.msgpack.Decoder(Step)
+
+
+def check_queue_commands(space: Space, commands: Sequence[Command]) -> None:
+    """Raise CommandError if a put or an acknowledgement of a transaction would fail, before any of it is applied."""
+    store = space.store
+    added: Counter[tuple[int, bytes]] = Counter()
+    for inner in commands:
+        args = inner.args
+        if not args or args[0] not in (b"QUORATE.QPUT", b"QUORATE.QACK"):
+            continue
+        if not COMMANDS[args[0]].accepts(len(args)) or not 0 <= inner.db < len(store.spaces):
+            raise syntax_error()
+        queue = Dispatch(store.spaces[inner.db], args[1])
+        if args[0] == b"QUORATE.QACK":
+            _checked_ack(queue, args)
+            added[inner.db, queue.key] -= 1
+        else:
+            job_count = len(_checked_put(queue, args, added[inner.db, queue.key]).jobs)
+            added[inner.db, queue.key] += job_count
+            store.spend(JOB_COST * (4 + job_count))
+
+
+def _checked_put(queue: Jobs, args: list[bytes], added_count: int = 0) -> Put:
+    put, counts = unpack(_PUTS, args[2], "the list of jobs"), queue.header.counts
+    if sum(counts.values()) - counts["failed"] + added_count + len(put.jobs) > put.capacity:
+        raise CommandError(
+            "QUEUEFULL", f"{printable(queue.key)!r} may have at most {put.capacity} unfinished jobs; nothing was done"
+        )
+    return put
+
+
+def _checked_ack(queue: Dispatch, args: list[bytes]) -> Outcome:
+    outcome = Outcome(integer(args[3]), integer(args[4]), "done")
+    if queue.delivered(args[2], outcome) is None:
+        raise CommandError("FENCED", f"this delivery of job {outcome.id} has already ended; nothing was done")
+    return outcome
+
+
+@command("QUORATE.QPUT queue body: adds jobs, all or none; returns their ids", 3, "write denyoom", ONE)
+def _put(space: Space, args: list[bytes]) -> Reply:
+    queue = Dispatch(space, args[1])
+    put = _checked_put(queue, args)
+    queue.advance(2 * len(put.jobs))
+    ids: list[Reply] = [queue.put(job) for job in put.jobs]
+    queue.save()
+    return ids
+
+
+@command("QUORATE.QSTEP queue body: reports the outcomes of a worker's jobs and takes more", 3, "write", ONE)
+def _step(space: Space, args: list[bytes]) -> Reply:
+    queue = Dispatch(space, args[1])
+    taken = queue.step(unpack(_STEPS, args[2], "the step"))
+    queue.save()
+    return msgspec.msgpack.encode(taken)
+
+
+@command("QUORATE.QACK queue worker id step: finishes a job; if it cannot, its transaction fails", 5, "write", ONE)
+def _ack(space: Space, args: list[bytes]) -> Reply:
+    queue = Dispatch(space, args[1])
+    outcome = _checked_ack(queue, args)
+    queue.advance(0)
+    queue.settle(args[2], outcome)
+    queue.save()
+    return OK
+
+
+@command("QUORATE.QLEAVE queue worker: returns the jobs of a worker whose tenure has ended", 3, "write", ONE)
+def _leave(space: Space, args: list[bytes]) -> Reply:
+    queue = Dispatch(space, args[1])
+    if args[2] in queue.header.seats:
+        queue.advance(0)
+        queue.leave(args[2])
+        queue.save()
+    return OK
+
+
+@command("QUORATE.QCANCEL queue ID id | KEY digest: removes a waiting job", 4, "write", ONE, action="cancel")
+@command("QUORATE.QDISCARD queue ID id: removes a failed job", 4, "write", ONE, action="discard")
+@command("QUORATE.QRETRY queue ID id: gives a failed job all its attempts again", 4, "write", ONE, action="retry")
+def _change(space: Space, args: list[bytes], *, action: str) -> Reply:
+    queue, by = Dispatch(space, args[1]), args[2].upper()
+    if by not in (b"ID", b"KEY"):
+        raise syntax_error()
+    job = queue.find(integer(args[3]) if by == b"ID" else queue.id_of(args[3]))
+    if job is None or job.state == "running" or (job.state == "failed") == (action == "cancel"):
+        return 0
+    queue.advance(0)
+    queue.detach(job)
+    if action == "retry":
+        job.failure_count = job.loss_count = 0
+        queue.admit(job)
+    else:
+        queue.remove(job)
+    queue.save()
+    return 1
+
+
+@command("QUORATE.QFAILED queue cursor: returns next cursor, id, payload, attempts and error", 3, "readonly", ONE)
+def _failed(space: Space, args: list[bytes]) -> Reply:
+    queue, size_bytes = Jobs(space, args[1]), 0
+    page: list[Reply] = []
+    for item in islice(queue.indexes["failed"].items(args[2]), BATCH_COUNT_MAX):
+        job = queue.at(item)
+        payload = queue.payload(job)
+        page.append([item + b"\0", job.id, payload, job.failure_count + job.loss_count, job.error])
+        size_bytes += len(payload)
+        if size_bytes >= BATCH_BYTES_MAX:
+            break
+    space.store.spend(JOB_COST * len(page))
+    return page
+
+
+@command("QUORATE.QCOUNTS queue: returns the numbers of jobs by state, and of workers", 2, "readonly", ONE)
+def _counts(space: Space, args: list[bytes]) -> Reply:
+    return {name.encode(): count for name, count in _counts_of(Jobs(space, args[1])).items()}
+
+
+def _counts_of(queue: Jobs) -> dict[str, int]:
+    counts = {str(state): count for state, count in queue.header.counts.items()}
+    counts["ready"] += counts.pop("suspect")
+    return {**counts, "done": queue.header.done_count, "workers": len(queue.header.seats)}

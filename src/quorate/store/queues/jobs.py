@@ -1,0 +1,257 @@
+"""The jobs of one queue.
+
+States      delayed → blocked (waits for its turn) → ready or suspect → running → removed, delayed or failed.
+Invariants  A job is counted in exactly one state. Unless it is blocked or running, it is in the index of that state.
+            A job with a turn is in the index of turns from when it is first due until it is removed or has failed;
+            all but the first job of a turn are blocked.
+"""
+
+import struct
+from itertools import islice, takewhile
+from typing import Final, Literal, TypeAlias, TypeVar, get_args
+
+import msgspec
+
+from quorate.store.queues.index import Index
+from quorate.store.queues.messages import HEADER_PREFIX, PRIORITY_MAX, NewJob, Policy, parts_prefix
+from quorate.store.reply import CommandError, printable
+from quorate.store.state.space import Space
+
+T = TypeVar("T")
+State: TypeAlias = Literal["delayed", "blocked", "ready", "suspect", "running", "failed"]
+
+FREE_LOSS_COUNT: Final = 2
+"""A job may lose this many workers without blame. Then it is a suspect, and further losses are failed attempts."""
+JOB_COST: Final = 25
+"""Cost of one change of a job's state; see `KeyValueStore.spend`."""
+# Longer payloads have a key of their own, so that a change of state does not copy them.
+_INLINE_BYTES_MAX: Final = 1_024
+_QUEUE_BYTES_MAX: Final = 200
+_STATES: Final[tuple[State, ...]] = get_args(State)
+# Every item of an index ends with the id of its job.
+_PAIR: Final = struct.Struct(">QQ")
+_RANKED: Final = struct.Struct(">HQQ")
+
+
+class Record(msgspec.Struct, array_like=True, gc=False):
+    """A stored job."""
+
+    id: int
+    given: NewJob
+    # By the queue's clock: when it is due, or when a failed job is removed.
+    due_ms: int
+    state: State = "delayed"
+    # Its place in the order in which jobs became due; 0 before that.
+    rank: int = 0
+    failure_count: int = 0
+    # Workers that it lost without blame.
+    loss_count: int = 0
+    error: bytes = b""
+    # Its last delivery.
+    worker: bytes = b""
+    step: int = 0
+
+    @property
+    def item(self) -> bytes:
+        """Its item in the index of its state."""
+        if self.state in ("delayed", "failed"):
+            return _PAIR.pack(self.due_ms, self.id)
+        return _RANKED.pack(PRIORITY_MAX - self.given.priority, self.rank, self.id)
+
+    @property
+    def turn_prefix(self) -> bytes:
+        """The prefix of the items of its turn."""
+        return bytes((len(self.given.turn),)) + self.given.turn
+
+
+class Seat(msgspec.Struct, array_like=True, gc=False):
+    """What a queue knows about a worker."""
+
+    epoch: int
+    step: int = 0
+    # How many jobs it waits for; 0 once it has been woken.
+    free_count: int = 0
+    # When it will ask again for a delayed job; 0: it has no timer.
+    alarm_ms: int = 0
+    # The id of the suspect that it runs, or 0.
+    suspect: int = 0
+    is_leaving: bool = False
+
+
+class Header(msgspec.Struct, array_like=True):
+    """The state of a queue without its jobs."""
+
+    counts: dict[State, int]
+    done_count: int = 0
+    last_id: int = 0
+    last_rank: int = 0
+    # The queue's clock, and the leader's wall clock when it was last advanced.
+    now_ms: int = 0
+    wall_ms: int = 0
+    policy: Policy = Policy()
+    # The worker whose last step is oldest comes first.
+    seats: dict[bytes, Seat] = {}
+
+
+_HEADERS: Final = msgspec.msgpack.Decoder(Header)
+_RECORDS: Final = msgspec.msgpack.Decoder(Record)
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def unpack(decoder: "msgspec.msgpack.Decoder[T]", data: bytes, what: str) -> T:
+    """Decode an argument or a stored value. Raise CommandError if it is invalid."""
+    try:
+        return decoder.decode(data)
+    except (ValueError, RecursionError) as cause:
+        raise CommandError("ERR", f"{what} is missing or invalid") from cause
+
+
+class Jobs:
+    """A queue during one command. A command that changes it begins with `advance` and ends with `save`."""
+
+    def __init__(self, space: Space, key: bytes) -> None:
+        if not key.startswith(HEADER_PREFIX + b"{") or not key.endswith(b"}") or len(key) > _QUEUE_BYTES_MAX:
+            raise CommandError("ERR", f"a queue must be named like 'quorate:queues:{{mail}}', got {printable(key)!r}")
+        self.space = space
+        self.key = key
+        self.prefix = parts_prefix(key)
+        data = space.value(key, bytes)
+        self.header = unpack(_HEADERS, data, "the stored queue") if data else Header(dict.fromkeys(_STATES, 0))
+        self.indexes = {
+            state: Index(space, self.prefix + state.encode()) for state in ("delayed", "ready", "suspect", "failed")
+        }
+        self._turns = Index(space, self.prefix + b"turns")
+
+    def save(self) -> None:
+        """Store the header."""
+        self.space.put(self.key, _encode(self.header))
+
+    def advance(self, job_count_max: int) -> None:
+        """Advance the clock, admit due jobs, and remove failed jobs after their retention."""
+        header, wall_ms = self.header, self.space.store.stamp_ms
+        # Log time stands still after the wall clock was set back. This clock continues from where it was.
+        header.now_ms += max(0, wall_ms - header.wall_ms)
+        header.wall_ms = wall_ms
+        for item in self._due("delayed", job_count_max):
+            self.admit(self.detach(self.at(item)))
+        for item in self._due("failed", job_count_max):
+            self.remove(self.detach(self.at(item)))
+
+    def _due(self, state: State, count_max: int) -> list[bytes]:
+        if not self.header.counts[state]:
+            return []
+        end = _PAIR.pack(self.header.now_ms + 1, 0)
+        return list(islice(takewhile(end.__gt__, self.indexes[state].items()), count_max))
+
+    def next_due_ms(self) -> int | None:
+        """Return when the first delayed job is due, or None."""
+        item = self.indexes["delayed"].first() if self.header.counts["delayed"] else None
+        return None if item is None else int.from_bytes(item[:8])
+
+    def find(self, job_id: int) -> Record | None:
+        """Return a job, or None."""
+        data = self.space.value(b"%bjob:%d" % (self.prefix, job_id), bytes)
+        return unpack(_RECORDS, data, "a stored job") if data else None
+
+    def at(self, item: bytes) -> Record:
+        """Return the job of an item of an index."""
+        job = self.find(int.from_bytes(item[-8:]))
+        if job is None:
+            raise CommandError("ERR", f"a client has deleted keys of the queue {printable(self.key)!r}")
+        return job
+
+    def id_of(self, key: bytes) -> int:
+        """Return the id of the job that was put with a deduplication key, or 0."""
+        return int.from_bytes(self.space.value(self.prefix + b"key:" + key, bytes)[:8])
+
+    def payload(self, job: Record) -> bytes:
+        """Return the payload of a job."""
+        return job.given.payload or self.space.value(self._payload_key(job), bytes)
+
+    def _payload_key(self, job: Record) -> bytes:
+        return b"%bpayload:%d" % (self.prefix, job.id)
+
+    def detach(self, job: Record) -> Record:
+        """Take a job out of its state and return it. The caller gives it another state or removes it."""
+        self.space.store.element_count += JOB_COST
+        self.header.counts[job.state] -= 1
+        if job.state in self.indexes:
+            self.indexes[job.state].remove(job.item)
+        return job
+
+    def attach(self, job: Record, state: State) -> None:
+        """Store a new or detached job in a state."""
+        self.space.store.element_count += JOB_COST
+        job.state = state
+        self.header.counts[state] += 1
+        if state in self.indexes:
+            self.indexes[state].add(job.item)
+        self.space.put(b"%bjob:%d" % (self.prefix, job.id), _encode(job))
+
+    def put(self, given: NewJob) -> int:
+        """Add a job and return its id; or the id of the earlier job with its key."""
+        if given.key and (earlier := self.id_of(given.key)):
+            return earlier
+        self.header.last_id += 1
+        job = Record(self.header.last_id, given, self.header.now_ms + given.delay_ms)
+        if given.key:
+            self.space.put(self.prefix + b"key:" + given.key, job.id.to_bytes(8))
+        if len(given.payload) > _INLINE_BYTES_MAX:
+            self.space.put(self._payload_key(job), given.payload)
+            given.payload = b""
+        # A job must not overtake a job of its turn that is due but not admitted yet.
+        if given.delay_ms or (given.turn and self._due("delayed", 1)):
+            self.attach(job, "delayed")
+        else:
+            self.admit(job)
+        return job.id
+
+    def admit(self, job: Record) -> None:
+        """Offer a detached job to the workers, unless it must wait for its turn."""
+        is_suspect = job.loss_count == FREE_LOSS_COUNT and self.header.policy.attempt_count
+        state: State = "suspect" if is_suspect else "ready"
+        if not job.rank:
+            job.rank = self.header.last_rank = self.header.last_rank + 1
+            if job.given.turn:
+                if self._turns.first(job.turn_prefix):
+                    state = "blocked"
+                self._turns.add(job.turn_prefix + _PAIR.pack(job.rank, job.id))
+        self.attach(job, state)
+
+    def postpone(self, job: Record, delay_ms: int) -> None:
+        """Delay a detached job by a random time between half and all of `delay_ms`. It keeps its turn."""
+        job.due_ms = self.header.now_ms + delay_ms - self.space.store.stream().below(delay_ms // 2 + 1)
+        self.attach(job, "delayed")
+
+    def fail(self, job: Record, error: bytes, *, is_final: bool = False) -> None:
+        """Count a failed attempt of a detached job. Retry it later, or keep it as a dead letter."""
+        policy = self.header.policy
+        job.failure_count += 1
+        job.error = error
+        if is_final or 0 < policy.attempt_count <= job.failure_count:
+            self._release(job, policy.keep_keys_ms)
+            job.due_ms = self.header.now_ms + policy.keep_failed_ms
+            self.attach(job, "failed")
+        else:
+            self.postpone(job, min(policy.backoff_ms_min << min(job.failure_count - 1, 48), policy.backoff_ms_max))
+
+    def remove(self, job: Record, keep_key_ms: int = 0) -> None:
+        """Remove a detached job."""
+        self._release(job, keep_key_ms)
+        self.space.delete(b"%bjob:%d" % (self.prefix, job.id))
+        if not job.given.payload:
+            self.space.delete(self._payload_key(job))
+
+    def _release(self, job: Record, keep_key_ms: int) -> None:
+        """Pass a job's turn on, and begin the retention of its deduplication key."""
+        if job.given.turn and job.rank:
+            self._turns.remove(job.turn_prefix + _PAIR.pack(job.rank, job.id))
+            if job.state != "blocked" and (following := self._turns.first(job.turn_prefix)):
+                self.admit(self.detach(self.at(following)))
+        if job.given.key:
+            key = self.prefix + b"key:" + job.given.key
+            if keep_key_ms:
+                self.space.put(key, job.id.to_bytes(8), self.space.store.time_ms + keep_key_ms)
+            else:
+                self.space.delete(key)
+        job.rank, job.given.key = 0, b""

@@ -1,0 +1,102 @@
+"""The arguments and replies of the queue commands, in MessagePack, and their limits."""
+
+from typing import Annotated, Final, Literal, TypeAlias
+
+from msgspec import Meta, Struct
+
+HEADER_PREFIX: Final = b"quorate:queues:"
+"""The key that names a queue in commands is this prefix and `{name}`."""
+BATCH_COUNT_MAX: Final = 1_000
+"""Jobs in one command, and jobs that one worker runs at the same time."""
+BATCH_BYTES_MAX: Final = 1 << 20
+CAPACITY_MAX: Final = 10_000_000
+PRIORITY_MAX: Final = 1_000
+ERROR_BYTES_MAX: Final = 1_000
+
+_Number: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 48)]
+_Label: TypeAlias = Annotated[bytes, Meta(max_length=64)]
+Verdict: TypeAlias = Literal["done", "failed", "dropped", "conflict"]
+
+
+def parts_prefix(queue: bytes) -> bytes:
+    """Return the prefix of all other keys of a queue."""
+    return b"quorate:queue:%b:" % queue.removeprefix(HEADER_PREFIX)
+
+
+def worker_tenure(queue: bytes, worker: bytes) -> bytes:
+    """Return the name of a worker's tenure. A watch of this name reports when the worker should ask for jobs."""
+    return parts_prefix(queue) + b"worker:" + worker
+
+
+class NewJob(Struct, array_like=True, gc=False):
+    """A job to put."""
+
+    payload: Annotated[bytes, Meta(max_length=BATCH_BYTES_MAX)]
+    delay_ms: _Number = 0
+    # Digests of the deduplication key and of the ordering key; empty for none.
+    key: _Label = b""
+    turn: _Label = b""
+    priority: Annotated[int, Meta(ge=-PRIORITY_MAX, le=PRIORITY_MAX)] = 0
+    traceparent: _Label = b""
+
+
+class Put(Struct, array_like=True):
+    """Jobs to put, unless the queue would then have more than `capacity` unfinished jobs."""
+
+    capacity: Annotated[int, Meta(ge=1, le=CAPACITY_MAX)]
+    jobs: Annotated[list[NewJob], Meta(max_length=BATCH_COUNT_MAX)]
+
+
+class Policy(Struct, array_like=True, frozen=True):
+    """What happens to jobs that have run."""
+
+    # 0: no limit.
+    attempt_count: _Number = 0
+    backoff_ms_min: _Number = 0
+    backoff_ms_max: _Number = 0
+    keep_failed_ms: _Number = 0
+    keep_keys_ms: _Number = 0
+
+
+class Outcome(Struct, array_like=True, gc=False):
+    """How a delivery ended. A job, a worker and the step in which the worker took the job identify a delivery."""
+
+    id: _Number
+    step: _Number
+    verdict: Verdict
+    error: Annotated[bytes, Meta(max_length=ERROR_BYTES_MAX)] = b""
+
+
+class Step(Struct, array_like=True):
+    """A worker reports outcomes and asks for jobs."""
+
+    worker: _Label
+    epoch: _Number
+    # Grows with every request, from 1.
+    number: _Number
+    # The last step whose reply arrived. The worker has never seen the jobs of later steps.
+    answered: _Number
+    policy: Policy
+    outcomes: Annotated[list[Outcome], Meta(max_length=BATCH_COUNT_MAX)]
+    free_count: Annotated[int, Meta(ge=0, le=BATCH_COUNT_MAX)]
+    # The worker stops on purpose, so the end of its tenure does not count against its jobs.
+    is_last: bool = False
+
+
+class Delivery(Struct, array_like=True, gc=False):
+    """A job for a worker."""
+
+    id: int
+    attempt: int
+    payload: bytes
+    traceparent: bytes
+
+
+class Taken(Struct, array_like=True):
+    """The reply to a step."""
+
+    deliveries: list[Delivery]
+    # When to ask again; None: when the queue wakes the worker.
+    wait_ms: int | None
+    # The leader's wall clock, ms since 1970.
+    wall_ms: int
