@@ -35,6 +35,17 @@ def check(
 
 
 @app.command()
+def builds(trees: list[Path], clients: int = 64, rounds: int = 7, seconds: float = 1.0) -> None:
+    """Compare the speed of clusters that run from several checkouts with that of the first."""
+    from benchmarks.builds import compare_builds
+    from quorate.lab.bench import BenchOptions
+    from quorate.runtime import run
+
+    options = BenchOptions(client_counts=(clients,), round_count=rounds, measure_s=seconds)
+    typer.echo("\n".join(run(compare_builds([tree.resolve() for tree in trees], options)) or []))
+
+
+@app.command()
 def locks(rounds: int = 5, seconds: float = 1.0) -> None:
     """Benchmark uncontended locks with 64 clients, compared with plain writes, Redlock and etcd."""
     from benchmarks.locks import compare_locks

@@ -122,12 +122,12 @@ async def _run(options: BenchOptions, names: Sequence[str], console: Console) ->
     async with contextlib.AsyncExitStack() as stack:
         clusters = {name: await start_cluster(name, stack) for name in names}
         for name in names:  # so that reads find every key
-            await _measure(clusters[name], name, "fill", 64, 0, options)
+            await measure(clusters[name], name, "fill", 64, 0, options)
         for kind in options.kinds:
             for client_count in options.client_counts:
                 for number in range(1, options.round_count + 1):
                     for name in names:
-                        found = await _measure(clusters[name], name, kind, client_count, number, options)
+                        found = await measure(clusters[name], name, kind, client_count, number, options)
                         result.measurements.append(found)
                     _print_round(console, result, kind, client_count, number)
     return result
@@ -151,9 +151,10 @@ async def start_cluster(name: str, stack: contextlib.AsyncExitStack) -> StartedS
     return system
 
 
-async def _measure(
+async def measure(
     system: StartedSystem, name: str, kind: str, client_count: int, number: int, options: BenchOptions
 ) -> Measurement:
+    """Run the load generator once against the leader of a cluster."""
     leader = (await system.leader()).node
     if leader is None:
         raise errors.Unreachable(f"{name} has no leader")
