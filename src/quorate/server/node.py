@@ -102,6 +102,7 @@ class Node:
         for number in range(1, self.config.group_count + 1):
             group = GroupId(number)
             self.parts[group] = self.replicas[group] = self._replica_class(context, group, self._make_base(group))
+            self.replicas[group].state.on_publish = self._deliver
         self.members.recover_directories()
         for keyspace in open_keyspaces(context, self._make_base):
             self.parts[keyspace.group_id] = self.keyspaces[keyspace.name] = keyspace
@@ -271,6 +272,9 @@ class Node:
         message = len(channel).to_bytes(4, "big") + channel + payload
         for peer in self.members.peers():
             self.links.send(peer, Kind.PUBLISH, message)
+        return self._deliver(channel, payload)
+
+    def _deliver(self, channel: bytes, payload: bytes) -> int:
         return self.on_publish(channel, payload) if self.on_publish is not None else 0
 
     def _on_published(self, _sender: NodeId, payload: bytes) -> None:

@@ -119,7 +119,10 @@ class Replica(Part):
 
     def make_state(self, base: Base) -> KeyValueStore:
         """Return the state machine at its last checkpoint."""
-        return open_state(base, cache_bytes_max=self.context.config.limits.cache_bytes_max)
+        config = self.context.config
+        return open_state(
+            base, cache_bytes_max=config.limits.cache_bytes_max, group=self.group_id, group_count=config.group_count
+        )
 
     def make_machine(self) -> Raft:
         """Return the machine, restored from its persisted records."""

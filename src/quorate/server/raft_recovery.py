@@ -62,12 +62,18 @@ def canonical(records: Iterable[RaftRecord]) -> list[RaftRecord]:
 _MARKS = msgspec.msgpack.Decoder(Mark)
 
 
-def open_state(base: Base, *, cache_bytes_max: int = 64 << 20) -> KeyValueStore:
+def open_state(base: Base, *, cache_bytes_max: int = 64 << 20, group: int = 1, group_count: int = 1) -> KeyValueStore:
     """Return the state machine of a group at its last checkpoint."""
     return KeyValueStore(
         base,
         # The other limits affect the result of `apply`, so they are the same on every node and not configurable.
-        Limits(database_count=DATABASE_COUNT + 1, system_database=SYSTEM_DB, cache_bytes_max=cache_bytes_max),
+        Limits(
+            database_count=DATABASE_COUNT + 1,
+            system_database=SYSTEM_DB,
+            cache_bytes_max=cache_bytes_max,
+            group_count=group_count,
+            group_place=group - 1,
+        ),
     )
 
 

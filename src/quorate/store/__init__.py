@@ -20,6 +20,7 @@ from quorate.store.commands.transactions import Hold, Watch, named_keys, needs_s
 from quorate.store.glob import Glob
 from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
 from quorate.store.queues import messages as queue_messages
+from quorate.store.lua.calls import SHARD_MARK
 from quorate.store.reply import (
     NEEDS_LOG,
     NIL_ARRAY,
@@ -55,6 +56,7 @@ __all__ = [
     "OK",
     "PONG",
     "QUEUED",
+    "SHARD_MARK",
     "SLOT_COUNT",
     "Answer",
     "Backend",

@@ -170,6 +170,7 @@ class LocalBackend:
             wall_ms: returns milliseconds since 1970-01-01 UTC.
         """
         self.store = store
+        store.on_publish = self.publish
         self.wall_ms = wall_ms
         self.on_publish: Callable[[bytes, bytes], int] | None = None
         self.on_missed: dict[Callable[[], None], None] = {}

@@ -20,6 +20,9 @@ WIDE_ARG_COUNT: Final = 1_000
 
 ARGUMENT_BYTES_MAX: Final = 2 * 1024 * 1024
 """Bytes of one argument of a request. A longer one ends the connection, so clients check it first."""
+SCRIPT_BYTES_MAX: Final = 128 * 1024
+SCRIPT_COUNT_MAX: Final = 500
+"""Scripts in the cache; the oldest one is evicted first."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,6 +33,9 @@ class Limits:
     database_count: int = 16
     # Database for replicated cluster metadata. FLUSHALL, COPY and MOVE do not affect it. None: no such database.
     system_database: int | None = None
+    # The store holds the keys for which `place_of(key, group_count)` is `group_place`; scripts cannot use others.
+    group_count: int = 1
+    group_place: int = 0
     # Bytes of a key. The on-disk tree limits its keys (LMDB: 511 bytes including prefixes).
     key_bytes_max: int = 480
     # Bytes of a string, or of one element, field or member of a collection.

@@ -1,17 +1,14 @@
 """The subscriptions on this node. Messages published on other nodes arrive through the backend."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from quorate.doors.resp.session import Name, Session
 from quorate.doors.resp.wire import DoorReply, Push, encode
-from quorate.store import Glob
+from quorate.store import SHARD_MARK, Glob
 
 if TYPE_CHECKING:
     from quorate.doors.resp.connection import Connection
-
-# Distinguishes shard channels from other channels in messages between nodes.
-SHARD_MARK: Final = b"\x00shard:"
 
 
 class Subscribers(dict[Name, "dict[Connection, None]"]):

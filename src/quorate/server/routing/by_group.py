@@ -148,10 +148,12 @@ def _combiner(args: list[bytes]) -> Callable[[list[Any]], Any]:
             return _first_present
         case b"QUORATE.SCAN":
             return lambda replies: _merge_ranges(replies, args)
-        case _:  # FLUSHDB, FLUSHALL, QUORATE.TICK: all groups send the same reply
+        case b"SCRIPT" if b"".join(args[1:2]).upper() == b"EXISTS":
+            return lambda replies: [min(answers) for answers in zip(*replies, strict=True)]
+        case _:  # SCRIPT, FLUSHDB, FLUSHALL, QUORATE.TICK: all groups send the same reply
             return lambda replies: replies[0]
 
 
 _ASK_ALL: Final = frozenset(
-    {b"DBSIZE", b"KEYS", b"RANDOMKEY", b"SCAN", b"QUORATE.SCAN", b"FLUSHDB", b"FLUSHALL", b"QUORATE.TICK"}
+    {b"DBSIZE", b"KEYS", b"RANDOMKEY", b"SCAN", b"QUORATE.SCAN", b"FLUSHDB", b"FLUSHALL", b"QUORATE.TICK", b"SCRIPT"}
 )

@@ -26,6 +26,7 @@ from quorate.store.state.space import Change, NeedsLogError, Space
 
 if TYPE_CHECKING:
     from quorate.storage import Base
+    from quorate.store.lua.interpreter import Interpreter
 
 log = logging.getLogger("quorate.store")
 
@@ -63,6 +64,10 @@ class KeyValueStore:
         assert 0 < self.limits.database_count < 255, "a database fits into a byte, and 255 marks the expiry index"
         # Called for every change, if set; must not access the store.
         self.on_change: Callable[[Change], None] | None = None
+        # Called with channel and message when a script publishes; the same rule applies.
+        self.on_publish: Callable[[bytes, bytes], object] | None = None
+        # Created for the first script.
+        self.interpreter: Interpreter | None = None
         self._query_draw_count = 0
         self._begin(base)
 

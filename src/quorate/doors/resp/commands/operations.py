@@ -47,11 +47,11 @@ latency("LATEST", 2, "Returns nothing: latencies are not recorded; see the metri
 latency("HISTORY", 3, "Returns nothing: latencies are not recorded; see the metrics on the HTTP port.")(always([]))
 latency("RESET", -2, "Returns 0: latencies are not recorded.")(always(0))
 
-# Libraries that take a lock with SET NX release it with a script, and show this message to their user.
-_NO_SCRIPTS: Final = (
-    "use WATCH, MULTI and EXEC instead of a Lua script; to release a lock, run WATCH key, GET key, and if it is yours"
-    " MULTI, DEL key, EXEC"
-)
+function = Container("FUNCTION", "Reports that there are no functions: use EVAL.", "noscript")
+function("FLUSH", -2, "Accepted without effect: there are no functions.")(always(OK))
+function("LIST", -2, "Returns nothing: there are no functions.")(always([]))
+function("LOAD", -3, "Not supported.")(always(ReplyError("ERR", "FUNCTION LOAD is not supported: use SCRIPT LOAD")))
+
 _REFUSED: Final = {
     "SHUTDOWN": "send SIGTERM to the node's process",
     "MONITOR": "it would show the data of all clients to one client",
@@ -61,7 +61,7 @@ _REFUSED: Final = {
     "REPLICAOF SLAVEOF": "use QUORATE.MEMBERS to change the members",
     "FAILOVER": "use QUORATE.TRANSFER to change the leader",
     "PSYNC SYNC": "nodes use their own replication protocol",
-    "EVAL EVALSHA EVAL_RO EVALSHA_RO SCRIPT FUNCTION FCALL FCALL_RO": _NO_SCRIPTS,
+    "FCALL FCALL_RO": "use EVAL or EVALSHA",
 }
 for _names, _reason in _REFUSED.items():
     for _name in _names.split():

@@ -4,10 +4,10 @@ from functools import partial
 from typing import Final, Literal, TypeAlias
 
 from quorate.doors.resp.connection import Connection
-from quorate.doors.resp.pubsub import SHARD_MARK, Subscribers
+from quorate.doors.resp.pubsub import Subscribers
 from quorate.doors.resp.table import NO_REPLY, Container, InMulti, NoReply, door_command
 from quorate.doors.resp.wire import DoorReply, Push, encode
-from quorate.store import Glob, ReplyError
+from quorate.store import SHARD_MARK, Glob, ReplyError
 
 # To translate them takes up to 8 µs a byte; other connections get their turn between two commands.
 _PATTERN_BYTES_MAX: Final = 8_192

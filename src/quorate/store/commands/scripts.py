@@ -1,0 +1,112 @@
+"""EVAL and SCRIPT. Every replica runs a script; the cache of scripts is replicated in the cluster's own database."""
+
+from typing import Final
+
+from quorate.store.command import command
+from quorate.store.commands.numbers import integer
+from quorate.store.limits import LOOKED_UP, SCRIPT_BYTES_MAX, SCRIPT_COUNT_MAX
+from quorate.store.lua.calls import Calls
+from quorate.store.lua.interpreter import Interpreter, sha1_hex
+from quorate.store.reply import OK, CommandError, Reply, printable
+from quorate.store.state.space import Space
+from quorate.store.state.values import List
+
+_PREFIX: Final = b"script:"
+# The names of all cached scripts, oldest first.
+_NAMES: Final = b"scripts"
+_START_ELEMENT_COUNT: Final = 20
+_FLAGS: Final = (b"", b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
+
+
+def _table(space: Space) -> Space:
+    system_db = space.store.limits.system_database
+    return space.store.spaces[-1 if system_db is None else system_db]
+
+
+def _interpreter(space: Space) -> Interpreter:
+    store = space.store
+    store.interpreter = store.interpreter or Interpreter(store)
+    return store.interpreter
+
+
+def _cached(space: Space, name: bytes) -> bytes | None:
+    entry = _table(space).find_as(_PREFIX + name.lower(), bytes) if len(name) == 40 else None
+    return None if entry is None else entry.value
+
+
+def _compile(space: Space, source: bytes) -> tuple[object, list[bytes]]:
+    """Return the compiled script and the flags from a first line such as `#!lua flags=no-writes`."""
+    flags: list[bytes] = []
+    if source.startswith(b"#!"):
+        engine, *options = source.partition(b"\n")[0].split()
+        if engine != b"#!lua":
+            raise CommandError("ERR", f"Unexpected engine in script shebang: {printable(engine)}")
+        for option in options:
+            if not option.startswith(b"flags="):
+                raise CommandError("ERR", f"Unknown lua shebang option: {printable(option)}")
+            flags += option.removeprefix(b"flags=").split(b",")
+        if unknown := [flag for flag in flags if flag not in _FLAGS]:
+            raise CommandError("ERR", f"Unexpected flag in script shebang: {printable(unknown[0])}")
+        source = b"--" + source
+    return _interpreter(space).compile(source), flags
+
+
+def _load(space: Space, source: bytes, *, keeps: bool) -> bytes:
+    """Check a script and return its name. The cost depends on the replicated cache, not on what this node compiled."""
+    if len(source) > SCRIPT_BYTES_MAX:
+        raise CommandError("TOOLARGE", f"a script may have at most {SCRIPT_BYTES_MAX} bytes, got {len(source)}")
+    name, table = sha1_hex(source), _table(space)
+    if _cached(space, name) is None:
+        space.store.spend(len(source))
+        _compile(space, source)
+        if keeps:
+            names = table.mutable(_NAMES, List)
+            names.append(name)
+            if len(names) > SCRIPT_COUNT_MAX:
+                table.delete(_PREFIX + names.popleft())
+            table.save(_NAMES, names)
+            table.put(_PREFIX + name, source)
+    return name
+
+
+@command("EVAL script numkeys [key …] [arg …]", -3, "write denyoom noscript movablekeys", count_at=2)
+@command("EVALSHA sha1 numkeys [key …] [arg …]", -3, "write denyoom noscript movablekeys", count_at=2)
+@command("EVAL_RO script numkeys [key …] [arg …]", -3, "readonly noscript movablekeys", count_at=2)
+@command("EVALSHA_RO sha1 numkeys [key …] [arg …]", -3, "readonly noscript movablekeys", count_at=2)
+def _eval(space: Space, args: list[bytes]) -> Reply:
+    key_count, is_readonly = integer(args[2]), args[0].endswith(b"_RO")
+    if not 0 <= key_count <= len(args) - 3:
+        problem = "negative" if key_count < 0 else "greater than number of args"
+        raise CommandError("ERR", f"Number of keys can't be {problem}")
+    if not space.store.is_querying:
+        space.store.admit()  # now, because nothing can be undone later
+    source = _cached(space, args[1]) if b"SHA" in args[0] else args[1]
+    if source is None:
+        raise CommandError("NOSCRIPT", "No matching script. Please use EVAL.")
+    space.store.spend(_START_ELEMENT_COUNT)
+    if b"SHA" not in args[0]:
+        _load(space, source, keeps=not is_readonly)
+    script, flags = _compile(space, source)
+    calls = Calls(space, is_readonly=is_readonly or b"no-writes" in flags)
+    return _interpreter(space).run(script, args[3 : 3 + key_count], args[3 + key_count :], calls)
+
+
+@command("SCRIPT LOAD script | EXISTS sha1 … | FLUSH [ASYNC | SYNC] | KILL", -2, "write denyoom noscript")
+def _script(space: Space, args: list[bytes]) -> Reply:
+    match [args[1].upper(), *args[2:]]:
+        case [b"LOAD", source]:
+            return _load(space, source, keeps=True)
+        case [b"EXISTS", _, *_]:
+            return [int(_cached(space, name) is not None) for name in args[2:]]
+        case [b"FLUSH", *mode] if b" ".join(mode).upper() in (b"", b"SYNC", b"ASYNC"):
+            table = _table(space)
+            names = table.value(_NAMES, List)
+            space.store.spend(LOOKED_UP * len(names))
+            for key in (*(_PREFIX + name for name in names), _NAMES):
+                table.delete(key)
+            return OK
+        case [b"KILL"]:
+            raise CommandError("NOTBUSY", "No scripts in execution right now.")
+    raise CommandError(
+        "ERR", f"unknown subcommand or wrong arguments for '{printable(args[1])}'; use LOAD, EXISTS, FLUSH or KILL"
+    )

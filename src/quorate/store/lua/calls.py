@@ -1,0 +1,143 @@
+"""The commands that a script calls, and Redis' rules for converting between replies and the values of a script."""
+
+from itertools import chain, count, takewhile
+from typing import Any, Final
+
+from quorate.store.command import COMMANDS, Command, keys_of
+from quorate.store.commands.numbers import INT_MAX, INT_MIN
+from quorate.store.lua.libraries import text
+from quorate.store.reply import (
+    OK,
+    PONG,
+    NilArray,
+    Pairs,
+    Reply,
+    ReplyError,
+    ReplySet,
+    SimpleString,
+    format_double,
+    printable,
+)
+from quorate.store.slots import place_of
+from quorate.store.state.space import Space
+
+SHARD_MARK: Final = b"\x00shard:"
+"""Distinguishes shard channels from other channels in published messages."""
+_WHOLE_DATABASE: Final = (b"KEYS", b"SCAN", b"RANDOMKEY", b"DBSIZE", b"FLUSHDB", b"FLUSHALL")
+
+
+class Calls:
+    """Runs the commands of one script."""
+
+    def __init__(self, space: Space, *, is_readonly: bool) -> None:
+        self._store = space.store
+        self._db = space.db
+        self._is_readonly = is_readonly
+
+    def run(self, values: tuple[Any, ...]) -> Reply:
+        """Return the reply to the arguments of `redis.call`."""
+        if not values:
+            return ReplyError("ERR", "Please specify at least one argument for this redis lib call")
+        if any(type(value) not in (bytes, int, float) for value in values):
+            return ReplyError("ERR", "Lua redis lib command arguments must be strings or integers")
+        args = [value if type(value) is bytes else b"%.17g" % value for value in values]
+        name = args[0] = args[0].upper()
+        spec, limits = COMMANDS.get(name), self._store.limits
+        if spec is None:
+            return self._run_port_command(args)
+        if "noscript" in spec.flags or name.startswith(b"QUORATE."):
+            return ReplyError("ERR", f"This Redis command is not allowed from script: {spec.name}")
+        if not spec.accepts(len(args)):
+            return ReplyError("ERR", "Wrong number of args calling Redis command from script")
+        if spec.is_write and self._is_readonly:
+            return ReplyError("ERR", "Write commands are not allowed from read-only scripts.")
+        if limits.group_count > 1 and (
+            name in _WHOLE_DATABASE
+            or any(place_of(key, limits.group_count) != limits.group_place for key in keys_of(spec, args))
+        ):
+            return ReplyError("ERR", "Script attempted to access a non local key; give all its keys the same {tag}")
+        if name == b"RANDOMKEY" or (name == b"SCAN" and args[1] != b"0"):
+            self._store.spend(self._store.spaces[self._db].count)  # they search among the keys
+        return self._store.run(Command(self._db, args))
+
+    def _run_port_command(self, args: list[bytes]) -> Reply:
+        store = self._store
+        match args:
+            case [b"TIME"]:
+                return [b"%d" % (store.horizon_ms // 1000), b"%d" % (store.horizon_ms % 1000 * 1000)]
+            case [b"PING"]:
+                return PONG
+            case [b"PING" | b"ECHO", message]:
+                return message
+            case [b"SELECT", number]:
+                db = int(number) if number.isdigit() and len(number) < 4 else len(store.spaces)
+                if db >= len(store.spaces) or db == store.limits.system_database:
+                    return ReplyError("ERR", "DB index is out of range")
+                self._db = db
+                return OK
+            case [b"PUBLISH" | b"SPUBLISH" as name, channel, message]:
+                if self._is_readonly:
+                    return ReplyError("ERR", "Write commands are not allowed from read-only scripts.")
+                if store.on_publish is not None:
+                    store.on_publish(channel if name == b"PUBLISH" else SHARD_MARK + channel, message)
+                return 0  # the number of subscribers differs between nodes
+        return ReplyError("ERR", f"Unknown Redis command called from script, or not allowed: {printable(args[0])}")
+
+
+def from_reply(reply: Reply, protocol: int) -> Any:
+    """Return the value that a script sees for a reply, in the RESP version that it chose."""
+    is_flat = protocol == 2
+    match reply:
+        case bytes() | int():
+            return reply
+        case None | NilArray():
+            return False if is_flat else None
+        case list():
+            return [from_reply(item, protocol) for item in reply]
+        case SimpleString():
+            return {b"ok": reply.text}
+        case ReplyError():
+            return {b"err": str(reply)}
+        case float():
+            return format_double(reply) if is_flat else {b"double": reply}
+        case ReplySet():
+            return reply.items if is_flat else {b"set": dict.fromkeys(reply.items, True)}
+    pairs = reply.items() if isinstance(reply, dict) else reply.items
+    items = [[from_reply(key, protocol), from_reply(value, protocol)] for key, value in pairs]
+    if is_flat:
+        return list(chain.from_iterable(items))
+    return items if isinstance(reply, Pairs) else {b"map": dict(items)}
+
+
+def to_reply(value: Any, protocol: int) -> Reply:
+    """Return the reply for the result of a script."""
+    match value:
+        case bytes():
+            return value
+        case bool():
+            return value if protocol == 3 else (1 if value else None)
+        case int() | float():
+            return int(value) if INT_MIN <= value <= INT_MAX else INT_MIN
+        case {b"err": bytes(message)}:
+            return error_of(message)
+        case {b"ok": bytes(status)}:
+            return SimpleString(_line(status))
+        case {b"double": int(number) | float(number)}:
+            return float(number)
+        case {b"map": dict(table)}:
+            return {to_reply(key, protocol): to_reply(item, protocol) for key, item in table.items()}
+        case {b"set": dict(table)}:
+            return ReplySet([text(member) for member in table])
+        case dict():
+            return [to_reply(value[index], protocol) for index in takewhile(value.__contains__, count(1))]
+    return None
+
+
+def error_of(message: bytes) -> ReplyError:
+    """Return the error whose code is the first word of a message; ERR if it has only one word."""
+    code, _, rest = _line(message).removeprefix("-").strip().partition(" ")
+    return ReplyError(code, rest) if rest else ReplyError("ERR", code)
+
+
+def _line(message: bytes) -> str:
+    return message[:1000].decode("utf-8", "replace").replace("\r", " ").replace("\n", " ")
