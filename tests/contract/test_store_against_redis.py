@@ -1,10 +1,12 @@
 """Claims about the store's fidelity: the same commands get the same replies from it and from Redis 7.0."""
 
+import asyncio
 import random
+import re
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Self
 
@@ -14,6 +16,7 @@ from quorate.kernel import LogIndex
 from quorate.lab.processes.programs import NotInstalled, program
 from quorate.store import (
     Command,
+    KeyedRows,
     KeyValueStore,
     MemoryBase,
     NilArray,
@@ -117,6 +120,8 @@ def shaped(reply: object, protocol: int) -> object:
             return ("null",)
         case NilArray():
             return ("null",) if protocol == 3 else ("null array",)
+        case KeyedRows() if protocol == 3:
+            return shaped(dict(reply), protocol)
         case list():
             return ("array", [shaped(item, protocol) for item in reply])
         case ReplySet():
@@ -140,10 +145,18 @@ UNORDERED = {b"SMEMBERS", b"SINTER", b"SUNION", b"SDIFF", b"HKEYS", b"HVALS", b"
 PAIRED = {b"HGETALL", b"HRANDFIELD", b"HSCAN", b"ZRANDMEMBER"}
 
 
+def timeless(shape: object, name: bytes) -> str:
+    """Forget times and the size of Redis' tree in reports about streams."""
+    text = re.sub(r"(idle|radix-tree-nodes)'\), \('int', b'\d+|'int', b'\d{13}'", r"\1", repr(shape))
+    return re.sub(r"\d+'\), \('int'", "", text) if name == b"XPENDING" else text
+
+
 def normal(args: list[bytes], shape: object) -> object:
     """Forget the order of what has none."""
     assert isinstance(shape, tuple)
     name = args[0]
+    if name in (b"XINFO", b"XPENDING"):
+        return timeless(shape, name)
     if name == b"OBJECT" and shape[1:] in (
         (b"int",),
         (b"embstr",),
@@ -441,6 +454,53 @@ def sorting(rng: random.Random, one: Choose) -> list[bytes]:
     )
 
 
+def streams(rng: random.Random, one: Choose) -> list[bytes]:
+    """Mostly valid commands on one stream, so that groups get pending entries; some with a wrong or missing word."""
+
+    def pick(*texts: str) -> str:
+        return rng.choice(texts)
+
+    def entry() -> str:
+        return f"5-{int(rng.expovariate(0.08))}"
+
+    def bound(end: str) -> str:
+        return pick(end, end, entry(), "(" + entry(), "5", "(0-0", "(5")
+
+    key, group, consumer, count = pick(*"aaaaab"), pick(*"gggh"), pick(*"uvw"), pick("", "COUNT 1", "COUNT 3")
+    trim = pick("MAXLEN 9", "MAXLEN = 5", "MAXLEN ~ 2", "MAXLEN ~ 0 LIMIT 3", f"MINID {entry()}", "MINID 1 LIMIT 1")
+    claim = f"{key} {group} {consumer} {pick('0', '0', '500000')}"
+    option = pick("", "FORCE", "JUSTID", "IDLE 900000", "RETRYCOUNT 7 FORCE", f"LASTID {entry()}", "TIME 5")
+    rare = pick(
+        f"DEL {key}", "SET b x", "COPY a b REPLACE", "RENAME b a", "TYPE a", "OBJECT ENCODING a", "SORT a", "ZUNION 1 a",
+        f"XGROUP DESTROY {key} {group}", f"XADD b {2**64 - 1}-{2**64 - 1} f v", f"XADD b 4-{2**64 - 1} f v",
+        f"XSETID {key} {entry()} {pick('', 'ENTRIESADDED 3', 'ENTRIESADDED 90', 'MAXDELETEDID ' + entry())}",
+    )  # fmt: skip
+    args = pick(
+        *[f"XADD {key} 5-* f {entry()}"] * 4,
+        f"XADD {key} {pick('', 'NOMKSTREAM', trim)} {pick(entry(), '5-*', '0-0', '0-*')} f v g w",
+        pick(f"XTRIM {key} {trim}", f"XLEN {key}"),
+        f"XDEL {key} {entry()} {entry()}",
+        f"XRANGE {key} {bound('-')} {bound('+')} {count}",
+        f"XREVRANGE {key} {bound('+')} {bound('-')} {count}",
+        f"XREAD {count} STREAMS a b {entry()} {pick('0', '$')}",
+        f"XGROUP CREATE {key} {group} {pick('0', '$', entry())} {pick('', 'MKSTREAM', 'ENTRIESREAD 2')}",
+        f"XGROUP {pick('CREATECONSUMER', 'DELCONSUMER')} {key} {group} {consumer}",
+        pick(rare, f"XGROUP SETID {key} {group} {pick('0', '$', entry())} {pick('', 'ENTRIESREAD 2')}"),
+        *[f"XREADGROUP GROUP {group} {consumer} {count} {pick('', '', 'NOACK')} STREAMS {key} >"] * 2,
+        f"XREADGROUP GROUP {group} {consumer} {count} STREAMS {pick('a', 'a', 'b a >')} {pick('0', entry())}",
+        f"XACK {key} {group} {entry()} {entry()}",
+        f"XCLAIM {claim} {' '.join(sorted({entry(), entry()}))} {option}",
+        f"XAUTOCLAIM {claim} {bound('-')} {count} {pick('', 'JUSTID')}",
+        f"XPENDING {key} {group} {pick('', 'IDLE 500000')} {bound('-')} {bound('+')} 3 {pick('', consumer)}",
+        pick(f"XPENDING {key} {group}", f"XINFO CONSUMERS {key} {group}", f"XINFO GROUPS {key}", f"XINFO STREAM {key}"),
+        f"XINFO STREAM {key} FULL {count}",
+    ).encode().split()  # fmt: skip
+    if args[0].startswith(b"X") and rng.random() < 0.15:
+        position = rng.randrange(1, len(args))
+        args[position : position + 1] = one([b"", b"x", b"-1", b"0", b"+", b"$", b">"]).split()
+    return args
+
+
 def mixed(rng: random.Random, one: Choose) -> list[bytes]:
     made = rng.choice([strings, keys, hashes, sets, lists, sorted_sets])(rng, one)
     if rng.random() < 0.05:
@@ -451,28 +511,66 @@ def mixed(rng: random.Random, one: Choose) -> list[bytes]:
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize(
-    "make", [strings, keys, hashes, sets, lists, sorted_sets, sorting, mixed], ids=lambda make: make.__name__
+    "make", [strings, keys, hashes, sets, lists, sorted_sets, sorting, streams, mixed], ids=lambda make: make.__name__
 )
 def test_the_same_commands_get_the_same_replies(
     redis: Path, make: Callable[[random.Random, Choose], list[bytes]], protocol: int
 ) -> None:
     """Random commands over few keys, of one type and of all, errors included word for word."""
     with Peer(redis, protocol) as peer:
-        for seed in range(8):
+        for seed in range(24 if make is streams else 8):
             run(peer, make, seed, protocol)
 
 
-def run(peer: Peer, make: Callable[[random.Random, Choose], list[bytes]], seed: int, protocol: int) -> None:
+def run(
+    peer: Peer,
+    make: Callable[[random.Random, Choose], list[bytes]],
+    seed: int,
+    protocol: int,
+    first: Sequence[list[bytes]] = (),
+) -> None:
     """Give both sides one sequence; stop at the first difference."""
     rng = random.Random(seed)
     store = KeyValueStore(MemoryBase())
     peer.call([b"FLUSHALL"])
     history: list[list[bytes]] = []
-    for index in range(1, 250):
-        args = make(rng, rng.choice)
+    for index in range(1, len(first) + 250):
+        args = first[index - 1] if index <= len(first) else make(rng, rng.choice)
         history.append(args)
         theirs = normal(args, peer.call(args))
         wall_ms = time.time_ns() // 1_000_000
         (reply,) = store.apply(LogIndex(index), wall_ms, [Command(0, args)])
         ours = normal(args, shaped(reply, protocol))
         assert ours == theirs, f"seed {seed}: " + "\n".join(map(repr, history[-8:]))
+
+
+@pytest.mark.slow
+def test_streams_of_several_blocks_get_the_same_replies(redis: Path) -> None:
+    """Trimming with `~` shows where blocks end."""
+    with Peer(redis, 2) as peer:
+        for seed in range(4):
+            run(peer, long_streams, seed, 2, [[b"XADD", b"a", b"5-*", b"f", b"v"]] * 750)
+
+
+def long_streams(rng: random.Random, one: Choose) -> list[bytes]:
+    low, high = (b"5-%d" % number for number in sorted(rng.sample(range(800), 2)))
+    bound = one([b"MAXLEN %%b %d" % rng.randrange(200, 2_000), b"MINID %%b 5-%d" % rng.expovariate(0.01)])
+    lines = [b"XTRIM a " + bound % b"=", b"XTRIM a " + bound % b"~" + one([b"", b" LIMIT 150"]), b"XDEL a " + low]
+    lines += [b"XRANGE a %b (%b" % (low, high), b"XREVRANGE a %b %b COUNT 120" % (high, low)]
+    return one([*lines, b"XADD a 5-* f v", b"XINFO STREAM a"]).split()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+def test_streams_are_the_same_after_a_restart_at_any_time(seed: int) -> None:
+    """A command that does not record its change would leave the restarted store behind."""
+
+    async def compare() -> None:
+        rng, steady, restarted = random.Random(seed), KeyValueStore(MemoryBase()), KeyValueStore(MemoryBase())
+        for index in range(1, 500):
+            commands = [Command(0, b"XINFO STREAM a FULL COUNT 0".split()), Command(0, streams(rng, rng.choice))]
+            assert steady.apply(LogIndex(index), index, commands) == restarted.apply(LogIndex(index), index, commands)
+            await restarted.checkpoint()
+            restarted.reload()
+
+    asyncio.run(compare())

@@ -13,6 +13,7 @@ from quorate.store import (
     Backend,
     Change,
     Command,
+    KeyedRows,
     NilArray,
     Pairs,
     ReplyError,
@@ -36,6 +37,8 @@ def plain(reply: Any) -> Any:
             return [list(pair) for pair in items]
         case NilArray():
             return None
+        case KeyedRows():
+            return dict(map(plain, reply))
         case list():
             return [plain(item) for item in reply]
         case dict():

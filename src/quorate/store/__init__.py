@@ -15,6 +15,7 @@ from quorate.store.backend import (
 )
 from quorate.store.caller import Answer, Caller
 from quorate.store.command import BATCHES, COMMANDS, Batch, Command, CommandSpec, find, keys_of
+from quorate.store.commands.stream_arguments import StreamRead, stream_read
 from quorate.store.commands.tenures import GRANTED_PREFIX, all_tenures
 from quorate.store.commands.transactions import Hold, Watch, named_keys, needs_space, transaction, transaction_parts
 from quorate.store.glob import Glob
@@ -27,6 +28,7 @@ from quorate.store.reply import (
     OK,
     PONG,
     QUEUED,
+    KeyedRows,
     NeedsLog,
     NilArray,
     Pairs,
@@ -68,6 +70,7 @@ __all__ = [
     "Glob",
     "Hold",
     "KeyValueStore",
+    "KeyedRows",
     "KeyspaceInfo",
     "Limits",
     "LocalBackend",
@@ -82,6 +85,7 @@ __all__ = [
     "ReplyError",
     "ReplySet",
     "SimpleString",
+    "StreamRead",
     "Watch",
     "all_tenures",
     "find",
@@ -96,6 +100,7 @@ __all__ = [
     "prefix_end",
     "queue_messages",
     "slot_of",
+    "stream_read",
     "transaction",
     "transaction_parts",
     "unknown_command",

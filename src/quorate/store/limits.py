@@ -42,6 +42,9 @@ class Limits:
     value_bytes_max: int = 1536 * 1024
     # Elements of one collection. A collection is written as a whole, so this bounds the longest step of a checkpoint.
     element_count_max: int = 250_000
+    # Bytes of the entries of one stream / its pending entries, consumers and groups. They bound that step too.
+    stream_bytes_max: int = 32 * 1024 * 1024
+    stream_record_count_max: int = 100_000
     # Total cost of one command or transaction (see above), so that it blocks the node for at most about 50 ms. Must be
     # the same on all replicas, because it decides which commands are refused.
     command_element_count_max: int = 250_000

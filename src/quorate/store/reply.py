@@ -11,6 +11,7 @@ list             array                      array
 dict             flat array                 map
 ReplySet         array                      set
 Pairs            flat array                 array of two-element arrays
+KeyedRows        array of [key, value]      map
 SimpleString     simple string              simple string
 ReplyError       error                      error
 """
@@ -51,6 +52,12 @@ class Pairs(msgspec.Struct, frozen=True):
     """Pairs such as member and score; flat in RESP2, nested in RESP3."""
 
     items: list[tuple[bytes, "bytes | float"]]
+
+
+class KeyedRows(list["Reply"]):
+    """Rows of the form [key, value], as XREAD returns them; a map in RESP3."""
+
+    __slots__ = ()
 
 
 class NilArray(Enum):

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from quorate.doors.resp.wire import encode
 from quorate.kernel import milliseconds, seconds
 from quorate.store import Command, ReplyError
 
@@ -84,6 +85,69 @@ def test_the_next_client_is_served_when_the_first_ends_as_the_push_arrives(desk,
         desk.ask(writer, f"CLIENT UNBLOCK {first[0].id}")
     settle(desk)
     assert second[1].take() == popped(b"a", b"1")
+
+
+@pytest.mark.parametrize("end", ["reset", "closed", "evicted", "leader change"])
+@pytest.mark.parametrize("line", ["BLPOP a 0", "BRPOP a 0", "BLMPOP 0 1 a right COUNT 2", "BZMPOP 0 1 z MIN COUNT 2"])
+def test_elements_taken_for_a_client_that_has_gone_are_put_back(desk, line, end):
+    ((connection, _),) = waiting(desk, line)
+    writer, reads = desk.connect(), ("LRANGE a 0 -1", "ZRANGE z 0 -1 WITHSCORES")
+    desk.ask(writer, "RPUSH a 1 2 3", "ZADD z 0.1 x -inf y")
+    before = desk.ask(writer, *reads)
+    desk.clock.advance(0)
+    if end == "closed":
+        connection.eof_received()
+    elif end == "evicted":
+        connection.end(ReplyError("ERR", "too much memory"))
+    else:
+        connection.connection_lost(None)
+    assert desk.ask(writer, *reads) != before
+    if end == "leader change":
+        desk.clock.advance(0)
+        desk.backend.pending.popleft()[2].complete(ReplyError("NOTLEADER", "nothing was done"))
+        desk.clock.advance(seconds(1))
+    settle(desk)
+    assert desk.ask(writer, *reads) == before
+
+
+def entry(key, number):
+    return encode([[key, [[b"%d-0" % number, [b"f", b"v"]]]]], 2)
+
+
+def test_all_readers_of_a_stream_get_a_new_entry_and_one_of_each_group(desk):
+    writer = desk.connect()
+    desk.ask(writer, "XADD s 1 f v", "XGROUP CREATE s g $", "XGROUP CREATE s h $")
+    reads = [f"xread BLOCK 0 STREAMS {streams}" for streams in ("s 3", "s $", "other s $ 1")]
+    clients = waiting(desk, *reads, *(f"XREADGROUP GROUP {group} c COUNT 1 BLOCK 0 STREAMS s >" for group in "ghggg"))
+    for lines, numbers in (
+        (["XADD s 2 f v"], [0, 2, 2, 2, 2, 0, 0, 0]),
+        (["XADD s 3 f v", "XADD s 4 f v"], [4, 0, 0, 0, 0, 3, 4, 0]),
+    ):
+        send(writer, *lines)
+        settle(desk)
+        assert [client[1].take() for client in clients] == [entry(b"s", one) if one else b"" for one in numbers]
+
+
+@pytest.mark.parametrize(
+    ("line", "code"), [("DEL s", b"-NOGROUP"), ("XGROUP DESTROY s g", b"-NOGROUP"), ("SET s x", b"-WRONGTYPE")]
+)
+def test_a_consumer_stops_waiting_when_its_group_is_gone_and_a_plain_reader_does_not(desk, line, code):
+    desk.ask(desk.connect(), "XGROUP CREATE s g $ MKSTREAM")
+    consumer, reader = waiting(desk, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "XREAD BLOCK 1000 STREAMS s $")
+    send(desk.connect(), line)
+    settle(desk)
+    assert consumer[1].take().startswith(code) and reader[1].take() == b""
+    desk.clock.advance(seconds(1))
+    assert reader[1].take() == b"*-1\r\n"
+
+
+def test_a_read_of_a_stream_does_not_wait_in_a_transaction_or_for_existing_entries(desk):
+    client = desk.connect()
+    assert desk.ask(client, "MULTI", "XREAD BLOCK 0 STREAMS s $", "EXEC").endswith(b"*1\r\n*-1\r\n")
+    assert desk.ask(client, "XADD s 1 f v", "XREAD BLOCK 0 STREAMS s 0").endswith(entry(b"s", 1))
+    assert desk.ask(client, "XREAD BLOCK 0 STREAMS s x").startswith(b"-ERR Invalid stream ID")
+    desk.ask(client, "HELLO 3")
+    assert desk.ask(client, "XREAD BLOCK 0 STREAMS s 0").startswith(b"%1\r\n$1\r\ns\r\n*1")
 
 
 def test_a_client_tries_again_when_the_leader_changes(desk):

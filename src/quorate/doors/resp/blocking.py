@@ -1,4 +1,4 @@
-"""Blocking commands: BLPOP and its variants.
+"""Blocking commands: BLPOP and its variants, XREAD and XREADGROUP.
 
 Invariant: no client of this node keeps waiting while an element is available on this node.
 
@@ -10,59 +10,50 @@ forgotten when a client times out, disconnects, or is served from another key in
 Clients of one node are served first come, first served. There is no order between the clients of different nodes.
 """
 
+import logging
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, TypeAlias, cast
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, cast
 
 from quorate.doors.resp.table import NO_REPLY, NoReply
+from quorate.doors.resp.waiters import XREADY, QueueKey, StreamWaiter, Waiter
 from quorate.doors.resp.wire import DoorReply
-from quorate.env import Clock, Timer
-from quorate.kernel import Duration
-from quorate.store import NIL_ARRAY, Answer, Backend, Change, Command, Reply, ReplyError
+from quorate.env import Clock
+from quorate.kernel import Duration, milliseconds
+from quorate.store import COMMANDS, NIL_ARRAY, Answer, Backend, Change, Command, Reply, ReplyError
 
 if TYPE_CHECKING:
     from quorate.doors.resp.connection import Connection
+
+log = logging.getLogger("quorate.resp")
 
 _UNBLOCKED: Final = ReplyError("UNBLOCKED", "client unblocked via CLIENT UNBLOCK")
 _NO_LEADER: Final = ReplyError(
     "UNBLOCKED", "this node has had no leader for 5 seconds: it was removed, or it cannot reach a majority"
 )
-_COUNTS: Final = (b"LLEN", b"ZCARD")
+_COUNTS: Final = (b"LLEN", b"ZCARD", XREADY)
+# Errors after which a command certainly was not applied, and may succeed later.
+_TEMPORARY_CODES: Final = ("NOTLEADER", "UNREACHABLE", "OVERLOADED", "DISKFULL")
+_PUT_BACK_COUNT_MAX: Final = 50
 _END_OF_TURN: Final = Duration(0)
-
-QueueKey: TypeAlias = tuple[int, bytes, bytes]
-"""Identifies a queue: the database, the command that counts the elements (LLEN or ZCARD), and the key."""
 
 
 @dataclass(slots=True, eq=False)
-class Waiter:
-    """One blocking command of one client."""
+class _Attempt:
+    """Passes the reply to a write on to a waiting client, and sees it even if that client has disconnected."""
 
-    # Holds its other requests while it waits.
-    connection: "Connection"
-    # The keys to take an element from.
-    keys: list[bytes]
-    # LLEN or ZCARD, to count the elements of a key.
-    count: bytes
-    # Returns the non-blocking command that takes an element from the first non-empty key.
-    take: Callable[[list[bytes]], list[bytes]]
-    # Converts its reply to the reply of the blocking command.
-    reshape: Callable[[Reply], DoorReply]
-    # The reply after a timeout.
-    nothing: Reply
-    # The list that the element is moved to, if any.
-    target: bytes | None = None
-    # The keys of the attempt in progress; empty between attempts.
-    tried_keys: list[bytes] = field(default_factory=list)
-    has_tried: bool = False
-    # Set if the command must end after the attempt in progress: the reply if that attempt finds nothing.
-    last_reply: tuple[DoorReply] | None = None
-    timer: Timer | None = None
+    waiter: Waiter
+    put_back: Callable[[Command], None]
+    defers_reads = False
 
-    @property
-    def queue_keys(self) -> list[QueueKey]:
-        """The queues that it joins."""
-        return [(self.connection.db, self.count, key) for key in self.keys]
+    def complete(self, reply: Reply | Command) -> None:
+        waiter = self.waiter
+        if waiter.has_left and waiter.undo is not None and isinstance(reply, list):
+            self.put_back(Command(waiter.connection.db, waiter.undo(reply)))
+        waiter.connection.complete(reply)
+
+    def flush(self) -> None:
+        self.waiter.connection.flush()
 
 
 class Blocking:
@@ -89,7 +80,7 @@ class Blocking:
             waiter: a new waiter.
             timeout: how long to wait; 0: forever.
         """
-        is_first = not any(queue_key in self._queues for queue_key in waiter.queue_keys)
+        is_first = waiter.count == XREADY or not any(queue_key in self._queues for queue_key in waiter.queue_keys)
         # Watch for changes before the first attempt, so that none is missed in between.
         if not self._by_connection:
             self._backend.watch(self._on_change)
@@ -120,10 +111,23 @@ class Blocking:
             self._end(waiter, _NO_LEADER)
 
     def leave(self, connection: "Connection") -> None:
-        """Remove a disconnected client. An element taken by its attempt in progress is lost, as in Redis."""
+        """Remove a disconnected client. An element taken by its attempt in progress is put back."""
         waiter = self._by_connection.get(connection)
         if waiter is not None:
+            waiter.has_left = True
             self._remove(waiter)
+
+    def _put_back(self, command: Command, failure_count: int = 0) -> None:
+        def check() -> None:
+            if not isinstance(answer.reply, ReplyError):
+                return
+            if answer.reply.code in _TEMPORARY_CODES and failure_count < _PUT_BACK_COUNT_MAX:
+                self._put_back(command, failure_count + 1)
+            else:
+                log.warning("an element of %r for a disconnected client may be lost: %s", command.args[1], answer.reply)
+
+        answer = Answer(check)
+        self._clock.call_after(milliseconds(50 * failure_count), lambda: self._backend.write(command, answer))
 
     def look_at_all(self) -> None:
         """Check all queues again, because changes may have been missed."""
@@ -134,7 +138,10 @@ class Blocking:
         waiter.has_tried = True
 
         def settle(reply: Reply) -> "DoorReply | NoReply":
+            if waiter.has_left:
+                return NO_REPLY
             waiter.tried_keys = []
+            reply = waiter.read(reply)
             if not self._keeps_waiting(waiter, reply, is_first=is_first):
                 answer = reply if isinstance(reply, ReplyError) else waiter.reshape(reply)
             elif waiter.last_reply is not None:
@@ -145,9 +152,14 @@ class Blocking:
             self._remove(waiter)
             return answer
 
-        is_begun = waiter.connection.pipeline.begin(is_write=True, hook=settle)
+        command = Command(waiter.connection.db, waiter.take(keys))
+        is_write = COMMANDS[command.args[0]].is_write
+        is_begun = waiter.connection.pipeline.begin(is_write, hook=settle)
         assert is_begun, "a waiting client has no other request in progress"
-        self._backend.write(Command(waiter.connection.db, waiter.take(keys)), waiter.connection)
+        if is_write:
+            self._backend.write(command, _Attempt(waiter, self._put_back))
+        else:
+            self._backend.read(command, waiter.connection)
 
     def _keeps_waiting(self, waiter: Waiter, reply: Reply, *, is_first: bool) -> bool:
         """Return whether a client keeps waiting after this reply to an attempt."""
@@ -155,7 +167,7 @@ class Blocking:
             return True
         if is_first or not isinstance(reply, ReplyError):
             return False
-        if reply.code == "WRONGTYPE":
+        if reply.code == "WRONGTYPE" and waiter.count != XREADY:
             # It is not an error if a key gets another type while a client waits, but a target of another type is.
             return waiter.target is None or not isinstance(
                 self._ask(waiter.connection.db, b"LLEN", waiter.target), ReplyError
@@ -195,8 +207,8 @@ class Blocking:
 
     def _on_change(self, change: Change) -> None:
         """Record a change. Called while the node applies it, when the store must not be accessed."""
-        if change.kind == "put":
-            self._schedule_check((change.db, count, change.key) for count in _COUNTS)
+        counts = _COUNTS if change.kind == "put" else (XREADY,)
+        self._schedule_check((change.db, count, change.key) for count in counts)
 
     def _schedule_check(self, queue_keys: Iterable[QueueKey]) -> None:
         """Serve the clients in these queues at the end of this event loop iteration."""
@@ -209,7 +221,21 @@ class Blocking:
     def _serve_due(self) -> None:
         due, self._due = self._due, {}
         for queue_key in due:
-            self._serve(queue_key)
+            (self._serve_readers if queue_key[1] == XREADY else self._serve)(queue_key)
+
+    def _serve_readers(self, queue_key: QueueKey) -> None:
+        """Start an attempt for each reader of a stream that has new entries; of a group, only for the first one."""
+        key = queue_key[2]
+        is_ready: dict[tuple[bytes, bytes], bool] = {}
+        for waiter in cast("list[StreamWaiter]", list(self._queues.get(queue_key, ()))):
+            position = (waiter.ids[key], waiter.group or b"")
+            if not waiter.tried_keys:
+                if position not in is_ready:
+                    is_ready[position] = self._ask(*queue_key, *position) == 1
+                if is_ready[position]:
+                    self._try(waiter, waiter.keys)
+            if waiter.group is not None:
+                is_ready[position] = False
 
     def _serve(self, queue_key: QueueKey) -> None:
         """Start one attempt per available element, in order of arrival."""
@@ -228,8 +254,8 @@ class Blocking:
         for waiter in chosen:
             self._try(waiter, [key])
 
-    def _ask(self, db: int, count: bytes, key: bytes) -> Reply:
+    def _ask(self, db: int, count: bytes, key: bytes, *args: bytes) -> Reply:
         """Return the number of elements of a key on this node, or an error if the key has another type."""
         answer = Answer()
-        self._backend.read_local(Command(db, [count, key]), answer)
+        self._backend.read_local(Command(db, [count, key, *args]), answer)
         return cast("Reply", answer.reply)  # a local read is answered before the call returns

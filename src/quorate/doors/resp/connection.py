@@ -392,7 +392,7 @@ class Connection(asyncio.Protocol):
     def _is_idle(self) -> bool:
         """Whether all requests are answered, or only a blocking command is left, which may wait forever."""
         if self.is_waiting:
-            return self.pipeline.count == 0
+            return self.pipeline.count == 0 or self._is_half_closed
         return not (self.pipeline.count or self._backlog or self._is_unread or self.output.unsent)
 
     def _set_reading(self) -> None:

@@ -4,7 +4,9 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.doors.resp.parser import Request, size_bytes
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, DoorCommand, InMulti, find_command
-from quorate.store import COMMANDS, QUEUED, Command, CommandSpec, ReplyError, leaderless, unknown_command
+from quorate.doors.resp.waiters import StreamWaiter
+from quorate.kernel import milliseconds
+from quorate.store import COMMANDS, QUEUED, Command, CommandSpec, ReplyError, leaderless, stream_read, unknown_command
 
 if TYPE_CHECKING:
     from quorate.doors.resp.connection import Connection
@@ -13,6 +15,7 @@ if TYPE_CHECKING:
 _NOAUTH: Final = ReplyError("NOAUTH", "Authentication required.")
 # Sent by a browser when a web page makes it connect to this port. The connection is closed without a reply.
 _WEB_WORDS: Final = (b"POST", b"HOST:")
+_BLOCK_MS_MAX: Final = 10**12
 
 
 def take(connection: "Connection", request: Request, spec: CommandSpec | None) -> bool:
@@ -134,6 +137,12 @@ def _begin(connection: "Connection", request: Request, spec: CommandSpec) -> boo
         return True
     if connection.server.is_paused(is_write=spec.is_write):
         return False
+    if "blocking" in spec.flags and (read := stream_read(request)) and read.block_ms is not None:
+        if connection.pipeline.count > 0:
+            return False
+        timeout = milliseconds(min(read.block_ms, _BLOCK_MS_MAX))
+        connection.server.blocking.begin(StreamWaiter(connection, request, read), timeout)
+        return True
     session = connection.session
     if session is not None and session.levels and spec.upper_name not in leaderless.WRAPPERS:
         levels = [part for level in session.levels.items() for part in level]

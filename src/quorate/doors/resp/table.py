@@ -60,9 +60,12 @@ DOOR_COMMANDS: dict[bytes, DoorCommand] = {}
 """Commands that the server executes itself, by upper-case name. Filled when the modules in `commands` are imported."""
 
 STORE_COMMANDS: Final[dict[bytes, CommandSpec]] = {
-    name: spec for spec in COMMANDS.values() for name in (spec.upper_name, spec.upper_name.lower())
+    name: spec
+    for spec in COMMANDS.values()
+    if "blocking" not in spec.flags
+    for name in (spec.upper_name, spec.upper_name.lower())
 }
-"""The store commands by name, in upper and lower case; names in mixed case take a slower lookup."""
+"""The store commands that never wait, by name in upper and lower case; names in mixed case take a slower lookup."""
 
 
 def find_command(name: bytes) -> CommandSpec | None:

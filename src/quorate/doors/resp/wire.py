@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from quorate.store import OK, NilArray, Pairs, Reply, ReplyError, ReplySet, SimpleString, format_double
+from quorate.store import OK, KeyedRows, NilArray, Pairs, Reply, ReplyError, ReplySet, SimpleString, format_double
 
 RESP2: Final = 2
 RESP3: Final = 3
@@ -142,6 +142,9 @@ ARRAYS: Final[dict[type, Callable[[Any, int], tuple[bytes, Sequence[Any]]]]] = {
         reply.items,
     ),
     Pairs: _open_pairs,
+    KeyedRows: lambda reply, protocol: (
+        (b"*%d\r\n" % len(reply), reply) if protocol == RESP2 else _open_dict(dict(reply), protocol)
+    ),
 }
 """Reply types with a variable number of items, each with a function that returns header and items."""
 

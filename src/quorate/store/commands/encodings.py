@@ -6,6 +6,7 @@ The actual storage is independent of it. Some clients and test suites need the r
 from typing import Final
 
 from quorate.store.commands.numbers import INT_MAX, INT_MIN, is_integer
+from quorate.store.state.streams import Stream
 from quorate.store.state.values import Hash, List, Set, SortedSet, Value
 
 _EMBEDDED_BYTES_MAX: Final = 44
@@ -30,6 +31,8 @@ def encoding_of(value: Value) -> bytes:
             return b"embstr" if len(value) <= _EMBEDDED_BYTES_MAX else b"raw"
         case List():
             return b"quicklist"
+        case Stream():
+            return b"stream"
         case Set():
             is_small = len(value) <= _INTSET_COUNT_MAX and all(_is_number(member) for member in value)
             return b"intset" if is_small else b"hashtable"

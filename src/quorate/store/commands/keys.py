@@ -11,6 +11,7 @@ from quorate.store.limits import LOOKED_UP, ORDERED
 from quorate.store.reply import OK, CommandError, Reply, ReplyError, SimpleString, printable, wrong_arity
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end, random_key
 from quorate.store.state.space import Space
+from quorate.store.state.streams import Stream
 from quorate.store.state.values import KINDS, copy_value, decode_entry
 
 # Number of keys between two checks of the cost limit.
@@ -81,7 +82,9 @@ def _copy(space: Space, args: list[bytes]) -> Reply:
     entry = space.find(args[1])
     if entry is None or (not replaces and target.find(args[2]) is not None):
         return 0
-    if not isinstance(entry.value, bytes):
+    if isinstance(entry.value, Stream):
+        space.store.spend(ORDERED * (len(entry.value.blocks) + entry.value.record_count))
+    elif not isinstance(entry.value, bytes):
         space.store.spend(LOOKED_UP * len(entry.value))
     target.put(args[2], copy_value(entry.value), entry.expires_ms)
     return 1

@@ -10,10 +10,10 @@ from typing import Any, Final
 import msgspec
 
 from quorate.kernel import Codec, Malformed, errors
-from quorate.store.reply import NIL_ARRAY, NilArray, Pairs, Reply, ReplyError, ReplySet, SimpleString
+from quorate.store.reply import NIL_ARRAY, KeyedRows, NilArray, Pairs, Reply, ReplyError, ReplySet, SimpleString
 
 FORMAT: Final = 1
-_LIST, _MAP, _SET, _PAIRS, _SIMPLE, _ERROR, _NIL_ARRAY = range(7)
+_LIST, _MAP, _SET, _PAIRS, _SIMPLE, _ERROR, _NIL_ARRAY, _KEYED_ROWS = range(8)
 
 
 class Meta(msgspec.Struct, array_like=True):
@@ -66,7 +66,7 @@ def pack_reply(reply: Reply) -> Any:
         case None | bytes() | int() | float():
             return reply
         case list():
-            return [_LIST, [pack_reply(item) for item in reply]]
+            return [_KEYED_ROWS if isinstance(reply, KeyedRows) else _LIST, [pack_reply(item) for item in reply]]
         case dict():
             return [_MAP, [pack_reply(part) for pair in reply.items() for part in pair]]
         case ReplySet():
@@ -111,5 +111,7 @@ def unpack_reply(packed: Any) -> Reply:
             return ReplyError(*body)
         case 6:
             return NIL_ARRAY
+        case 7:
+            return KeyedRows(map(unpack_reply, body))
         case _:
             raise errors.Corrupt(f"a session reply has the unknown type tag {tag!r}")

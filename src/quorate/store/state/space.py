@@ -114,9 +114,9 @@ class Space:
         """Record that a value from `mutable` was modified; remove the key if the value is empty."""
         entry = self.table.get(key)
         if entry is None:
-            if len(value):
+            if value:
                 self.put(key, value)
-        elif len(value):
+        elif value:
             entry.version = self.store.revision + 1
             self.note_change(key, "put")
         else:

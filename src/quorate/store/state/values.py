@@ -2,7 +2,8 @@
 
 Storage format: type and format version (1 byte: high nibble version, currently 1; low nibble type), expiry in ms since
 1970 (8 bytes, 0: never), version of the key (8 bytes), all big endian. Then the payload: the bytes of a string, or a
-flat MessagePack list (hash: field, value, …; list and set: members in order; sorted set: score, member, … by rank).
+flat MessagePack list (hash: field, value, …; list and set: members in order; sorted set: score, member, … by rank;
+stream: see `Stream.dump`).
 """
 
 import struct
@@ -16,6 +17,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from quorate.kernel import errors
+from quorate.store.state.streams import Stream
 
 
 class Hash(dict[bytes, bytes]):
@@ -125,7 +127,7 @@ class SortedSet:
         return taken
 
 
-Value: TypeAlias = bytes | Hash | List | Set | SortedSet
+Value: TypeAlias = bytes | Hash | List | Set | SortedSet | Stream
 V = TypeVar("V", bound=Value)
 
 
@@ -167,6 +169,7 @@ KINDS: Final[dict[type[object], Kind]] = {
     SortedSet: Kind(
         "zset", lambda value: list(chain.from_iterable(value.order)), lambda parts: SortedSet(_in_pairs(parts)), _SCORED
     ),
+    Stream: Kind("stream", Stream.dump, Stream.load),
 }
 """All types. The position in this table is stored with each value, so new types come last."""
 

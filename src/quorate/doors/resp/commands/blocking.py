@@ -3,14 +3,14 @@
 from collections.abc import Callable
 from functools import partial
 from math import isfinite
-from typing import Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 
-from quorate.doors.resp.blocking import Waiter
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, InMulti, NoReply, door_command
+from quorate.doors.resp.waiters import Waiter, as_is
 from quorate.doors.resp.wire import DoorReply
 from quorate.kernel import Duration, seconds
-from quorate.store import NIL_ARRAY, Reply, ReplyError
+from quorate.store import NIL_ARRAY, Reply, ReplyError, format_double
 
 _SYNTAX: Final = ReplyError("ERR", "syntax error")
 _SIDES: Final = (b"LEFT", b"RIGHT")
@@ -28,10 +28,6 @@ def _timeout(text: bytes) -> Duration | ReplyError:
     if value < 0:
         return ReplyError("ERR", "timeout is negative")
     return Duration(0) if value == 0 else max(Duration(1), seconds(value))
-
-
-def _as_is(reply: Reply) -> DoorReply:
-    return cast("DoorReply", reply)
 
 
 def _wait(connection: Connection, waiter: Waiter, timeout_text: bytes) -> DoorReply | NoReply:
@@ -57,15 +53,21 @@ def _pop(
     keys: list[bytes],
     name: bytes,
     options: list[bytes],
-    reshape: Reshape = _as_is,
+    reshape: Reshape = as_is,
 ) -> DoorReply | NoReply:
     """Block a client on LMPOP or ZMPOP with these keys and the options that follow them."""
 
     def take(keys: list[bytes]) -> list[bytes]:
         return [name, b"%d" % len(keys), *keys, *options]
 
+    def undo(reply: Any) -> list[bytes]:
+        key, taken = reply
+        if name == b"LMPOP":
+            return [b"LPUSH" if options[0].upper() == b"LEFT" else b"RPUSH", key, *reversed(taken)]
+        return [b"ZADD", key, b"NX", *(part for member, score in taken for part in (format_double(score), member))]
+
     count = b"LLEN" if name == b"LMPOP" else b"ZCARD"
-    return _wait(connection, Waiter(connection, keys, count, take, reshape, NIL_ARRAY), timeout_text)
+    return _wait(connection, Waiter(connection, keys, count, take, reshape, NIL_ARRAY, undo=undo), timeout_text)
 
 
 _pop_one = partial(_declare, arity=-3, keys=(1, -2, 1))
@@ -94,7 +96,7 @@ def _blpop(connection: Connection, args: list[bytes], *, pop: bytes) -> DoorRepl
 
 def _move(connection: Connection, timeout_text: bytes, call: list[bytes]) -> DoorReply | NoReply:
     source, target = call[1:3]
-    waiter = Waiter(connection, [source], b"LLEN", lambda _: list(call), _as_is, NIL_ARRAY, target)
+    waiter = Waiter(connection, [source], b"LLEN", lambda _: list(call), as_is, NIL_ARRAY, target)
     return _wait(connection, waiter, timeout_text)
 
 

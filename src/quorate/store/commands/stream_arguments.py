@@ -1,0 +1,189 @@
+"""Shared by the stream commands: IDs, entries in replies, groups, subcommands, and the arguments of reads."""
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, TypeAlias
+
+from quorate.store.command import command
+from quorate.store.commands.numbers import integer, syntax_error
+from quorate.store.limits import BYTES_PER_ELEMENT, ORDERED
+from quorate.store.reply import CommandError, Reply, ReplyError, SimpleString, printable, wrong_arity
+from quorate.store.state.space import Space
+from quorate.store.state.streams import ID_MAX, ID_MIN, PART_MAX, EntryId, Group, Stream, after, decode_fields
+
+SEARCHED: Final = 2 * ORDERED
+"""What it costs to find an entry by its ID, or to change a pending entry."""
+_ID: Final = re.compile(rb"\+?(\d{1,60})(?:-\+?(\d{1,60}))?")
+
+Subcommand: TypeAlias = tuple[int, str, Callable[[Space, list[bytes]], Reply]]
+"""Arity, arguments for HELP, and handler."""
+
+
+def parse_id(text: bytes, sequence: int = 0) -> EntryId:
+    """Parse an ID; `sequence` is used if it has only the first part."""
+    match = _ID.fullmatch(text)
+    if match is None or max(found := (int(match[1]), int(match[2] or sequence))) > PART_MAX:
+        raise CommandError("ERR", "Invalid stream ID specified as stream command argument")
+    return found
+
+
+def is_id(text: bytes) -> bool:
+    """Return whether text has the form of an ID."""
+    return _ID.fullmatch(text) is not None
+
+
+def parse_bound(text: bytes, sequence: int = 0) -> EntryId:
+    """Parse an ID, `-` or `+`."""
+    return {b"-": ID_MIN, b"+": ID_MAX}.get(text) or parse_id(text, sequence)
+
+
+def parse_range(start: bytes, end: bytes) -> tuple[EntryId, EntryId]:
+    """Return the first and last ID of a range whose bounds may be exclusive."""
+    first = after(parse_id(start[1:])) if start.startswith(b"(") else parse_bound(start)
+    if first > ID_MAX:
+        raise CommandError("ERR", "invalid start ID for the interval")
+    if not end.startswith(b"("):
+        return first, parse_bound(end, PART_MAX)
+    time_ms, sequence = parse_id(end[1:], PART_MAX)
+    if not time_ms and not sequence:
+        raise CommandError("ERR", "invalid end ID for the interval")
+    return first, (time_ms, sequence - 1) if sequence else (time_ms - 1, PART_MAX)
+
+
+def show(entry_id: EntryId) -> bytes:
+    """Return an ID as text."""
+    return b"%d-%d" % entry_id
+
+
+def rows(space: Space, entries: Iterable[tuple[EntryId, bytes]]) -> list[Reply]:
+    """Return entries as a reply, and add their cost."""
+    found: list[Reply] = []
+    for entry_id, data in entries:
+        fields: list[Reply] = [*decode_fields(data)]
+        space.store.spend(ORDERED + len(fields) + len(data) // BYTES_PER_ELEMENT)
+        found.append([show(entry_id), fields])
+    return found
+
+
+def existing(space: Space, key: bytes, error: str = "no such key") -> Stream:
+    """Return a stream that the caller may modify; raise CommandError if it does not exist."""
+    if space.find(key) is None:
+        raise CommandError("ERR", error)
+    return space.mutable(key, Stream)
+
+
+def group_of(space: Space, key: bytes, name: bytes, context: str = "") -> tuple[Stream, Group]:
+    """Return a stream and one of its groups, which the caller may modify."""
+    stream = space.mutable(key, Stream)
+    if name not in stream.groups:
+        raise CommandError("NOGROUP", f"No such key '{printable(key)}' or consumer group '{printable(name)}'{context}")
+    return stream, stream.groups[name]
+
+
+def named_group(stream: Stream, args: list[bytes]) -> Group:
+    """Return the group of a subcommand with the arguments `key group`."""
+    if args[3] not in stream.groups:
+        raise CommandError(
+            "NOGROUP", f"No such consumer group '{printable(args[3])}' for key name '{printable(args[2])}'"
+        )
+    return stream.groups[args[3]]
+
+
+def check_room(space: Space, stream: Stream, name: bytes, count: int) -> None:
+    """Raise CommandError unless a group or consumer with this name may add records to a stream."""
+    limits = space.store.limits
+    if len(name) > limits.key_bytes_max:
+        raise CommandError("TOOLARGE", f"name is longer than {limits.key_bytes_max} bytes")
+    space.store.spend(len(stream.groups))
+    if count and stream.record_count + count > limits.stream_record_count_max:
+        raise CommandError(
+            "TOOLARGE",
+            f"stream would have more than {limits.stream_record_count_max} pending entries, consumers and groups; "
+            "use XACK or XGROUP DELCONSUMER",
+        )
+
+
+def subcommand_error(args: list[bytes]) -> CommandError:
+    """Return the error for invalid options of a subcommand."""
+    name, word = printable(args[0]), printable(args[1])
+    return CommandError("ERR", f"unknown subcommand or wrong number of arguments for '{word}'. Try {name} HELP.")
+
+
+def container(name: str, flags: str, table: dict[bytes, Subcommand]) -> None:
+    """Register a command whose subcommands have a key as their first argument."""
+    lines = [f"{name} <subcommand> [<arg> ...]. Subcommands are:"]
+    lines += [f"{word.decode()} {usage}" for word, (_, usage, _) in table.items()]
+    table = {**table, b"HELP": (2, "", lambda _space, _args: [SimpleString(line) for line in lines])}
+
+    def check(args: Sequence[bytes]) -> ReplyError | None:
+        if args[1].upper() not in table:
+            return ReplyError("ERR", f"unknown subcommand '{printable(args[1])}'. Try {name} HELP.")
+        arity = table[args[1].upper()][0]
+        return None if len(args) == arity or 0 < -arity <= len(args) else wrong_arity(b"|".join(args[:2]))
+
+    @command(f"{name} {b' | '.join(table).decode()} key …", -2, flags, (2, 2, 1), check=check)
+    def _run(space: Space, args: list[bytes]) -> Reply:
+        return check(args) or table[args[1].upper()][2](space, args)
+
+
+class StreamRead:
+    """The arguments of XREAD or XREADGROUP."""
+
+    def __init__(self, args: Sequence[bytes]) -> None:
+        """Parse them, except for the IDs; raise CommandError if they are invalid."""
+        # 0: no limit.
+        self.count = 0
+        self.block_ms: int | None = None
+        self.group: bytes | None = None
+        self.consumer = b""
+        self.needs_ack = True
+        has_group = args[0].upper() == b"XREADGROUP"
+        rest = args[self._parse_options(args, has_group=has_group) :]
+        if len(rest) % 2:
+            raise CommandError(
+                "ERR", "Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
+            )
+        if has_group and self.group is None:
+            raise CommandError("ERR", "Missing GROUP option for XREADGROUP")
+        self.keys, self.ids = list(rest[: len(rest) // 2]), list(rest[len(rest) // 2 :])
+
+    def _parse_options(self, args: Sequence[bytes], *, has_group: bool) -> int:
+        """Return the position of the first key."""
+        position = 1
+        while position < len(args):
+            word = args[position].upper()
+            match word, args[position + 1 : position + 3]:
+                case b"STREAMS", [_, *_]:
+                    return position + 1
+                case b"COUNT", [text, *_]:
+                    self.count = max(0, integer(text))
+                case b"BLOCK", [text, *_]:
+                    self.block_ms = integer(text, "timeout is not an integer or out of range")
+                    if self.block_ms < 0:
+                        raise CommandError("ERR", "timeout is negative")
+                case (b"GROUP", [_, _]) | (b"NOACK", _) if not has_group:
+                    raise CommandError(
+                        "ERR", f"The {word.decode()} option is only supported by XREADGROUP. You called XREAD instead."
+                    )
+                case b"GROUP", [group, consumer]:
+                    self.group, self.consumer = group, consumer
+                case b"NOACK", _:
+                    self.needs_ack = False
+                case _:
+                    break
+            position += {b"GROUP": 3, b"NOACK": 1}.get(word, 2)
+        raise syntax_error()
+
+
+def stream_read(args: Sequence[bytes]) -> StreamRead | None:
+    """Return the arguments of XREAD or XREADGROUP; None if they are invalid."""
+    try:
+        return StreamRead(args)
+    except CommandError:
+        return None
+
+
+def read_keys(args: Sequence[bytes]) -> list[bytes]:
+    """Return the keys of XREAD or XREADGROUP."""
+    read = stream_read(args)
+    return [] if read is None else read.keys
