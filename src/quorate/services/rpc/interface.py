@@ -1,0 +1,107 @@
+"""Turns the public methods of a class into calls and back. Annotations decide how values are decoded."""
+
+import asyncio
+import functools
+import inspect
+import logging
+import types
+import typing
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic, TypeVar, cast
+
+import msgspec
+
+from quorate.kernel.errors import BadPayload, IndefiniteError, Refused, UsageError
+from quorate.services.rpc.wire import Call
+from quorate.services.values import decode, encode
+
+T = TypeVar("T")
+
+log = logging.getLogger("quorate.rpc")
+
+
+class RemoteError(IndefiniteError):
+    """The method ran, but raised an exception or returned an unusable result. Its effects until then remain."""
+
+    code = "REMOTE"
+
+    @property
+    def kind(self) -> str:
+        """Name of the class of the exception, such as "KeyError"."""
+        return str(self).partition(":")[0]
+
+
+class _Method:
+    def __init__(self, function: Callable[..., Any]) -> None:
+        parameters = list(inspect.signature(function).parameters.values())[1:]
+        if any(one.kind not in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY) for one in parameters):
+            raise UsageError(f"{function.__qualname__} cannot be called remotely: remove *args, **kwargs and /")
+        self.signature = inspect.Signature(parameters)
+        try:
+            self.types = typing.get_type_hints(function, include_extras=True)
+            msgspec.inspect.multi_type_info(self.types.values())
+        except (NameError, TypeError) as cause:
+            raise UsageError(f"the annotations of {function.__qualname__} cannot be used: {cause}") from cause
+
+
+class Interface(Generic[T]):
+    """The methods of a class that callers may use: instance methods whose names do not begin with "_".
+
+    Args:
+        kind: A class or a protocol.
+        base: A base class whose methods are left out, even if `kind` overrides them.
+    """
+
+    def __init__(self, kind: Callable[..., T], base: type = object) -> None:
+        self.methods = {
+            name: _Method(function)
+            for name, function in inspect.getmembers_static(kind, inspect.isfunction)
+            if not name.startswith("_") and not hasattr(base, name)
+        }
+        if not self.methods:
+            raise UsageError(f"a class with public methods is needed, got {kind!r}")
+
+    def proxy(self, target: str, send: Callable[[Call], Awaitable[bytes]]) -> T:
+        """Return an object whose methods pass their calls to `send`. All of them are asynchronous."""
+
+        async def call(name: str, /, *args: Any, **kwargs: Any) -> Any:
+            method = self.methods[name]
+            arguments = encode(method.signature.bind(*args, **kwargs).arguments, f"the arguments of {name}")
+            result = await send(Call(target, name, arguments))
+            try:
+                return decode(result, method.types.get("return", Any), f"the result of {name}")
+            except BadPayload as cause:
+                raise RemoteError(f"BadPayload: {cause}") from cause
+
+        return cast("T", types.SimpleNamespace(**{name: functools.partial(call, name) for name in self.methods}))
+
+    async def invoke(self, instance: T, call: Call) -> bytes:
+        """Run a call, in a thread if the method is not asynchronous, and return its result as JSON.
+
+        Raises:
+            Refused, BadPayload: There is no such method, or the arguments do not fit. It did not run.
+            RemoteError: It ran and failed.
+        """
+        method = self.methods.get(call.method)
+        if method is None:
+            raise Refused(f"{call.target} has no public method {call.method!r}")
+        arguments = {
+            name: decode(value, method.types.get(name, Any), f"the argument {name!r} of {call.method}")
+            for name, value in decode(call.arguments, dict[str, msgspec.Raw], "the arguments").items()
+        }
+        try:
+            method.signature.bind(**arguments)
+        except TypeError as cause:
+            raise BadPayload(f"the arguments do not fit {call.method}: {cause}") from cause
+        try:
+            return encode(await run(functools.partial(getattr(instance, call.method), **arguments)), "the result")
+        except Exception as cause:
+            # Also for a definite error: it describes one step of the method, and earlier steps may have had effects.
+            log.warning("%s of %s failed", call.method, call.target, exc_info=True)
+            raise RemoteError(f"{type(cause).__name__}: {cause}") from cause
+
+
+async def run(function: Callable[[], Any]) -> Any:
+    """Call a function of the user, in a thread if it is not asynchronous. Await its result if that is possible."""
+    result = function() if inspect.iscoroutinefunction(function) else await asyncio.to_thread(function)
+    return await result if inspect.isawaitable(result) else result
