@@ -7,6 +7,7 @@ from quorate.api.asynchronous import Member, connect, join, open_
 from quorate.api.backup import restore_snapshot, save_snapshot
 from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
 from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
+from quorate.api.blocking.workflows import SyncRun, current_step
 from quorate.api.joining import join_snapshots
 from quorate.api.maintenance import examine
 from quorate.api.process import load_config, read_text, run_local_cluster, run_node, serve_real, write_local_configs
@@ -15,9 +16,11 @@ __all__ = [
     "Member",
     "SyncDatabase",
     "SyncKeyspace",
+    "SyncRun",
     "SyncTransaction",
     "connect",
     "connect_sync",
+    "current_step",
     "examine",
     "join",
     "join_snapshots",

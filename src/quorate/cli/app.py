@@ -9,7 +9,7 @@ from rich.console import Console
 from rich.markup import escape
 
 from quorate import __version__
-from quorate.cli import check, cluster, compare, data, keyspaces, laboratory, maelstrom, simulation
+from quorate.cli import check, cluster, compare, data, keyspaces, laboratory, maelstrom, simulation, workflows
 from quorate.kernel.errors import QuorateError
 
 app = typer.Typer(
@@ -38,6 +38,7 @@ _COMMANDS: dict[str, Callable[..., None]] = {
 _GROUPS = {
     "members": cluster.members,
     "keyspaces": keyspaces.keyspaces,
+    "workflows": workflows.app,
     "placement": check.placement,
     "snapshot": data.snapshot,
     "museum": simulation.museum,

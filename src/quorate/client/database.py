@@ -336,6 +336,15 @@ class Transaction:
         _check_held(held)
         self._holds.append(held.hold)
 
+    def expect(self, key: Key, version: int) -> None:
+        """Apply the transaction only if a key of any type has this version; otherwise it raises Conflict."""
+        self._watches[to_bytes(key)] = version
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it has neither read nor written a key."""
+        return not (self._commands or self._watches)
+
     async def commit(self) -> list[Any]:
         """Apply the transaction and return the replies. Raise Conflict if a key that it read has changed."""
         watches = [(0, key, version) for key, version in self._watches.items()]
@@ -357,5 +366,5 @@ class Transaction:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if kind is None and (self._commands or self._watches):
+        if kind is None and not self.is_empty:
             await self.commit()

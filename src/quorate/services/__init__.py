@@ -3,9 +3,11 @@
 Every service owns its work through a tenure (`client/locks.py`), so a process that lost the work cannot write.
 """
 
+from quorate.services import workflows
 from quorate.services.client import Client
 from quorate.services.queues.queue import Counts, FailedJob, Queue
 from quorate.services.queues.worker import Drop, Job, Worker
+from quorate.services.workflows import Run, Undo, Workflow, step, workflow
 
 __all__ = [
     "Client",
@@ -14,5 +16,11 @@ __all__ = [
     "FailedJob",
     "Job",
     "Queue",
+    "Run",
+    "Undo",
     "Worker",
+    "Workflow",
+    "step",
+    "workflow",
+    "workflows",
 ]

@@ -94,6 +94,22 @@ def wrapped(
     return wrap
 
 
+def spawning(
+    method: Callable[Concatenate[Any, P], Any], kind: Callable[[Loop, Any], T]
+) -> Callable[Concatenate[Any, P], T]:
+    """Like `wrapped`, for a method that starts background work and must therefore run on the loop."""
+
+    @functools.wraps(method)
+    def wrap(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
+        async def start() -> T:
+            return kind(self._loop, method(self._inner, *args, **options))
+
+        result: T = self._loop.run(start())
+        return result
+
+    return wrap
+
+
 def iterated(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Callable[Concatenate[Any, P], Iterator[T]]:
     """Return the synchronous version of a method that yields items."""
 

@@ -5,19 +5,21 @@ import inspect
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import ParamSpec, Self, TypeVar
+from typing import Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 
 from quorate.api.asynchronous import connect, join, open_
-from quorate.api.blocking.bridge import Loop, blocking, iterated, wrapped
+from quorate.api.blocking.bridge import Loop, blocking, iterated, spawning, wrapped
 from quorate.api.blocking.store import SyncKeyspace, SyncLock, SyncTransaction, SyncWatch
+from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
 from quorate.client import (
     back_off,
 )
 from quorate.kernel.errors import Conflict
-from quorate.services import Client
+from quorate.services import Client, Workflow
 
 P = ParamSpec("P")
 T = TypeVar("T")
+Args = TypeVarTuple("Args")
 
 
 class SyncDatabase:
@@ -51,6 +53,21 @@ class SyncDatabase:
 
     scan = iterated(Client.scan)
     follow = iterated(Client.follow)
+    workflow_runs = iterated(Client.workflow_runs)
+
+    def start(self, workflow: Workflow[T, *Args], *args: *Args, id: str | None = None) -> SyncRun[T]:  # noqa: A002
+        """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
+        return SyncRun(self._loop, self._loop.run(self._inner.start(workflow, *args, id=id)))
+
+    @overload
+    def workflow_run(self, workflow: Workflow[T, *Args], run_id: str) -> SyncRun[T]: ...
+    @overload
+    def workflow_run(self, workflow: str, run_id: str) -> SyncRun[Any]: ...
+    def workflow_run(self, workflow: Any, run_id: str) -> SyncRun[Any]:
+        """Return a run that was started earlier. The name of the workflow is enough."""
+        return SyncRun(self._loop, self._inner.workflow_run(workflow, run_id))
+
+    workflow_worker = spawning(Client.workflow_worker, SyncWorkflowWorker)
 
     def run(self, body: Callable[[SyncTransaction], T], *, attempt_count_max: int = 20) -> T:
         """Run a transaction body until it commits without a conflict."""

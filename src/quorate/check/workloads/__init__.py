@@ -2,6 +2,7 @@
 
 from quorate.check.workloads.collections import check_counter, check_set_full, check_total_queue, check_unique_ids
 from quorate.check.workloads.logs import check_kafka
+from quorate.check.workloads.sagas import check_saga
 from quorate.check.workloads.transfers import check_bank, check_causal_reverse, check_long_fork
 
 __all__ = [
@@ -10,6 +11,7 @@ __all__ = [
     "check_counter",
     "check_kafka",
     "check_long_fork",
+    "check_saga",
     "check_set_full",
     "check_total_queue",
     "check_unique_ids",

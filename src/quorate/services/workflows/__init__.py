@@ -1,0 +1,53 @@
+"""Durable workflows and sagas: functions that continue on any worker, and undo their steps if they fail.
+
+`definitions` is what workflows call, and `interpreter` runs them against their `history`. `worker` runs steps and
+writes checkpoints into `records`. `runs` is the interface for other processes.
+
+Source: Garcia-Molina and Salem, "Sagas", 1987.
+"""
+
+from quorate.services.workflows.definitions import (
+    AnyWorkflow,
+    Step,
+    Workflow,
+    branch,
+    first,
+    parallel,
+    patched,
+    settle,
+    signal,
+    sleep,
+    step,
+    workflow,
+)
+from quorate.services.workflows.history import Failed, Paused, RunInfo, Status, StepInfo, Undo
+from quorate.services.workflows.interpreter import Operation
+from quorate.services.workflows.runs import Run
+from quorate.services.workflows.steps import Attempt, current_step
+from quorate.services.workflows.worker import WorkflowWorker
+
+__all__ = [
+    "AnyWorkflow",
+    "Attempt",
+    "Failed",
+    "Operation",
+    "Paused",
+    "Run",
+    "RunInfo",
+    "Status",
+    "Step",
+    "StepInfo",
+    "Undo",
+    "Workflow",
+    "WorkflowWorker",
+    "branch",
+    "current_step",
+    "first",
+    "parallel",
+    "patched",
+    "settle",
+    "signal",
+    "sleep",
+    "step",
+    "workflow",
+]

@@ -1,0 +1,289 @@
+"""The two decorators, and what the code of a workflow can call."""
+
+import contextlib
+import copy
+import functools
+import inspect
+import itertools
+import typing
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from typing import (
+    Any,
+    Final,
+    Generic,
+    ParamSpec,
+    Protocol,
+    TypeAlias,
+    TypedDict,
+    TypeVar,
+    TypeVarTuple,
+    Unpack,
+    overload,
+)
+
+import msgspec
+
+from quorate.kernel.errors import UsageError
+from quorate.services.values import Span, check_name, decode, to_seconds
+from quorate.services.workflows.history import Event, Paused, to_data
+from quorate.services.workflows.interpreter import Branch, Call, Interpreter, Operation, Wait, current
+from quorate.services.workflows.records import check_workflow_name
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Item = TypeVar("Item")
+Args = TypeVarTuple("Args")
+
+_COUNT_MAX: Final = 1_000
+
+
+def _check_count(count: int, what: str) -> int:
+    if not isinstance(count, int) or not 1 <= count <= _COUNT_MAX:
+        raise UsageError(f"{what} must be an integer from 1 to {_COUNT_MAX:,}, got {count!r}")
+    return count
+
+
+class _Definition:
+    def __init__(self, function: Callable[..., Any], name: str | None) -> None:
+        functools.update_wrapper(self, function, updated=())
+        self.function = function
+        self.name = check_name(getattr(function, "__name__", "") if name is None else name, "name")
+        self._signature = inspect.signature(function)
+
+    @functools.cached_property
+    def _types(self) -> dict[str, Any]:
+        # Evaluated late, because annotations may name classes that are defined after the function.
+        return typing.get_type_hints(self.function, include_extras=True)
+
+    @property
+    def result_type(self) -> Any:
+        return self._types.get("return", Any)
+
+    def _check_arguments(self, /, *args: object, **options: object) -> None:
+        try:
+            self._signature.bind(*args, **options)
+        except TypeError as cause:
+            raise UsageError(f"the arguments do not fit {self.name}{self._signature}: {cause}") from None
+
+
+class StepOptions(TypedDict, total=False):
+    """The options of `step`."""
+
+    name: str
+    attempts: int
+    delays: Sequence[Span]
+    retry_on: type[Exception] | tuple[type[Exception], ...]
+    timeout: Span
+    undo: Callable[..., object]
+
+
+class Step(_Definition, Generic[P, T]):
+    """A function whose result is recorded. Only a workflow can call it; tests can call its `function`."""
+
+    def __init__(
+        self,
+        function: Callable[P, Any],
+        *,
+        name: str | None = None,
+        attempts: int = 5,
+        delays: Sequence[Span] = (1, 2, 4, 8, 15, 30, 60),
+        retry_on: type[Exception] | tuple[type[Exception], ...] = Exception,
+        timeout: Span = "1h",
+        undo: Callable[..., object] | None = None,
+    ) -> None:
+        super().__init__(function, name)
+        if not isinstance(delays, list | tuple) or not delays:
+            raise UsageError(f'delays must be a list of time spans, such as [1, "5m"], got {delays!r}')
+        self.attempts = _check_count(attempts, "attempts")
+        self.delays_s = [to_seconds(delay, "a delay") for delay in delays]
+        self.retry_on = retry_on
+        self.timeout_s = to_seconds(timeout, "timeout", least=0.001)
+        self.undo: Step[..., Any] | None = undo if undo is None or isinstance(undo, Step) else Step(undo)
+
+    def __call__(self, *args: P.args, **options: P.kwargs) -> Operation[T]:
+        """Start the step. `await` returns its result, or raises Failed after the last attempt."""
+        for definition in filter(None, (self, self.undo)):
+            definition._check_arguments(*args, **options)
+        return current().start(Call(self, copy.deepcopy((args, options))))
+
+
+class _StepDecorator(Protocol):
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, T]], /) -> Step[P, T]: ...
+    @overload
+    def __call__(self, function: Callable[P, T], /) -> Step[P, T]: ...
+
+
+@overload
+def step(function: Callable[P, Coroutine[Any, Any, T]], /) -> Step[P, T]: ...
+@overload
+def step(function: Callable[P, T], /) -> Step[P, T]: ...
+@overload
+def step(**options: Unpack[StepOptions]) -> _StepDecorator: ...
+def step(function: Any = None, /, **options: Any) -> Any:
+    """Make a function a step of workflows. A plain `def` runs in a thread.
+
+    Options:
+        name: Its name in histories; by default the name of the function.
+        attempts: The function runs at most this many times (5). An attempt whose worker stops counts.
+        delays: The time after the first failed attempt, after the second, and so on; the last one repeats.
+        retry_on: The exceptions after which another attempt follows; by default all except `Undo`.
+        timeout: An attempt fails after this time (1 hour).
+        undo: A function or step with the same parameters. It runs if the run fails after this step has started.
+    """
+    return functools.partial(Step, **options) if function is None else Step(function, **options)
+
+
+class Workflow(_Definition, Generic[T, *Args]):
+    """A function that continues after its process has stopped."""
+
+    def __init__(self, function: Callable[[*Args], Awaitable[T]], name: str | None = None, keep: Span = "7d") -> None:
+        super().__init__(function, name)
+        if not inspect.iscoroutinefunction(function):
+            raise UsageError(f"a workflow must be an `async def`, also with quorate.sync, got {function!r}")
+        check_workflow_name(self.name)
+        self.keep_s = to_seconds(keep, "keep", least=1)
+
+    def __call__(self, *args: *Args) -> Operation[T]:
+        """Start the workflow as a child of the calling one. It is a run with its own history and undo steps."""
+        return current().start(Child(self), data=self.encode_arguments(args))
+
+    def encode_arguments(self, args: Sequence[object]) -> msgspec.Raw:
+        """Return arguments as JSON. Raise an error if a worker with this code could not read them."""
+        data = to_data(args, f"the arguments of {self.name!r}")
+        self.decode_arguments(data)
+        return data
+
+    def decode_arguments(self, data: msgspec.Raw) -> list[Any]:
+        """Return stored arguments as the types of the parameters."""
+        args = decode(data, list[msgspec.Raw], "the arguments")
+        self._check_arguments(*args)
+        names = list(self._signature.parameters)
+        names += names[-1:] * len(args)  # for *args
+        return [
+            decode(value, self._types.get(name, Any), f"the argument {name!r} of {self.name!r}")
+            for name, value in zip(names, args, strict=False)
+        ]
+
+    def replay(self, history: str | bytes) -> None:
+        """Check that this code fits a history from `Run.export`. It needs no cluster and runs no step.
+
+        Raises:
+            Paused: This code would pause the run. The message names the first event that differs.
+        """
+        events = decode(history.encode() if isinstance(history, str) else history, list[Event], "the history")
+        if not events or events[0].name != self.name:
+            raise UsageError(f"this is not a history of {self.name!r}")
+        with contextlib.closing(Interpreter(self, events)) as interpreter:
+            if interpreter.defect:
+                raise Paused(str(interpreter.defect))
+
+
+AnyWorkflow: TypeAlias = Workflow[Any, *tuple[Any, ...]]
+
+
+class Child(Operation[Any]):
+    """The call of another workflow."""
+
+    def __init__(self, definition: AnyWorkflow) -> None:
+        super().__init__("child", definition.name, definition.result_type)
+        self.keep_s = definition.keep_s
+
+
+class _WorkflowDecorator(Protocol):
+    def __call__(self, function: Callable[[*Args], Awaitable[T]], /) -> Workflow[T, *Args]: ...
+
+
+@overload
+def workflow(function: Callable[[*Args], Awaitable[T]], /) -> Workflow[T, *Args]: ...
+@overload
+def workflow(*, name: str | None = None, keep: Span = "7d") -> _WorkflowDecorator: ...
+def workflow(function: Any = None, /, *, name: str | None = None, keep: Span = "7d") -> Any:
+    """Make an `async def` a workflow. Its code is replayed, so clocks, random numbers and I/O belong in steps.
+
+    Args:
+        function: The code.
+        name: Its name in the cluster; by default the name of the function.
+        keep: How long a run is kept after it has ended. Then its id can be used again.
+    """
+    return functools.partial(Workflow, name=name, keep=keep) if function is None else Workflow(function, name, keep)
+
+
+def sleep(span: Span, *, name: str = "sleep") -> Operation[None]:
+    """Wait for some time. No process holds the run meanwhile."""
+    return current().start(Operation("sleep", check_name(name, "name")), delay_s=to_seconds(span, "the sleep"))
+
+
+@overload
+def signal(name: str, *, within: Span | None = None) -> Operation[Any]: ...
+@overload
+def signal(name: str, kind: type[T]) -> Operation[T]: ...
+@overload
+def signal(name: str, kind: type[T], *, within: Span | None) -> Operation[T | None]: ...
+def signal(name: str, kind: Any = Any, *, within: Span | None = None) -> Operation[Any]:
+    """Wait for the next value that `Run.signal` sends with this name; None if no value arrives `within` some time.
+
+    `await` raises Failed if the sender passed an exception, or a value that is not of the type `kind`.
+    """
+    delay_s = None if within is None else to_seconds(within, "within")
+    return current().start(Operation("signal", check_name(name, "the name of a signal"), kind), delay_s=delay_s)
+
+
+def patched(name: str) -> bool:
+    """Return False in runs that passed this place before the call was added, and True in all others."""
+    return current().patched(check_name(name, "the name of a patch"))
+
+
+def branch(function: Callable[[*Args], Awaitable[T]], *args: *Args, name: str = "branch") -> Operation[T]:
+    """Run an `async def` concurrently with the caller, as part of the same run."""
+    return current().start(Branch("branch", check_name(name, "name"), lambda: function(*args)))
+
+
+async def first(*operations: Operation[T]) -> Operation[T]:
+    """Wait until one of the operations has ended, and return the one that ended first. The others continue."""
+    if not operations or not all(isinstance(operation, Operation) for operation in operations):
+        raise UsageError(f"first() needs steps, sleeps, signals, workflows or branches, got {operations!r}")
+    if not any(operation.is_done for operation in operations):
+        await Wait(operations)
+    return min((operation for operation in operations if operation.is_done), key=lambda done: done._end_index)
+
+
+async def parallel(
+    function: Callable[[Item], Awaitable[T]], items: Iterable[Item], *, concurrency: int = 20
+) -> list[T]:
+    """Call a step, workflow or `async def` for each item; return the results in the order of the items.
+
+    The first exception abandons the other calls and is raised.
+    """
+    return [await call for call in await settle(function, items, concurrency=concurrency, tolerate=0)]
+
+
+def settle(
+    function: Callable[[Item], Awaitable[T]],
+    items: Iterable[Item],
+    *,
+    concurrency: int = 20,
+    tolerate: int | None = None,
+    enough: int | None = None,
+) -> Operation[list[Operation[T]]]:
+    """Like `parallel`, but return the calls that have ended, with or without an `error`.
+
+    It abandons the others as soon as more than `tolerate` calls have failed, or `enough` have succeeded.
+    """
+    _check_count(concurrency, "concurrency")
+
+    async def run() -> list[Operation[T]]:
+        unstarted = enumerate(branch(function, item) for item in items)
+        running: dict[Operation[T], int] = {}
+        ended: dict[int, Operation[T]] = {}
+        failure_count = 0
+        while (tolerate is None or failure_count <= tolerate) and len(ended) - failure_count != enough:
+            running |= {call: index for index, call in itertools.islice(unstarted, concurrency - len(running))}
+            if not running:
+                break
+            call = await first(*running)
+            ended[running.pop(call)] = call
+            failure_count += call.error is not None
+        return [ended[index] for index in sorted(ended)]
+
+    return branch(run, name="parallel")

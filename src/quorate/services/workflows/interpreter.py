@@ -1,0 +1,379 @@
+"""Runs the code of a workflow against its history, without I/O and without an event loop.
+
+A history contains inputs (the outcome of a step, a timer, a signal), each followed by the events that the code
+produced in response. The interpreter applies one input at a time and then runs the branches in a fixed order until
+all wait. So the same inputs produce the same events, also if branches race or share variables. Events that the history
+already contains are compared; the others are appended. Every prefix of a history is a valid history.
+"""
+
+import contextlib
+import contextvars
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Generator, Sequence
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+import msgspec
+
+from quorate.kernel.errors import BadPayload, TooLarge, UsageError
+from quorate.services.values import decode
+from quorate.services.workflows.history import Error, Event, EventType, Failed, Kind, Status, to_data
+
+if TYPE_CHECKING:
+    from quorate.services.workflows.definitions import AnyWorkflow, Step
+
+T_co = TypeVar("T_co", covariant=True)
+
+# A run that reaches one of these limits starts no more operations. Changing them changes the replay of such runs.
+EVENT_COUNT_MAX: Final = 10_000
+HISTORY_BYTES_MAX: Final = 8 * 1024 * 1024
+_TOO_LONG: Final = (
+    f"a history may have at most {EVENT_COUNT_MAX:,} events and {HISTORY_BYTES_MAX:,} bytes; use child workflows"
+)
+
+_current: contextvars.ContextVar["Interpreter"] = contextvars.ContextVar("workflow")
+
+
+def current() -> "Interpreter":
+    """Return the interpreter that runs the calling code."""
+    if (interpreter := _current.get(None)) is None:
+        raise UsageError("only the code of a @workflow can call this; start a workflow with db.start(…)")
+    return interpreter
+
+
+class Operation(Generic[T_co]):
+    """A step, sleep, signal, child workflow or branch. It starts when it is created; `await` returns its result."""
+
+    def __init__(self, kind: Kind, name: str, result_type: Any = Any) -> None:
+        self.kind: Kind = kind
+        self.name = name
+        self.path = ""
+        # What `await` raises.
+        self.error: Exception | None = None
+        self._value: Any = None
+        self._result_type = result_type
+        self._attempt = 1
+        # Its place in the order in which operations ended; 0 until then.
+        self._end_index = 0
+        self._waiters: dict[Branch[Any], None] = {}
+
+    @property
+    def is_done(self) -> bool:
+        """Whether `await` returns or raises at once."""
+        return self._end_index > 0
+
+    def cancel(self) -> None:
+        """Abandon the operation. The current attempt of a step still ends; a child workflow is cancelled."""
+        current().abandon(self)
+
+    def __await__(self) -> Generator[Any, None, T_co]:
+        if not self.is_done:
+            yield Wait([self])
+        if self.error is not None:
+            raise self.error
+        result: T_co = self._value
+        return result
+
+    def _event(self, event_type: EventType, **fields: Any) -> Event:
+        return Event(event_type, self.path, self.kind, self.name, attempt=self._attempt, **fields)
+
+
+class Wait:
+    """Suspends a branch until one of some operations ends."""
+
+    def __init__(self, operations: Sequence[Operation[Any]]) -> None:
+        self.operations = operations
+
+    def __await__(self) -> Generator[Any, None, None]:
+        yield self
+
+
+class Branch(Operation[T_co]):
+    """A function that runs concurrently with others. When it ends, the operations that it started are abandoned."""
+
+    def __init__(self, kind: Kind, name: str, function: Callable[[], Awaitable[T_co]]) -> None:
+        def run() -> Generator[Any, None, T_co]:
+            return (yield from function().__await__())
+
+        super().__init__(kind, name)
+        self.code = run()
+        self.started: list[Operation[Any]] = []
+        self.awaited: Sequence[Operation[Any]] = ()
+
+
+class Call(Operation[T_co]):
+    """The call of a step, or of the step that undoes another call."""
+
+    def __init__(self, step: "Step[..., T_co]", arguments: Any, undoes: "Call[Any] | None" = None) -> None:
+        super().__init__("undo" if undoes else "step", step.name, step.result_type)
+        self.step = step
+        # Positional and keyword arguments.
+        self.arguments = arguments
+        self.undoes = undoes
+        # False between two attempts.
+        self.is_running = True
+        self.has_succeeded = False
+
+
+class Interpreter:
+    """The state of one run. Creating it replays the history; `close` must follow."""
+
+    def __init__(self, workflow: "AnyWorkflow", history: Sequence[Event]) -> None:
+        self.history = list(history)
+        self.operations: dict[str, Operation[Any]] = {}
+        # Operations that wait for an input. Steps and children stay here after they were abandoned, until they end.
+        self.pending: dict[str, Operation[Any]] = {}
+        # Why the code cannot continue this history. Nothing is appended after it is set.
+        self.defect: Error | None = None
+        # What a defect leaves of the history: all up to the last input, so that corrected code is free to differ.
+        self._kept_count = len(history)
+        self._cursor = 1
+        self._history_bytes = len(history[0].data)
+        self._end_count = 0
+        self._patches: dict[str, bool] = {}
+        self._signals: defaultdict[str, deque[Event]] = defaultdict(deque)
+        self._signal_keys: set[str] = set()
+        self._is_cancelled = False
+        # While a failed undo step waits for a person: why, and what `resume` completes.
+        self._pause: tuple[Error, Operation[bool]] | None = None
+        self._main = Branch("workflow", workflow.name, lambda: self._run_workflow(workflow))
+        self._saga = Branch("workflow", workflow.name, self._run_saga)
+        self._branch: Branch[Any] = self._main
+        self._ready: deque[Branch[Any]] = deque([self._saga, self._main])
+        self._run_ready()
+        while not self.defect and (event := self._next_recorded()):
+            if self.accepts(event):
+                self.apply(event)
+            else:
+                self._report("Mismatch", f"event {self._cursor + 1} is: {event}; the code does not get there")
+
+    def outcome(self) -> tuple[Status, msgspec.Raw | None, Error | None]:
+        """Return the status of the run, its result and its error."""
+        if reason := self.defect or (self._pause[0] if self._pause else None):
+            return "paused", None, reason
+        if not self._saga.is_done:
+            return "running", None, None
+        if self._main.error is None:
+            return "succeeded", self._main._value, None
+        return "cancelled" if self._is_cancelled else "failed", None, Error.from_exception(self._main.error)
+
+    def close(self) -> None:
+        """Discard the suspended code. Its `finally` blocks run, but cannot start operations."""
+        for branch in (self._saga, self._main, *self.operations.values()):
+            if isinstance(branch, Branch):
+                with contextlib.suppress(Exception):
+                    branch.code.close()
+
+    # Inputs
+
+    def accepts(self, event: Event) -> bool:
+        """Return whether the run can use an input. Timers and messages may arrive late or twice."""
+        if event.type in {"signalled", "cancelled"}:
+            return not self._main.is_done and event.key not in self._signal_keys
+        if event.type == "resumed":
+            return self._pause is not None
+        operation = self.pending.get(event.path)
+        if isinstance(operation, Call) and not operation.is_running:
+            return event.type == "retried" and event.attempt == operation._attempt + 1
+        return operation is not None and event.type in {"succeeded", "failed", "delayed", "expired"}
+
+    def apply(self, event: Event) -> None:
+        """Record an input, and run the code until it waits again."""
+        assert self.accepts(event), "the caller has checked the input"
+        self._record(event)
+        self._kept_count = len(self.history)
+        if event.type == "signalled":
+            self._on_signal(event)
+        elif event.type == "cancelled":
+            self._is_cancelled = True
+            self._end_branch(self._main, None, Failed("Cancelled", "the run was cancelled"))
+        elif self._pause and event.type == "resumed":
+            self._end(self._pause[1], msgspec.json.decode(event.data), None)
+            self._pause = None
+        else:
+            self._on_progress(self.pending[event.path], event)
+        self._run_ready()
+
+    def _on_progress(self, operation: Operation[Any], event: Event) -> None:
+        if isinstance(operation, Call):
+            operation._attempt = event.attempt
+            operation.is_running = event.type == "retried"
+            operation.has_succeeded = event.type == "succeeded"
+        if event.type in {"delayed", "retried"} and not operation.is_done:  # an abandoned step is not retried
+            return
+        del self.pending[event.path]
+        value = None
+        if event.type == "succeeded":
+            try:
+                value = decode(event.data, operation._result_type, f"the result of {operation.name!r}")
+            except BadPayload as error:
+                self._report("BadPayload", str(error))
+        self._end(operation, value, event.error.to_exception() if event.error else None)
+
+    def _on_signal(self, event: Event) -> None:
+        if event.key:
+            self._signal_keys.add(event.key)
+        self._signals[event.name].append(event)
+        waiting = (each for each in self.pending.values() if (each.kind, each.name) == ("signal", event.name))
+        if self._is_full():
+            self._end_branch(self._main, None, TooLarge(_TOO_LONG))
+        elif operation := next(waiting, None):
+            self._receive(operation)
+
+    def _receive(self, operation: Operation[Any]) -> None:
+        signal = self._signals[operation.name].popleft()
+        error = signal.error
+        try:
+            decode(signal.data, operation._result_type, f"the signal {signal.name!r}")
+        except BadPayload as cause:
+            error = error or Error.from_exception(cause)
+        event = operation._event("failed" if error else "succeeded", data=signal.data, error=error)
+        self._record(event)
+        self._on_progress(operation, event)
+
+    # Calls of the workflow's code
+
+    def start(self, operation: Operation[T_co], **fields: Any) -> Operation[T_co]:
+        """Start an operation in the current branch. The fields go into its first event."""
+        if self._branch.is_done:
+            raise Failed("Cancelled", "this branch was abandoned")
+        if self._is_full():
+            raise TooLarge(_TOO_LONG)
+        self._branch.started.append(operation)
+        return self._start_at(f"{self._branch.path}.{len(self._branch.started)}".lstrip("."), operation, **fields)
+
+    def _start_at(self, path: str, operation: Operation[T_co], **fields: Any) -> Operation[T_co]:
+        operation.path = path
+        self.operations[path] = operation
+        self._record(operation._event("started", **fields))
+        if isinstance(operation, Branch):
+            self._ready.append(operation)
+        else:
+            self.pending[path] = operation
+        if operation.kind == "signal" and self._signals[operation.name]:
+            self._receive(operation)
+        return operation
+
+    def abandon(self, operation: Operation[Any]) -> None:
+        """End an operation, and all that it has started, unless it has ended."""
+        if operation.is_done:
+            return
+        for started in operation.started if isinstance(operation, Branch) else ():
+            self.abandon(started)
+        self._record(operation._event("abandoned"))
+        if operation.kind != "child" and not (isinstance(operation, Call) and operation.is_running):
+            self.pending.pop(operation.path, None)
+        self._end(operation, None, Failed("Cancelled", f"{operation.kind} {operation.name!r} was abandoned"))
+
+    def patched(self, name: str) -> bool:
+        """Return whether the history has this marker here, or ends here and gets it now."""
+        if self._next_recorded() is None and name not in self._patches and not self.defect:
+            self.history.append(Event("patched", name=name))
+            self._patches[name] = True
+        return self._patches.setdefault(name, False)
+
+    # The history
+
+    def _next_recorded(self) -> Event | None:
+        """Return the next event to replay. Markers are only noted, so that code may stop asking for them."""
+        while self._cursor < len(self.history):
+            event = self.history[self._cursor]
+            if event.type != "patched":
+                return event
+            self._patches[event.name] = True
+            self._cursor += 1
+        return None
+
+    def _record(self, event: Event) -> None:
+        if self.defect:
+            return
+        old = self._next_recorded()
+        if old is None:
+            self.history.append(event)
+        elif (old.type, old.path, old.kind, old.name) != (event.type, event.path, event.kind, event.name):
+            self._report("Mismatch", f"event {self._cursor + 1} is: {old}; the code produces: {event}")
+        self._history_bytes += len(self.history[self._cursor].data)
+        self._cursor += 1
+
+    def _is_full(self) -> bool:
+        return self._cursor >= EVENT_COUNT_MAX or self._history_bytes >= HISTORY_BYTES_MAX
+
+    def _report(self, error_type: str, message: str) -> None:
+        """Note a defect. It is not raised, because the workflow could catch it."""
+        self.defect = self.defect or Error(error_type, message)
+        del self.history[self._kept_count :]
+
+    # Branches
+
+    def _run_ready(self) -> None:
+        token = _current.set(self)
+        try:
+            while self._ready and not self.defect:
+                self._branch = self._ready.popleft()
+                if not self._branch.is_done:
+                    self._continue(self._branch)
+        finally:
+            _current.reset(token)
+
+    def _continue(self, branch: Branch[Any]) -> None:
+        try:
+            wait = next(branch.code)
+        except StopIteration as stop:
+            self._end_branch(branch, stop.value, None)
+        except Exception as error:  # noqa: BLE001  (raised again where the branch is awaited)
+            self._end_branch(branch, None, error)
+        else:
+            if not isinstance(wait, Wait):
+                self._report("UsageError", f"{branch.name!r} awaits asyncio or I/O; move that into a @step")
+                return
+            branch.awaited = wait.operations
+            for operation in wait.operations:
+                operation._waiters[branch] = None
+
+    def _end_branch(self, branch: Branch[Any], value: object, error: Exception | None) -> None:
+        for operation in branch.started:
+            self.abandon(operation)
+        stored = None if error is None else Error.from_exception(error)
+        if branch is not self._saga:
+            self._record(branch._event("failed" if stored else "succeeded", error=stored))
+        elif stored:
+            self._report(stored.type, f"the steps cannot be undone: {stored.message}")
+        self._end(branch, value, error)
+
+    def _end(self, operation: Operation[Any], value: object, error: Exception | None) -> None:
+        operation._value = value  # also of an abandoned step, for its undo step
+        if not operation.is_done:
+            self._end_count += 1
+            operation._end_index, operation.error = self._end_count, error
+        for branch in list(operation._waiters):
+            for awaited in branch.awaited:
+                awaited._waiters.pop(branch, None)
+            self._ready.append(branch)
+
+    async def _run_workflow(self, workflow: "AnyWorkflow") -> msgspec.Raw:
+        try:
+            args = workflow.decode_arguments(self.history[0].data)
+        except Exception as error:
+            self._report(type(error).__name__, str(error))
+            raise
+        return to_data(await workflow.function(*args), f"the result of {workflow.name!r}")
+
+    async def _run_saga(self) -> None:
+        """Wait for the workflow. If it fails, undo every step that has started, newest first."""
+        await Wait([self._main])
+        while self.pending:  # an undo step must not overtake a step that is still running
+            await Wait([next(iter(self.pending.values()))])
+        if self._main.error is not None:
+            for call in reversed(list(self.operations.values())):
+                if isinstance(call, Call) and call.step.undo:
+                    await self._undo(call, call.step.undo)
+
+    async def _undo(self, call: Call[Any], undo: "Step[..., Any]") -> None:
+        while True:
+            try:
+                await self._start_at(f"{call.path}-undo", Call(undo, call.arguments, call))
+            except Failed as error:
+                is_skipped: Operation[bool] = Operation("undo", undo.name)
+                self._pause = Error("UndoFailed", f"{undo.name!r} failed with {error}"), is_skipped
+                if not await is_skipped:
+                    continue
+            return

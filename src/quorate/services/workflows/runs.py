@@ -1,0 +1,189 @@
+"""Starts, inspects and controls runs, from any process."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Generator, Sequence
+from typing import Any, Final, Generic, TypeVar, get_args
+
+import msgspec
+
+from quorate.client import Database, Transaction
+from quorate.kernel.errors import Overloaded, Refused, Stopped, UsageError
+from quorate.services.telemetry import traceparent
+from quorate.services.values import check_name, decode
+from quorate.services.workflows.definitions import AnyWorkflow, Workflow
+from quorate.services.workflows.history import (
+    Address,
+    Error,
+    Event,
+    Paused,
+    RunInfo,
+    Status,
+    StepInfo,
+    summarise,
+    to_data,
+)
+from quorate.services.workflows.records import OUTAGES, RETRY_S, Records, Start, scan_runs
+
+T = TypeVar("T")
+
+INBOX_COUNT_MAX: Final = 1_000
+
+
+class Run(Generic[T]):
+    """One run of a workflow. `await run` returns its result. All methods raise Refused if it does not exist."""
+
+    def __init__(self, db: Database, workflow: AnyWorkflow | str, run_id: str) -> None:
+        self.workflow = _name_of(workflow)
+        self.id = check_name(run_id, "the id of a run")
+        self._db = db
+        self._records = Records(db, self.workflow)
+        self._result_type = Any if isinstance(workflow, str) else workflow.result_type
+
+    def __repr__(self) -> str:
+        return f"run {self.id!r} of {self.workflow!r}"
+
+    def __await__(self) -> Generator[Any, None, T]:
+        return self.result().__await__()
+
+    async def result(self) -> T:
+        """Wait until the run has ended, also through outages of the cluster, and return its result.
+
+        Raises:
+            Failed: The run has failed or was cancelled, and its steps have been undone.
+            Paused: The run waits for `resume`.
+        """
+        key = self._records.key(self.id, "run")
+        while not self._db.is_closed:
+            with contextlib.suppress(*OUTAGES):
+                async with self._db.watch(key) as changes:
+                    while (info := await self.info()).status == "running":
+                        await anext(changes)
+                if info.status == "paused":
+                    raise Paused(f"{self} is paused: {info.error}")
+                if info.error:
+                    raise info.error.to_exception()
+                result: T = decode(info.result, self._result_type, f"the result of {self}")
+                return result
+            await asyncio.sleep(RETRY_S)
+        raise Stopped(f"the database was closed; {self} continues")
+
+    async def info(self) -> RunInfo:
+        """Return the status of the run, and why it has failed or is paused."""
+        return await self._read(None)
+
+    async def status(self) -> Status:
+        """Return "running", "paused", "succeeded", "failed" or "cancelled"."""
+        return (await self.info()).status
+
+    async def steps(self) -> list[StepInfo]:
+        """Return the state of every step and other operation, in the order in which they started."""
+        return summarise(await self._history())
+
+    async def export(self) -> str:
+        """Return the history as one line of JSON, for `Workflow.replay`."""
+        return msgspec.json.encode(await self._history()).decode()
+
+    async def signal(self, name: str, value: object = True, *, key: str | None = None) -> None:  # noqa: FBT002
+        """Send a value to the workflow. It is kept until the workflow asks for it.
+
+        Args:
+            name: What the workflow passes to `signal`.
+            value: A value that JSON can hold, or an exception, which the workflow gets as Failed.
+            key: Signals with a key that the run has seen are ignored. Use it to retry after an IndefiniteError.
+
+        Raises:
+            Refused: The run has ended.
+            Overloaded: Too many signals wait for a worker.
+        """
+        error = Error.from_exception(value) if isinstance(value, Exception) else None
+        event = Event(
+            "signalled",
+            name=check_name(name, "the name of a signal"),
+            data=to_data(None if error else value, "a signal"),
+            error=error,
+            key="" if key is None else check_name(key, "key"),
+        )
+        inbox = self._records.key(self.id, "inbox")
+        if await self._db.executor.read([b"LLEN", inbox], "linearizable") >= INBOX_COUNT_MAX:
+            raise Overloaded(f"{INBOX_COUNT_MAX:,} signals wait for {self}; start a worker or resume the run")
+
+        async def send(tx: Transaction) -> None:
+            await self._read(tx, "running", "paused")
+            self._records.post(tx, self.id, event)
+
+        await self._db.run(send)
+
+    async def cancel(self, *, undo: bool = True) -> None:
+        """Ask the run to stop and to undo its steps. It may still succeed first. Raise Refused if it has ended.
+
+        Args:
+            undo: If False, end a paused run at once, without running any code.
+        """
+
+        async def stop(tx: Transaction) -> None:
+            if undo:
+                await self._read(tx, "running", "paused")
+                self._records.post(tx, self.id, Event("cancelled"))
+            else:
+                info = await self._read(tx, "paused")
+                error = Error("Cancelled", f"the run was cancelled without undoing its steps, after {info.error}")
+                self._records.save(tx, msgspec.structs.replace(info, status="cancelled", error=error))
+
+        await self._db.run(stop)
+
+    async def resume(self, *, skip: bool = False) -> None:
+        """Continue a paused run. Raise Refused if it is not paused.
+
+        Args:
+            skip: Do not repeat the undo step that failed, because a person has done its work.
+        """
+
+        async def wake(tx: Transaction) -> None:
+            info = await self._read(tx, "paused")
+            self._records.save(tx, msgspec.structs.replace(info, status="running", error=None))
+            self._records.post(tx, self.id, Event("resumed", data=to_data(skip, "skip")))
+
+        await self._db.run(wake)
+
+    async def _read(self, tx: Transaction | None, *expected: Status) -> RunInfo:
+        info = await self._records.info(self.id, tx)
+        if info is None:
+            raise Refused(f"{self} does not exist, or its retention has ended")
+        if expected and info.status not in expected:
+            raise Refused(f"{self} must be {' or '.join(expected)} for this, but its status is {info.status!r}")
+        return info
+
+    async def _history(self) -> list[Event]:
+        await self.info()
+        return await self._records.history(self.id)
+
+
+def check_workflow(workflow: AnyWorkflow) -> AnyWorkflow:
+    """Return a workflow. Raise UsageError for anything else."""
+    if not isinstance(workflow, Workflow):
+        raise UsageError(f"expected a function with the decorator @workflow, got {workflow!r}")
+    return workflow
+
+
+def _name_of(workflow: AnyWorkflow | str) -> str:
+    return workflow if isinstance(workflow, str) else check_workflow(workflow).name
+
+
+async def start_run(db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id: str | None) -> Run[Any]:
+    """See `Client.start`."""
+    token = f"{db.executor.rng.getrandbits(128):032x}"
+    run: Run[Any] = Run(db, check_workflow(workflow), token if run_id is None else run_id)
+    info = RunInfo(Address(workflow.name, run.id, token), workflow.keep_s, traceparent=traceparent())
+    message = Start(info, workflow.encode_arguments(args))
+    await db.run(lambda tx: run._records.receive(tx, message))
+    return run
+
+
+async def list_runs(db: Database, workflow: AnyWorkflow | str | None, status: Status | None) -> AsyncIterator[RunInfo]:
+    """See `Client.workflow_runs`."""
+    if status is not None and status not in get_args(Status):
+        raise UsageError(f"status must be one of {', '.join(get_args(Status))}, got {status!r}")
+    async for info in scan_runs(db, None if workflow is None else _name_of(workflow)):
+        if status in {None, info.status}:
+            yield info

@@ -1,0 +1,103 @@
+"""Runs one attempt of a step."""
+
+import asyncio
+import contextvars
+import copy
+import functools
+import inspect
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from quorate.client import Transaction
+from quorate.kernel.errors import BadPayload, TooLarge, UsageError
+from quorate.services.telemetry import observe
+from quorate.services.values import decode
+from quorate.services.workflows.history import Address, Error, Event, Undo, to_data
+from quorate.services.workflows.interpreter import Call
+from quorate.services.workflows.records import log
+
+Tx = TypeVar("Tx")
+
+_current: contextvars.ContextVar["Attempt[Transaction]"] = contextvars.ContextVar("step")
+
+
+class Original(NamedTuple):
+    """The step that an undo step undoes."""
+
+    key: str
+    # If False, its transaction was not applied, and its other effects may have happened.
+    has_succeeded: bool
+    result: Any
+
+
+@dataclass(frozen=True)
+class Attempt(Generic[Tx]):
+    """What a step knows about itself."""
+
+    run_id: str
+    # The idempotency key: the same in every attempt, and different for every other step of every run.
+    key: str
+    # The first attempt is 1.
+    number: int
+    # Applied atomically with the record that the step has succeeded.
+    tx: Tx
+    # None unless this is an undo step.
+    undoes: Original | None
+    # The event loop of the worker, for steps that run in a thread.
+    loop: asyncio.AbstractEventLoop
+
+
+def current_step() -> Attempt[Transaction]:
+    """Return the attempt of the step that calls it."""
+    if (attempt := _current.get(None)) is None:
+        raise UsageError("only a @step that a worker runs can call current_step()")
+    return attempt
+
+
+def key_of(run: Address, path: str) -> str:
+    """Return a name for an operation that no other operation has."""
+    return f"{run.token}-{path}"
+
+
+async def run_attempt(run: Address, call: Call[Any], tx: Transaction) -> Event:
+    """Run the current attempt of a call, and return its outcome."""
+    step, undone = call.step, call.undoes
+    original = Original(key_of(run, undone.path), undone.has_succeeded, undone._value) if undone else None
+    _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, tx, original, asyncio.get_running_loop()))
+    args, options = copy.deepcopy(call.arguments)  # a replay would not repeat the step's changes to them
+    try:
+        with observe(f"workflow.{call.kind}", step.name):
+            async with asyncio.timeout(step.timeout_s):
+                result = await _invoke(functools.partial(step.function, *args, **options))
+    except Exception as error:  # noqa: BLE001  (recorded as the outcome)
+        log.warning("attempt %d of %s in run %r failed", call._attempt, step.name, run.id, exc_info=True)
+        return failure(call, error, may_retry=isinstance(error, step.retry_on) and not isinstance(error, Undo))
+    what = f"the result of {step.name!r}"
+    try:
+        data = to_data(result, what)
+        decode(data, step.result_type, what)
+    except (UsageError, TooLarge, BadPayload, TypeError) as error:
+        return failure(call, error, may_retry=False)
+    return call._event("succeeded", data=data)
+
+
+async def _invoke(function: Callable[[], Any]) -> Any:
+    if inspect.iscoroutinefunction(function):
+        return await function()
+    # Not the default executor: it has few threads, and long steps would block name lookups and each other.
+    thread = ThreadPoolExecutor(1, "quorate-step")
+    try:
+        result = await asyncio.get_running_loop().run_in_executor(thread, contextvars.copy_context().run, function)
+    finally:
+        thread.shutdown(wait=False)
+    return await result if inspect.isawaitable(result) else result
+
+
+def failure(call: Call[Any], error: Exception, *, may_retry: bool = True) -> Event:
+    """Return the event for an attempt that has failed."""
+    if may_retry and call._attempt < call.step.attempts:
+        delay_s = call.step.delays_s[: call._attempt][-1]
+        return call._event("delayed", error=Error.from_exception(error), delay_s=delay_s)
+    return call._event("failed", error=Error.from_exception(error))

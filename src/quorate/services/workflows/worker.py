@@ -1,0 +1,70 @@
+"""Takes the jobs of some workflows."""
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from quorate.client import Database
+from quorate.kernel.errors import UsageError
+from quorate.services.queues.worker import Job, Worker
+from quorate.services.telemetry import observe
+from quorate.services.values import Span
+from quorate.services.workflows.activation import Activation
+from quorate.services.workflows.definitions import AnyWorkflow
+from quorate.services.workflows.history import Error
+from quorate.services.workflows.interpreter import Interpreter
+from quorate.services.workflows.records import Message, Records, Wake
+from quorate.services.workflows.runs import check_workflow
+
+_CRASH_COUNT_MAX: Final = 10
+
+
+class WorkflowWorker:
+    """Continues runs in the background, through any outage, until `stop` or until the database is closed."""
+
+    def __init__(self, db: Database, workflows: Sequence[AnyWorkflow], concurrency: int, lease: Span) -> None:
+        names = [check_workflow(workflow).name for workflow in workflows]
+        if not names or len(set(names)) < len(names):
+            raise UsageError(f"a worker needs one or more workflows with different names, got {names}")
+        self._workers = [_work(db, workflow, concurrency, lease) for workflow in workflows]
+
+    async def stop(self, grace: Span = 30) -> None:
+        """Take no more runs, and wait until the current ones wait or end. After `grace`, interrupt their steps."""
+        await asyncio.gather(*(worker.stop(grace) for worker in self._workers))
+
+
+def _work(db: Database, workflow: AnyWorkflow, concurrency: int, lease: Span) -> Worker:
+    records = Records(db, workflow.name)
+
+    @records.queue.worker(concurrency=concurrency, lease=lease)
+    async def handle(job: Job[Message]) -> None:
+        message = job.payload
+        if isinstance(message, Wake):
+            await _wake(records, workflow, job, message.id)
+        elif (name := message.address.workflow) == workflow.name:
+            await records.receive(job.tx, message)
+        else:  # possibly in another group, so not atomic with the acknowledgement
+            await db.run(lambda tx: Records(db, name).receive(tx, message))
+
+    return handle
+
+
+async def _wake(records: Records, workflow: AnyWorkflow, job: Job[Message], run_id: str) -> None:
+    has_crashed = job.attempt > _CRASH_COUNT_MAX
+    # The version first: if the run changes during the other reads, the first checkpoint fails.
+    [version] = await records.db.executor.read([b"QUORATE.VERSIONS", records.key(run_id, "history")], "linearizable")
+    info = await records.info(run_id, job.tx if has_crashed else None)
+    if info is None or info.status != "running":
+        return
+    if has_crashed:
+        error = Error("Crashes", f"{_CRASH_COUNT_MAX} workers in a row stopped or failed while they ran it")
+        records.save(job.tx, msgspec.structs.replace(info, status="paused", error=error))
+    elif history := await records.history(run_id):
+        with (
+            observe("workflow.run", workflow.name, parent=info.traceparent),
+            contextlib.closing(Interpreter(workflow, history)) as interpreter,
+        ):
+            await Activation(records, job.held, info, interpreter, saved_count=len(history), version=version).run()
