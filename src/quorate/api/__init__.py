@@ -6,6 +6,7 @@ All three return the same `Client`. `quorate.sync` is the synchronous version fo
 from quorate.api.asynchronous import Member, connect, join, open_
 from quorate.api.backup import restore_snapshot, save_snapshot
 from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
+from quorate.api.blocking.queues import SyncJob
 from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
 from quorate.api.blocking.workflows import SyncRun, current_step
 from quorate.api.joining import join_snapshots
@@ -15,6 +16,7 @@ from quorate.api.process import load_config, read_text, run_local_cluster, run_n
 __all__ = [
     "Member",
     "SyncDatabase",
+    "SyncJob",
     "SyncKeyspace",
     "SyncRun",
     "SyncTransaction",

@@ -9,7 +9,7 @@ from rich.console import Console
 from rich.markup import escape
 
 from quorate import __version__
-from quorate.cli import check, cluster, compare, data, keyspaces, laboratory, maelstrom, simulation, workflows
+from quorate.cli import check, cluster, compare, data, keyspaces, laboratory, maelstrom, queues, simulation, workflows
 from quorate.kernel.errors import QuorateError
 
 app = typer.Typer(
@@ -24,6 +24,7 @@ _COMMANDS: dict[str, Callable[..., None]] = {
     "serve": cluster.serve,
     "status": cluster.status,
     "transfer-leader": cluster.transfer_leader,
+    "queues": queues.queues,
     "repair": keyspaces.repair,
     "trial": laboratory.trial,
     "bench": laboratory.bench,

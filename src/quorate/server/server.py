@@ -9,6 +9,7 @@ from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
 from quorate.server.config import parse_address
 from quorate.server.node import Node
+from quorate.store import queue_counts
 
 log = logging.getLogger("quorate.server")
 
@@ -62,7 +63,7 @@ class Server:
             )
             self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self._redis_tls)
         if listen.http:
-            self._http = HttpServer(env, self.node.info, numbers=self._numbers)
+            self._http = HttpServer(env, self.node.info, numbers=self._numbers, queues=self._queues)
             self.http_address = await self._http.start(parse_address(listen.http, "listen.http"))
 
     def _changes_missed(self) -> None:
@@ -72,6 +73,9 @@ class Server:
             for connection in list(self._resp.connections.values()):
                 if connection.session is not None and connection.session.prefixes:
                     connection.abort()
+
+    def _queues(self) -> list[tuple[str, dict[str, int]]]:
+        return [queue for replica in self.node.replicas.values() for queue in queue_counts(replica.state.spaces[0])]
 
     def _numbers(self) -> dict[str, int | float]:
         node, resp = self.node, self._resp

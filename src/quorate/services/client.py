@@ -1,17 +1,20 @@
 """The object that `quorate.open`, `join` and `connect` return."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Any, TypeVar, TypeVarTuple, overload
 
 from quorate.client import Database, Lock
 from quorate.services.leadership import Leadership, leader_key
 from quorate.services.queues.queue import Queue
+from quorate.services.queues.schedules import Plan, Schedule, TickHandler, remove_schedule
+from quorate.services.queues.worker import Worker
 from quorate.services.values import Span
 from quorate.services.workflows import AnyWorkflow, RunInfo, Status, Workflow, WorkflowWorker
 from quorate.services.workflows.runs import Run, list_runs, start_run
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
+from quorate.store import queue_messages
 
 
 class Client(Database):
@@ -25,7 +28,7 @@ class Client(Database):
         backoff: tuple[Span, Span] = (1, 600),
         keep_failed: Span = "7d",
         keep_keys: Span = "1h",
-        capacity: int = 10_000_000,
+        capacity: int = queue_messages.CAPACITY_MAX,
     ) -> Queue:
         """Return a durable job queue; see `Queue`."""
         return Queue(
@@ -59,6 +62,28 @@ class Client(Database):
     def workflow_worker(self, *workflows: AnyWorkflow, concurrency: int = 100, lease: Span = 15) -> WorkflowWorker:
         """Run these workflows in the background, up to `concurrency` runs of each. Runs that wait do not count."""
         return WorkflowWorker(self, workflows, concurrency, lease)
+
+    async def queue_names(self) -> list[str]:
+        """Return the names of all queues that have been used."""
+        return [queue_messages.name_of(item.key) async for item in self.scan(queue_messages.HEADER_PREFIX)]
+
+    def every(
+        self, when: Span, *, name: str | None = None, timezone: str = "UTC", attempts: int = 5, lease: Span = 15
+    ) -> Callable[[TickHandler], Worker]:
+        """Return a decorator that runs a function once per tick in the whole cluster. It may take a `Job[datetime]`.
+
+        Args:
+            when: A cron expression such as "0 3 * * *", or an interval such as "30s".
+            name: Identifies the schedule in the cluster; by default the module and name of the function.
+            timezone: The time zone of a cron expression, such as "Europe/Paris".
+            attempts: A tick is skipped after this many failures or crashes.
+            lease: After this time another process repeats the tick if this one is gone.
+        """
+        return lambda handler: Schedule(self, handler, Plan.parse(when, timezone), name, attempts, lease)
+
+    async def unschedule(self, name: str) -> bool:
+        """End a schedule in all processes, until one declares it again. Return whether it existed."""
+        return await remove_schedule(self, name)
 
     def leadership(self, name: str, candidate: str, *, lease: float = 15.0) -> Lock:
         """Wait to become the leader, and lead during the block. It is cancelled before another client can lead.

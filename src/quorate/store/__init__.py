@@ -15,13 +15,14 @@ from quorate.store.backend import (
 )
 from quorate.store.caller import Answer, Caller
 from quorate.store.command import BATCHES, COMMANDS, Batch, Command, CommandSpec, find, keys_of
+from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
 from quorate.store.commands.tenures import GRANTED_PREFIX, all_tenures
 from quorate.store.commands.transactions import Hold, Watch, named_keys, needs_space, transaction, transaction_parts
 from quorate.store.glob import Glob
 from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
-from quorate.store.queues import messages as queue_messages
 from quorate.store.lua.calls import SHARD_MARK
+from quorate.store.queues import messages as queue_messages
 from quorate.store.reply import (
     NEEDS_LOG,
     NIL_ARRAY,
@@ -98,6 +99,7 @@ __all__ = [
     "needs_space",
     "place_of",
     "prefix_end",
+    "queue_counts",
     "queue_messages",
     "slot_of",
     "stream_read",

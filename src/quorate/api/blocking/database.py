@@ -9,6 +9,7 @@ from typing import Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 
 from quorate.api.asynchronous import connect, join, open_
 from quorate.api.blocking.bridge import Loop, blocking, iterated, spawning, wrapped
+from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.store import SyncKeyspace, SyncLock, SyncTransaction, SyncWatch
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
 from quorate.client import (
@@ -48,6 +49,10 @@ class SyncDatabase:
     lock = wrapped(Client.lock, SyncLock)
     leadership = wrapped(Client.leadership, SyncLock)
     leader = blocking(Client.leader)
+    queue = wrapped(Client.queue, SyncQueue)
+    queue_names = blocking(Client.queue_names)
+    every = threaded(Client.every)
+    unschedule = blocking(Client.unschedule)
     semaphore = wrapped(Client.semaphore, SyncLock)
     transaction = wrapped(Client.transaction, SyncTransaction)
 

@@ -5,22 +5,27 @@ Source: Prometheus exposition formats, text format 0.0.4.
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
 from quorate.store import NodeInfo
 
+QueueCounts: TypeAlias = Sequence[tuple[str, Mapping[str, int]]]
+
+_JOB_STATES: Final = ("ready", "delayed", "blocked", "running", "failed")
+_ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 _ROLES: Final = ("leader", "follower", "candidate", "learner")
 _FORBIDDEN: Final = re.compile(r"[^a-zA-Z0-9_]")
 
 
-def render_metrics(info: NodeInfo, numbers: Mapping[str, int | float]) -> bytes:
+def render_metrics(info: NodeInfo, numbers: Mapping[str, int | float], queues: QueueCounts = ()) -> bytes:
     """Return the body of `/metrics`.
 
     Args:
         info: the status of the node and its peers.
         numbers: further metrics by name. Names that end in `_total` are counters, others are gauges.
+        queues: names of queues with their counts.
 
-    Complexity: O(peers + numbers).
+    Complexity: O(peers + numbers + queues).
     """
     lines: list[str] = []
 
@@ -53,6 +58,11 @@ def render_metrics(info: NodeInfo, numbers: Mapping[str, int | float]) -> bytes:
             if name in keyspace.counters
         ]
         put(clean, f"Per leaderless keyspace on this node: {name.replace('_', ' ')}.", samples)
+    if named := [(f'queue="{name.translate(_ESCAPES)}"', counts) for name, counts in queues]:
+        jobs = [(f'{{{label},state="{state}"}}', counts[state]) for label, counts in named for state in _JOB_STATES]
+        put("quorate_queue_jobs", "Jobs of a queue by state.", jobs)
+        put("quorate_queue_done_total", "Finished jobs.", [(f"{{{label}}}", counts["done"]) for label, counts in named])
+        put("quorate_queue_workers", "Workers.", [(f"{{{label}}}", counts["workers"]) for label, counts in named])
     for name, value in sorted({**info.counters, **numbers}.items()):
         clean = "quorate_" + _FORBIDDEN.sub("_", name).removeprefix("quorate_")
         put(clean, f"Of this node: {clean.removeprefix('quorate_').replace('_', ' ')}.", [("", value)])

@@ -9,7 +9,7 @@ from typing import Final, cast
 
 import msgspec
 
-from quorate.doors.http.metrics import render_metrics
+from quorate.doors.http.metrics import QueueCounts, render_metrics
 from quorate.doors.http.request import HttpRequest, Refusal, RequestReader
 from quorate.env import Address, Env, Listener, Timer
 from quorate.kernel import SECOND, Duration
@@ -40,6 +40,7 @@ class HttpServer:
         info: returns the status of the node.
         config: limits.
         numbers: returns further metrics by name for `/metrics` and `/status`, for example those of the Redis port.
+        queues: returns the counts of queues for `/metrics`.
     """
 
     def __init__(
@@ -48,11 +49,13 @@ class HttpServer:
         info: Callable[[], NodeInfo],
         config: HttpConfig | None = None,
         numbers: Callable[[], Mapping[str, int | float]] = dict,
+        queues: Callable[[], QueueCounts] = list,
     ) -> None:
         self.env = env
         self.config = config or HttpConfig()
         self._info = info
         self._numbers = numbers
+        self._queues = queues
         self._listeners: list[Listener] = []
         self.connections: dict[_Connection, None] = {}
         self.request_count = 0
@@ -98,7 +101,7 @@ class HttpServer:
                 body = {"node": msgspec.to_builtins(info), "numbers": dict(self._numbers())}
                 return 200, _JSON, msgspec.json.format(msgspec.json.encode(body)) + b"\n"
             case "/metrics":
-                return 200, _METRICS, render_metrics(info, self._numbers())
+                return 200, _METRICS, render_metrics(info, self._numbers(), self._queues())
             case _:
                 return 404, _TEXT, b"not found; available: /health, /ready, /ready/KEYSPACE, /status and /metrics\n"
 

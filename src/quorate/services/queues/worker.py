@@ -36,7 +36,7 @@ T = TypeVar("T")
 Handler: TypeAlias = "Callable[[Job[Any]], Awaitable[object]]"
 
 _OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
-_RETRY_S: Final = 0.5
+RETRY_S: Final = 0.5
 _LEAVE_S_MAX: Final = 2.0
 # An idle worker still asks this often, to remove old dead letters and to notice a clock that was set back.
 _IDLE_S_MAX: Final = 30.0
@@ -74,16 +74,23 @@ class Job(Generic[T]):
         self._tx = None
 
 
-def _payload_type(handler: Handler) -> Any:
-    """Return the T of a handler's `job: Job[T]`, or Any."""
+def check_handler(handler: Callable[..., object], argument_count: int) -> None:
+    """Raise UsageError unless a handler is asynchronous and accepts this many arguments."""
     if not inspect.iscoroutinefunction(handler):
         raise UsageError(f"the handler must be an `async def` function, got {handler!r}; or use quorate.sync")
     try:
-        signature = inspect.signature(handler, eval_str=True)
-        signature.bind(None)
-    except (NameError, TypeError) as cause:
-        raise UsageError(f"the handler must take one job, with a type that its module defines: {cause}") from cause
-    return (*typing.get_args(next(iter(signature.parameters.values())).annotation), Any)[0]
+        inspect.signature(handler).bind(*range(argument_count))
+    except TypeError as cause:
+        raise UsageError(f"the handler {handler!r} must take the job as its only argument") from cause
+
+
+def _payload_type(handler: Handler) -> Any:
+    """Return the T of a handler's `job: Job[T]`, or Any."""
+    try:
+        job, *_ = inspect.signature(handler, eval_str=True).parameters.values()
+    except NameError as cause:
+        raise UsageError(f"the module of the handler must define the types of its annotations: {cause}") from cause
+    return (*typing.get_args(job.annotation), Any)[0]
 
 
 class Worker:
@@ -91,6 +98,7 @@ class Worker:
 
     def __init__(self, queue: "Queue", handler: Handler, concurrency: int, lease_s: float) -> None:
         queue.db.lock(queue.key, lease=lease_s)  # raises now if the lease is invalid
+        check_handler(handler, 1)
         self.queue = queue
         self.handler = handler
         self.payload_type = _payload_type(handler)
@@ -121,7 +129,7 @@ class Worker:
                     await _Shift(self, name, held).run()
             except QuorateError as error:
                 log.warning("a worker of the queue %r starts again: %s", self.queue.name, error)
-                await asyncio.sleep(_RETRY_S)
+                await asyncio.sleep(RETRY_S)
 
 
 class _Shift:
@@ -147,7 +155,7 @@ class _Shift:
                 try:
                     await self._take()
                 except _OUTAGES:
-                    await asyncio.sleep(_RETRY_S)
+                    await asyncio.sleep(RETRY_S)
         finally:
             self._is_over = True
             tasks = [listener, *self._tasks.values()]
@@ -166,7 +174,7 @@ class _Shift:
                     self._worker.wake.set()  # the queue may have called before the watch began
                     async for _ in calls:
                         self._worker.wake.set()
-            await asyncio.sleep(_RETRY_S)
+            await asyncio.sleep(RETRY_S)
 
     async def _take(self) -> None:
         """Make a step, start its jobs, and wait for a reason to make the next one."""
@@ -226,7 +234,7 @@ class _Shift:
             except _OUTAGES:
                 if self._is_over:
                     raise
-                await asyncio.sleep(_RETRY_S)
+                await asyncio.sleep(RETRY_S)
                 continue
             except Conflict:
                 outcome.verdict = "conflict"

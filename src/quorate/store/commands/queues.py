@@ -1,7 +1,8 @@
 """The commands of job queues. `queues/messages.py` defines their bodies."""
 
+import contextlib
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -12,10 +13,12 @@ from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.queues.dispatch import Dispatch
 from quorate.store.queues.jobs import JOB_COST, Jobs, unpack
-from quorate.store.queues.messages import BATCH_BYTES_MAX, BATCH_COUNT_MAX, Outcome, Put, Step
+from quorate.store.queues.messages import BATCH_BYTES_MAX, BATCH_COUNT_MAX, HEADER_PREFIX, Outcome, Put, Step, name_of
 from quorate.store.reply import OK, CommandError, Reply, printable
+from quorate.store.state.ordered_keys import keys_in_order, prefix_end
 from quorate.store.state.space import Space
 
+_REPORTED_COUNT_MAX: Final = 100
 _PUTS: Final = msgspec.msgpack.Decoder(Put)
 _STEPS: Final = msgspec.msgpack.Decoder(Step)
 
@@ -139,3 +142,10 @@ def _counts_of(queue: Jobs) -> dict[str, int]:
     counts = {str(state): count for state, count in queue.header.counts.items()}
     counts["ready"] += counts.pop("suspect")
     return {**counts, "done": queue.header.done_count, "workers": len(queue.header.seats)}
+
+
+def queue_counts(space: Space) -> Iterator[tuple[str, dict[str, int]]]:
+    """Yield the names and counts of the first queues of a database, for metrics."""
+    for key in list(islice(keys_in_order(space, HEADER_PREFIX, prefix_end(HEADER_PREFIX)), _REPORTED_COUNT_MAX)):
+        with contextlib.suppress(CommandError):  # clients can write anything to such a key
+            yield name_of(key), _counts_of(Jobs(space, key))

@@ -8,7 +8,7 @@ Invariants  A job is counted in exactly one state. Unless it is blocked or runni
 
 import struct
 from itertools import islice, takewhile
-from typing import Final, Literal, TypeAlias, TypeVar, get_args
+from typing import Annotated, Final, Literal, TypeAlias, TypeVar, get_args
 
 import msgspec
 
@@ -81,7 +81,7 @@ class Seat(msgspec.Struct, array_like=True, gc=False):
 class Header(msgspec.Struct, array_like=True):
     """The state of a queue without its jobs."""
 
-    counts: dict[State, int]
+    counts: Annotated[dict[State, int], msgspec.Meta(min_length=len(_STATES))]
     done_count: int = 0
     last_id: int = 0
     last_rank: int = 0

@@ -18,6 +18,11 @@ _Label: TypeAlias = Annotated[bytes, Meta(max_length=64)]
 Verdict: TypeAlias = Literal["done", "failed", "dropped", "conflict"]
 
 
+def name_of(queue: bytes) -> str:
+    """Return the name in the key of a queue."""
+    return queue[len(HEADER_PREFIX) + 1 : -1].decode(errors="backslashreplace")
+
+
 def parts_prefix(queue: bytes) -> bytes:
     """Return the prefix of all other keys of a queue."""
     return b"quorate:queue:%b:" % queue.removeprefix(HEADER_PREFIX)

@@ -1,0 +1,100 @@
+"""Synchronous queues and schedules. Their handlers are plain functions, which run in threads."""
+
+import asyncio
+import contextvars
+import functools
+import inspect
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+
+from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
+from quorate.api.blocking.store import SyncTransaction
+from quorate.kernel.errors import UsageError
+from quorate.services import Job, Queue, Worker
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class SyncJob(Twin[Job[T]], Generic[T]):
+    """See `Job`. A thread cannot be cancelled, so a long handler should look at `held.remaining`."""
+
+    def __init__(self, loop: Loop, inner: Job[T]) -> None:
+        super().__init__(loop, inner)
+        self.id = inner.id
+        self.payload = inner.payload
+        self.attempt = inner.attempt
+        self.held = inner.held
+        self.taken_at = inner.taken_at
+        self.rollback = inner.rollback
+
+    @property
+    def tx(self) -> SyncTransaction:
+        """A transaction that is applied together with the acknowledgement, after the handler has returned."""
+        return SyncTransaction(self._loop, self._inner.tx)
+
+
+class SyncWorker(Twin[Worker]):
+    """See `Worker`."""
+
+    stop = blocking(Worker.stop)
+
+
+async def _start(loop: Loop, decorate: Callable[[Any], Worker], handler: Callable[..., object]) -> SyncWorker:
+    if inspect.iscoroutinefunction(handler):
+        raise UsageError(f"a handler of quorate.sync must be a plain function, got the `async def` {handler!r}")
+
+    @functools.wraps(handler)
+    async def handle(*jobs: Job[Any]) -> None:
+        call = functools.partial(handler, *(SyncJob(loop, job) for job in jobs))
+        await asyncio.get_running_loop().run_in_executor(threads, contextvars.copy_context().run, _call, call)
+
+    worker = decorate(handle)
+    threads = ThreadPoolExecutor(worker.concurrency, "quorate job")
+    return SyncWorker(loop, worker)
+
+
+def _call(handler: Callable[[], object]) -> None:
+    try:
+        handler()
+    except (StopIteration, SystemExit) as cause:  # the first cannot end a future, and the second would end the loop
+        raise RuntimeError(f"the handler raised {cause!r}") from cause
+
+
+def threaded(
+    method: Callable[Concatenate[Any, P], Callable[[Any], Worker]],
+) -> Callable[Concatenate[Any, P], Callable[[Callable[..., object]], SyncWorker]]:
+    """Return the synchronous version of a method whose decorator starts a worker."""
+
+    @functools.wraps(method)
+    def decorator(self: Any, /, *args: P.args, **options: P.kwargs) -> Callable[[Callable[..., object]], SyncWorker]:
+        decorate = method(self._inner, *args, **options)
+        return lambda handler: self._loop.run(_start(self._loop, decorate, handler))
+
+    return decorator
+
+
+def _in_transaction(
+    method: Callable[Concatenate[Any, Any, P], None],
+) -> Callable[Concatenate[Any, SyncTransaction, P], None]:
+    @functools.wraps(method)
+    def add(self: Any, tx: SyncTransaction, /, *args: P.args, **options: P.kwargs) -> None:
+        method(self._inner, tx._inner, *args, **options)
+
+    return add
+
+
+class SyncQueue(Twin[Queue]):
+    """See `Queue`."""
+
+    put = blocking(Queue.put)
+    put_many = blocking(Queue.put_many)
+    put_in = _in_transaction(Queue.put_in)
+    cancel = blocking(Queue.cancel)
+    cancel_in = _in_transaction(Queue.cancel_in)
+    counts = blocking(Queue.counts)
+    failed = iterated(Queue.failed)
+    retry = blocking(Queue.retry)
+    discard = blocking(Queue.discard)
+    worker = threaded(Queue.worker)

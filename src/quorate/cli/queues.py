@@ -1,0 +1,57 @@
+"""The command that shows queues and handles their dead letters."""
+
+import asyncio
+import json
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+from rich.console import Console
+from rich.table import Table
+
+from quorate.cli.access import Access, for_clients
+from quorate.kernel.errors import UsageError
+
+if TYPE_CHECKING:
+    from quorate.services import Client
+
+
+@for_clients
+def queues(
+    access: Access,
+    name: Annotated[str, typer.Argument(help="Print the dead letters of this queue, as lines of JSON.")] = "",
+    retry: Annotated[list[int] | None, typer.Option(help="First run this dead letter again; may be repeated.")] = None,
+    discard: Annotated[list[int] | None, typer.Option(help="First remove this dead letter; may be repeated.")] = None,
+) -> None:
+    """Show the numbers of jobs in all queues, or the dead letters of one queue."""
+    from quorate.api import connect
+
+    if (retry or discard) and not name:
+        raise UsageError("--retry and --discard need the name of a queue")
+
+    async def go() -> None:
+        async with connect(f"quorate://{access.at}", **access.login) as db:
+            await (_show_failed(db, name, retry or [], discard or []) if name else _show_counts(db))
+
+    asyncio.run(go())
+
+
+async def _show_counts(db: "Client") -> None:
+    from quorate.services import Counts
+
+    table = Table("queue", *Counts._fields, box=None)
+    table.columns[0].overflow = "fold"
+    for name in await db.queue_names():
+        table.add_row(name, *(f"{count:,}" for count in await db.queue(name).counts()))
+    Console(markup=False).print(table)
+
+
+async def _show_failed(db: "Client", name: str, retry: list[int], discard: list[int]) -> None:
+    if name not in await db.queue_names():
+        raise UsageError(f"there is no queue {name!r}; `quorate queues` lists them")
+    queue = db.queue(name)
+    for change, ids in ((queue.retry, retry), (queue.discard, discard)):
+        for job_id in ids:
+            if not await change(job_id):
+                raise UsageError(f"the queue {name!r} has no dead letter {job_id}")
+    async for job in queue.failed():
+        typer.echo(json.dumps(job._asdict()))

@@ -1,0 +1,156 @@
+"""Schedules. Each is a stored plan and a queue with exactly one job, which puts its successor when it finishes.
+
+The job is only an alarm. The plan decides whether a tick is due, so an early or repeated alarm does no harm.
+"""
+
+import asyncio
+import contextlib
+import dataclasses
+import inspect
+import logging
+import zoneinfo
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime, tzinfo
+from typing import Any, Final, TypeAlias
+
+import cronsim
+
+from quorate.client import Database, Transaction
+from quorate.kernel.errors import QuorateError, UsageError
+from quorate.services.queues.queue import ATTEMPT_COUNT_MAX, Queue, check_integer
+from quorate.services.queues.worker import RETRY_S, Drop, Job, Worker, check_handler
+from quorate.services.values import Span, check_name, decode, encode, to_seconds
+from quorate.store import queue_messages as messages
+
+log = logging.getLogger("quorate.queues")
+
+TickHandler: TypeAlias = Callable[[], Awaitable[object]] | Callable[[Job[datetime]], Awaitable[object]]
+
+_ALARM: Final = "alarm"
+# The clocks are read again after this time, because they may have been set.
+_ALARM_MS_MAX: Final = 60_000
+
+
+@dataclasses.dataclass
+class Plan:
+    """When a schedule ticks. Times are in ms since 1970."""
+
+    # A cron expression, or an interval in ms.
+    rule: str | int
+    timezone: str
+    # All ticks up to this time have run or were skipped. It never decreases.
+    after_ms: int = dataclasses.field(default=0, compare=False)
+    # No alarm has seen this rule yet. Its ticks before that moment were not missed.
+    is_new: bool = dataclasses.field(default=True, compare=False)
+
+    @classmethod
+    def parse(cls, when: Span, timezone: str) -> "Plan":
+        """Return the plan for the arguments of `every`. Raise UsageError if they are invalid."""
+        rule = when if isinstance(when, str) and " " in when else round(to_seconds(when, "an interval", least=1) * 1000)
+        plan = cls(rule, timezone)
+        try:
+            plan.next_tick()
+        except (cronsim.CronSimError, StopIteration) as cause:
+            raise UsageError(
+                f'{when!r} is not a cron expression like "0 3 * * *" that ever matches: {cause}'
+            ) from cause
+        except (KeyError, ValueError, TypeError, OSError) as cause:
+            raise UsageError(f'timezone must be a name like "Europe/Paris", got {timezone!r}') from cause
+        return plan
+
+    def next_tick(self) -> datetime:
+        """Return the first tick after `after_ms`."""
+        zone: tzinfo = UTC if self.timezone == "UTC" else zoneinfo.ZoneInfo(self.timezone)
+        if isinstance(self.rule, int):
+            return datetime.fromtimestamp((self.after_ms // self.rule + 1) * self.rule / 1000, zone)
+        ticks = cronsim.CronSim(self.rule, datetime.fromtimestamp(self.after_ms / 1000, zone))
+        # In the hour that repeats in autumn, a later local time may be an earlier instant.
+        return next(tick for tick in ticks if _to_ms(tick) > self.after_ms)
+
+
+def _to_ms(time: datetime) -> int:
+    return round(time.timestamp() * 1000)
+
+
+def _queue_of(db: Database, name: str) -> Queue:
+    check_name(name, "the name of a schedule")
+    return Queue(db, f"schedule.{name}", attempts=None, backoff=(1, 60), keep_keys=0)
+
+
+def _plan_key(queue: Queue) -> bytes:
+    return messages.parts_prefix(queue.key) + b"plan"
+
+
+async def _read_plan(source: Database | Transaction, queue: Queue) -> Plan | None:
+    data = await source.get(_plan_key(queue))
+    return decode(data, Plan, "the stored schedule") if data else None
+
+
+async def remove_schedule(db: Database, name: str) -> bool:
+    """Remove a schedule; return whether it existed."""
+    queue = _queue_of(db, name)
+    async with db.transaction() as tx:
+        tx.delete(_plan_key(queue))
+        queue.cancel_in(tx, _ALARM)
+    return bool(tx.replies[0])
+
+
+class Schedule(Worker):
+    """A worker that stores its plan, and then runs ticks of whichever plan was stored last."""
+
+    def __init__(
+        self, db: Database, handler: TickHandler, plan: Plan, name: str | None, attempts: int, lease: Span
+    ) -> None:
+        self._takes_job = bool(inspect.signature(handler).parameters)
+        check_handler(handler, int(self._takes_job))
+        self._on_tick: Callable[..., Awaitable[object]] = handler
+        self._plan = plan
+        self._attempt_count = check_integer(attempts, "attempts", 1, ATTEMPT_COUNT_MAX)
+        queue = _queue_of(db, f"{handler.__module__}.{handler.__name__}" if name is None else name)
+        super().__init__(queue, self._on_alarm, 1, to_seconds(lease, "lease"))
+
+    async def _work(self, lease_s: float) -> None:
+        while self.concurrency:
+            try:
+                await self.queue.db.run(self._store_plan)
+                break
+            except QuorateError as error:
+                log.warning("%r is not stored yet: %s", self.queue.name, error)
+                await asyncio.sleep(RETRY_S)
+        await super()._work(lease_s)
+
+    async def _store_plan(self, tx: Transaction) -> None:
+        stored = await _read_plan(tx, self.queue)
+        if stored != self._plan:
+            self._plan.after_ms = stored.after_ms if stored else 0
+            tx.put(_plan_key(self.queue), encode(self._plan, "the schedule"))
+            self.queue.cancel_in(tx, _ALARM)
+        self.queue.put_in(tx, None, key=_ALARM)
+
+    async def _on_alarm(self, job: Job[Any]) -> None:
+        clock = self.queue.db.executor.env.clock
+        started_at = clock.now()
+
+        def now_ms() -> int:
+            # The earlier of two clocks, so that one clock that jumps forward cannot use up future ticks.
+            return min(clock.wall_ns(), round(job.taken_at * 1000) * 1_000_000 + clock.now() - started_at) // 1_000_000
+
+        plan, ran_ms = await _read_plan(self.queue.db, self.queue), 0
+        if plan and not plan.is_new and _to_ms(tick := plan.next_tick()) <= now_ms():
+            job.payload, ran_ms = tick, _to_ms(tick)
+            await self._run_tick(job)
+        # Read only now, so that a change of the plan during a long run does not undo that run.
+        if plan := await _read_plan(job.tx, self.queue):
+            if ran_ms or plan.is_new:
+                plan.after_ms, plan.is_new = max(plan.after_ms, ran_ms, now_ms()), False
+                job.tx.put(_plan_key(self.queue), encode(plan, "the schedule"))
+            delay_ms = min(max(0, _to_ms(plan.next_tick()) - now_ms()), _ALARM_MS_MAX)
+            self.queue.put_in(job.tx, None, delay=delay_ms / 1000, key=_ALARM)
+
+    async def _run_tick(self, job: Job[datetime]) -> None:
+        if job.attempt <= self._attempt_count:
+            with contextlib.suppress(Drop):
+                await (self._on_tick(job) if self._takes_job else self._on_tick())
+                return
+        job.rollback()
+        log.error("%r skips its tick of %s, which failed or was dropped", self.queue.name, job.payload)
