@@ -46,6 +46,19 @@ def builds(trees: list[Path], clients: int = 64, rounds: int = 7, seconds: float
 
 
 @app.command()
+def queues(
+    rounds: int = 5,
+    celery: Annotated[Path | None, typer.Option(help="A Python with celery[redis], to compare with Celery.")] = None,
+    delayed: Annotated[int, typer.Option(help="Instead measure memory and restart with this many delayed jobs.")] = 0,
+) -> None:
+    """Benchmark durable jobs, compared with PostgreSQL's SKIP LOCKED and Celery on Redis."""
+    from benchmarks.queues import compare_queues, measure_delayed
+    from quorate.runtime import run
+
+    typer.echo("\n".join(run(measure_delayed(delayed) if delayed else compare_queues(rounds, celery)) or []))
+
+
+@app.command()
 def locks(rounds: int = 5, seconds: float = 1.0) -> None:
     """Benchmark uncontended locks with 64 clients, compared with plain writes, Redlock and etcd."""
     from benchmarks.locks import compare_locks

@@ -133,9 +133,11 @@ async def _run(options: BenchOptions, names: Sequence[str], console: Console) ->
     return result
 
 
-async def start_cluster(name: str, stack: contextlib.AsyncExitStack) -> StartedSystem:
+async def start_cluster(
+    name: str, stack: contextlib.AsyncExitStack, system: StartedSystem | None = None
+) -> StartedSystem:
     """Start three nodes of a system and wait for a leader. The stack stops them."""
-    system = _SYSTEMS[name][0]()
+    system = system or _SYSTEMS[name][0]()
     stack.push_async_callback(system.close)
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"quorate-bench-{name}-")))
     await system.setup(directory, _NODES, DirectLinks(_NODES, rng=random.Random(0)))
