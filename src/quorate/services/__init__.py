@@ -4,19 +4,27 @@ Every service owns its work through a tenure (`client/locks.py`), so a process t
 """
 
 from quorate.services import workflows
+from quorate.services.cache import Cached
 from quorate.services.client import Client
+from quorate.services.idempotency import IdempotencyMiddleware
+from quorate.services.once import InDoubt
 from quorate.services.queues.queue import Counts, FailedJob, Queue
 from quorate.services.queues.worker import Drop, Job, Worker
+from quorate.services.values import Span
 from quorate.services.workflows import Run, Undo, Workflow, step, workflow
 
 __all__ = [
+    "Cached",
     "Client",
     "Counts",
     "Drop",
     "FailedJob",
+    "IdempotencyMiddleware",
+    "InDoubt",
     "Job",
     "Queue",
     "Run",
+    "Span",
     "Undo",
     "Worker",
     "Workflow",

@@ -4,7 +4,9 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, TypeVar, TypeVarTuple, overload
 
 from quorate.client import Database, Lock
+from quorate.services.cache import cached, invalidate
 from quorate.services.leadership import Leadership, leader_key
+from quorate.services.once import once, once_transaction
 from quorate.services.queues.queue import Queue
 from quorate.services.queues.schedules import Plan, Schedule, TickHandler, remove_schedule
 from quorate.services.queues.worker import Worker
@@ -19,6 +21,11 @@ from quorate.store import queue_messages
 
 class Client(Database):
     """The keys and values of a cluster, and the services that are built on them."""
+
+    once = once
+    once_transaction = once_transaction
+    cached = cached
+    invalidate = invalidate
 
     def queue(
         self,

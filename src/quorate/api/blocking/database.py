@@ -9,6 +9,7 @@ from typing import Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 
 from quorate.api.asynchronous import connect, join, open_
 from quorate.api.blocking.bridge import Loop, blocking, iterated, spawning, wrapped
+from quorate.api.blocking.decorators import SyncDecorators
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.store import SyncKeyspace, SyncLock, SyncTransaction, SyncWatch
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
@@ -23,7 +24,7 @@ T = TypeVar("T")
 Args = TypeVarTuple("Args")
 
 
-class SyncDatabase:
+class SyncDatabase(SyncDecorators):
     """See `Client`."""
 
     def __init__(self, context: AbstractAsyncContextManager[Client]) -> None:

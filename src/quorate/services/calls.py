@@ -1,0 +1,55 @@
+"""Decorated functions: keys that are made of their arguments, and the type of their results."""
+
+import functools
+import inspect
+import re
+import string
+import typing
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from quorate.kernel.errors import UsageError
+from quorate.services.values import decode, encode
+
+KEY_BYTES_MAX: Final = 300
+
+
+class Signature:
+    """An async function with templates such as "charge:{order.id}"."""
+
+    def __init__(self, function: Callable[..., Any], templates: Sequence[str]) -> None:
+        if not inspect.iscoroutinefunction(function):
+            raise UsageError(f"the function must be async, got {function!r}; for plain functions use quorate.sync")
+        self.name = function.__name__
+        self._function, self._templates = function, templates
+        self._signature = inspect.signature(function)
+        for template in templates:
+            for _, field, _, _ in string.Formatter().parse(template):
+                if field is not None and re.split(r"[.\[]", field)[0] not in self._signature.parameters:
+                    raise UsageError(f"{{{field}}} in {template!r} must name a parameter of {self.name}()")
+
+    def keys(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
+        """Fill in the templates with the arguments of a call."""
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        keys = [template.format_map(bound.arguments) for template in self._templates]
+        for key in keys:
+            if not 1 <= len(key.encode()) <= KEY_BYTES_MAX:
+                raise UsageError(f"a key or tag must have 1 to {KEY_BYTES_MAX} bytes, got {len(key.encode())}")
+            if " object at 0x" in key:
+                raise UsageError(f"a key must be the same in all processes, got {key!r}; use an attribute such as id")
+        return keys
+
+    @functools.cached_property
+    def _result_type(self) -> Any:
+        return typing.get_type_hints(self._function).get("return", Any)
+
+    def encode(self, result: object) -> bytes:
+        """Return a result as JSON. Raise BadPayload if it does not fit the function's own annotation."""
+        data = encode(result, f"the result of {self.name}()")
+        self.decode(data)
+        return data
+
+    def decode(self, data: bytes) -> Any:
+        """Return a stored result."""
+        return decode(data, self._result_type, f"the result of {self.name}()")

@@ -1,0 +1,194 @@
+"""Idempotency keys: a call runs once, and every repetition gets its result.
+
+The record of a key goes from absent to begun to done, and only the holder of the key's tenure changes it. So a holder
+that finds "begun" knows that an earlier call was interrupted, and that this call can no longer record a result.
+"""
+
+import contextlib
+import functools
+from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any, Final, Literal, ParamSpec, TypeVar
+
+import msgspec
+
+from quorate.client import Database, Held, Transaction, back_off
+from quorate.kernel.errors import Conflict, DefiniteError, IndefiniteError, OperationError, UsageError
+from quorate.services.calls import Signature
+from quorate.services.telemetry import observe
+from quorate.services.values import Span, to_seconds
+
+P = ParamSpec("P")
+R = TypeVar("R")
+Errors = type[Exception] | tuple[type[Exception], ...]
+
+_ATTEMPT_COUNT_MAX: Final = 20
+
+
+class InDoubt(IndefiniteError):
+    """A call with this idempotency key began, but its result was not recorded."""
+
+    code = "INDOUBT"
+
+
+class KeyReused(DefiniteError):
+    """The idempotency key belongs to a different request."""
+
+    code = "KEYREUSED"
+
+
+class _Record(msgspec.Struct, array_like=True):
+    fingerprint: bytes
+    # None: the call has begun.
+    result: bytes | None = None
+
+
+@dataclass
+class Attempt:
+    """One run of the code behind a key."""
+
+    db: Database
+    # Whether an earlier call began and recorded no result.
+    is_in_doubt: bool
+    # Committed with the result; None after it was discarded or committed.
+    tx: Transaction | None
+
+
+_attempt: Final[ContextVar[Attempt | None]] = ContextVar("quorate_once", default=None)
+
+
+def once_transaction(db: Database) -> Transaction:
+    """Return the transaction that is committed with the result of the current `once` function or idempotent request."""
+    attempt = _attempt.get()
+    if attempt is None or attempt.db is not db or attempt.tx is None:
+        raise UsageError("once_transaction() works only during a @db.once function or a request with Idempotency-Key")
+    return attempt.tx
+
+
+@dataclass
+class Claim:
+    """One call with an idempotency key. See `once` for the options."""
+
+    db: Database
+    key: str
+    work: Callable[[Attempt], Awaitable[bytes]]
+    keep_s: float
+    may_repeat: bool
+    no_effect: Errors
+    fingerprint: bytes = b""
+
+    async def run(self, lease_s: float, *, wait: bool) -> bytes:
+        """Return the recorded result; first do the work if there is no result."""
+        record = await self._read()
+        if record is not None and record.result is not None:
+            return record.result
+        async with self.db.lock(self.key, lease=lease_s, wait=wait) as held:
+            record = await self._read()
+            if record is not None and record.result is not None:
+                return record.result
+            if self.may_repeat:
+                return await self._repeat(held)
+            if record is None:
+                await self._write(self.db.transaction(), held, None)
+            return await self._try(held, is_in_doubt=record is not None)
+
+    async def _repeat(self, held: Held) -> bytes:
+        for number in range(_ATTEMPT_COUNT_MAX):
+            tx, result = await self._work(is_in_doubt=False)
+            with contextlib.suppress(Conflict):
+                await self._write(tx, held, result)
+                return result
+            await back_off(self.db.executor, number)
+        raise Conflict(f"a key that was read has changed in each of {_ATTEMPT_COUNT_MAX} attempts; nothing was applied")
+
+    async def _try(self, held: Held, *, is_in_doubt: bool) -> bytes:
+        try:
+            tx, result = await self._work(is_in_doubt=is_in_doubt)
+        except self.no_effect:
+            if not is_in_doubt:
+                with contextlib.suppress(OperationError):
+                    async with self.db.transaction(while_held=held) as removal:
+                        removal.delete(self.key)
+            raise
+        except DefiniteError as cause:  # one step did not happen, but earlier ones may have
+            raise InDoubt(f"the call for {self.key!r} began, then failed: {cause}") from cause
+        try:
+            await self._write(tx, held, result)
+        except DefiniteError as cause:
+            raise InDoubt(f"the call for {self.key!r} ran, but its result was not recorded: {cause}") from cause
+        return result
+
+    async def _work(self, *, is_in_doubt: bool) -> tuple[Transaction, bytes]:
+        attempt, outer = Attempt(self.db, is_in_doubt, self.db.transaction()), _attempt.get()
+        _attempt.set(attempt)
+        try:
+            result = await self.work(attempt)
+            return attempt.tx or self.db.transaction(), result
+        finally:
+            attempt.tx = None
+            _attempt.set(outer)
+
+    async def _read(self) -> _Record | None:
+        data = await self.db.get(self.key)
+        record = None if data is None else msgspec.msgpack.decode(data, type=_Record)
+        if record is not None and record.fingerprint != self.fingerprint:
+            raise KeyReused("the idempotency key was used for a different request; use a new key")
+        return record
+
+    async def _write(self, tx: Transaction, held: Held, result: bytes | None) -> None:
+        record = msgspec.msgpack.encode(_Record(self.fingerprint, result))
+        tx.require(held)
+        tx.execute("SET", self.key, record, "PX", round(self.keep_s * 1000))
+        await tx.commit()
+
+
+def check_resolve(resolve: object) -> None:
+    """Raise UsageError unless a value says what to do after an interrupted call."""
+    if not callable(resolve) and resolve not in (None, "repeat"):
+        raise UsageError(f'resolve must be a function, "repeat" or None, got {resolve!r}')
+
+
+def once(
+    db: Database,
+    key: str,
+    *,
+    keep: Span = "24h",
+    resolve: Callable[..., Awaitable[Any]] | Literal["repeat"] | None = None,
+    no_effect: Errors = (),
+    lease: Span = 15,
+) -> Callable[[Callable[P, Awaitable[R]]], Callable[P, Coroutine[Any, Any, R]]]:
+    """Decorate a function so that it runs once per key in the cluster. Other calls wait for its result.
+
+    Args:
+        db: Stores the results.
+        key: A template that is filled in with the arguments, such as "charge:{order.id}".
+        keep: How long a key is remembered.
+        resolve: What a call does if an earlier one crashed or raised. None: raise InDoubt. "repeat": run the function
+            again. A function: run it instead, with the same arguments; it finds out what happened and finishes the job.
+        no_effect: Errors of the function that mean that nothing happened, so that it may run again.
+        lease: How long other calls wait for a process that is gone.
+    """
+    keep_s, lease_s = to_seconds(keep, "keep", least=1), to_seconds(lease, "lease", least=1)
+    check_resolve(resolve)
+
+    def decorate(function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
+        signature = Signature(function, [key])
+
+        @functools.wraps(function)
+        async def call(*args: P.args, **kwargs: P.kwargs) -> Any:
+            name = "quorate:once:" + signature.keys(args, kwargs)[0]
+
+            async def work(attempt: Attempt) -> bytes:
+                chosen = resolve if attempt.is_in_doubt else function
+                if not callable(chosen):
+                    raise InDoubt(f"an earlier call may have happened; pass resolve=, or delete {name!r} to run again")
+                return signature.encode(await chosen(*args, **kwargs))
+
+            with observe("once.call", signature.name):
+                claim = Claim(db, name, work, keep_s, resolve == "repeat", no_effect)
+                return signature.decode(await claim.run(lease_s, wait=True))
+
+        return call
+
+    return decorate
