@@ -12,6 +12,8 @@ from typing import Final
 
 from quorate.client.executor import Executor
 from quorate.client.watch import Watch
+from quorate.env import Clock
+from quorate.kernel import SECOND
 from quorate.kernel.errors import Conflict, ConnectionLost, LeaseLost, QuorateError, UsageError
 from quorate.store import GRANTED_PREFIX, Hold
 
@@ -27,18 +29,19 @@ _RETRY_S: Final = 0.1
 class Held:
     """A lock that this client holds."""
 
-    def __init__(self, name: bytes, fencing_token: int, ends_at: float) -> None:
+    def __init__(self, name: bytes, fencing_token: int, ends_at: float, clock: Clock) -> None:
         self.name = name
         # Grows from holder to holder. A resource outside of the cluster should refuse lower tokens than it has seen.
         self.fencing_token = fencing_token
         # When the lease ends, by the clock of the event loop, unless it is renewed.
         self.ends_at = ends_at
-        self._loop = asyncio.get_running_loop()
+        # The same time, but current: uvloop reads its clock only once per turn, so it misses blocking calls.
+        self._clock = clock
 
     @property
     def remaining(self) -> float:
         """Seconds for which this client certainly holds the lock without a renewal; 0 if it may have lost it."""
-        return max(0.0, self.ends_at - self._loop.time())
+        return max(0.0, self.ends_at - self._clock.now() / SECOND)
 
     @property
     def hold(self) -> Hold:
@@ -97,7 +100,7 @@ class Lock:
             raise
         if not epoch:
             raise Conflict(f"another client holds the lock {self._name.decode(errors='replace')!r}")
-        held = self._held = Held(self._name, epoch, ends_at)
+        held = self._held = Held(self._name, epoch, ends_at, self._executor.env.clock)
         # Most locks are released before their first renewal, and a timer costs less than a task.
         self._renewal = asyncio.get_running_loop().call_later(self._renewal_delay(held), self._start_renewals, held)
         return held

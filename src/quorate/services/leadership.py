@@ -27,7 +27,7 @@ class Leadership(Lock):
         while True:
             try:
                 epoch, ends_at = await super()._obtain()
-                held = Held(self._name, epoch, ends_at)
+                held = Held(self._name, epoch, ends_at, self._executor.env.clock)
                 async with self._db.transaction(while_held=held) as tx:
                     tx.put(self._name, self._candidate)
                     tx.execute("QUORATE.ATEND", self._name, epoch, "DEL", self._name)

@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from quorate.client import Database, KeyChange
+from quorate.env import Env
 from quorate.kernel import SECOND, Duration, Seeds
 from quorate.kernel.errors import LeaseLost, UsageError
-from quorate.sim import World
+from quorate.sim import World, make_env
 
 LEASE_S = 3.0
 
@@ -17,7 +18,8 @@ LEASE_S = 3.0
 class Store:
     """An executor that grants every request after a delay, with an epoch that the test chooses."""
 
-    def __init__(self) -> None:
+    def __init__(self, env: Env) -> None:
+        self.env = env
         self.rng = Seeds(0).stream("lock")
         self.epoch = 7
         self.delay = 0.0
@@ -34,8 +36,8 @@ class Store:
 
 
 def run(main: Callable[[Store, Any], Coroutine[Any, Any, None]]) -> None:
-    store = Store()
     with World(1) as world:
+        store = Store(make_env(world.lab))
         world.run(main(store, Database(store)), timeout=Duration(60 * SECOND))  # type: ignore[arg-type]
 
 
