@@ -1,8 +1,18 @@
 """Synchronous versions of `quorate.open`, `quorate.join` and `quorate.connect`, for scripts."""
 
-from quorate.api import SyncDatabase, SyncJob, SyncRun, SyncTransaction, current_step
+from quorate.api import SyncDatabase, SyncEvent, SyncJob, SyncRun, SyncTransaction, current_step
 from quorate.api import connect_sync as connect
 from quorate.api import join_sync as join
 from quorate.api import open_sync as open  # noqa: A004  (quorate.sync.open reads like the builtin that it resembles)
 
-__all__ = ["SyncDatabase", "SyncJob", "SyncRun", "SyncTransaction", "connect", "current_step", "join", "open"]
+__all__ = [
+    "SyncDatabase",
+    "SyncEvent",
+    "SyncJob",
+    "SyncRun",
+    "SyncTransaction",
+    "connect",
+    "current_step",
+    "join",
+    "open",
+]

@@ -15,7 +15,7 @@ from quorate.server import load as load_config
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = {path.stem: path for path in sorted((ROOT / "examples").glob("*.py"))}
-ON_DATABASE = ("counters", "fenced_lock", "leader_election", "transaction", "watch")
+ON_DATABASE = ("counters", "event_sourcing", "fenced_lock", "leader_election", "transaction", "watch")
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

@@ -8,6 +8,7 @@ from quorate.api.backup import restore_snapshot, save_snapshot
 from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
 from quorate.api.blocking.queues import SyncJob
 from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
+from quorate.api.blocking.streams import SyncEvent
 from quorate.api.blocking.workflows import SyncRun, current_step
 from quorate.api.joining import join_snapshots
 from quorate.api.maintenance import examine
@@ -16,6 +17,7 @@ from quorate.api.process import load_config, read_text, run_local_cluster, run_n
 __all__ = [
     "Member",
     "SyncDatabase",
+    "SyncEvent",
     "SyncJob",
     "SyncKeyspace",
     "SyncRun",

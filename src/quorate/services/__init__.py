@@ -10,21 +10,29 @@ from quorate.services.idempotency import IdempotencyMiddleware
 from quorate.services.once import InDoubt
 from quorate.services.queues.queue import Counts, FailedJob, Queue
 from quorate.services.queues.worker import Drop, Job, Worker
+from quorate.services.streams.consumer import Consumer
+from quorate.services.streams.events import Event, StoredEvent
+from quorate.services.streams.stream import GroupCounts, Stream
 from quorate.services.values import Span
 from quorate.services.workflows import Run, Undo, Workflow, step, workflow
 
 __all__ = [
     "Cached",
     "Client",
+    "Consumer",
     "Counts",
     "Drop",
+    "Event",
     "FailedJob",
+    "GroupCounts",
     "IdempotencyMiddleware",
     "InDoubt",
     "Job",
     "Queue",
     "Run",
     "Span",
+    "StoredEvent",
+    "Stream",
     "Undo",
     "Worker",
     "Workflow",

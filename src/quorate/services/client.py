@@ -10,6 +10,7 @@ from quorate.services.once import once, once_transaction
 from quorate.services.queues.queue import Queue
 from quorate.services.queues.schedules import Plan, Schedule, TickHandler, remove_schedule
 from quorate.services.queues.worker import Worker
+from quorate.services.streams.stream import Stream
 from quorate.services.values import Span
 from quorate.services.workflows import AnyWorkflow, RunInfo, Status, Workflow, WorkflowWorker
 from quorate.services.workflows.runs import Run, list_runs, start_run
@@ -91,6 +92,10 @@ class Client(Database):
     async def unschedule(self, name: str) -> bool:
         """End a schedule in all processes, until one declares it again. Return whether it existed."""
         return await remove_schedule(self, name)
+
+    def stream(self, name: str, *, keep: Span | None = "7d", partitions: int = 8, keep_ids: Span = "1h") -> Stream:
+        """Return an event stream; see `Stream`."""
+        return Stream(self, name, keep=keep, partitions=partitions, keep_ids=keep_ids)
 
     def leadership(self, name: str, candidate: str, *, lease: float = 15.0) -> Lock:
         """Wait to become the leader, and lead during the block. It is cancelled before another client can lead.

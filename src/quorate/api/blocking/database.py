@@ -12,6 +12,7 @@ from quorate.api.blocking.bridge import Loop, blocking, iterated, spawning, wrap
 from quorate.api.blocking.decorators import SyncDecorators
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.store import SyncKeyspace, SyncLock, SyncTransaction, SyncWatch
+from quorate.api.blocking.streams import SyncStream
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
 from quorate.client import (
     back_off,
@@ -52,6 +53,7 @@ class SyncDatabase(SyncDecorators):
     leader = blocking(Client.leader)
     queue = wrapped(Client.queue, SyncQueue)
     queue_names = blocking(Client.queue_names)
+    stream = wrapped(Client.stream, SyncStream)
     every = threaded(Client.every)
     unschedule = blocking(Client.unschedule)
     semaphore = wrapped(Client.semaphore, SyncLock)

@@ -11,7 +11,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
 from quorate.api.blocking.store import SyncTransaction
 from quorate.kernel.errors import UsageError
-from quorate.services import Job, Queue, Worker
+from quorate.services import Consumer, Job, Queue, Span, Worker
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -35,19 +35,26 @@ class SyncJob(Twin[Job[T]], Generic[T]):
         return SyncTransaction(self._loop, self._inner.tx)
 
 
-class SyncWorker(Twin[Worker]):
-    """See `Worker`."""
+class SyncWorker(Twin[Worker | Consumer]):
+    """See `Worker` and `Consumer`."""
 
-    stop = blocking(Worker.stop)
+    def stop(self, grace: Span = 30) -> None:
+        """Take no more work, and wait for the running handlers for at most `grace`."""
+        self._loop.run(self._inner.stop(grace))
 
 
-async def _start(loop: Loop, decorate: Callable[[Any], Worker], handler: Callable[..., object]) -> SyncWorker:
+async def _start(
+    loop: Loop,
+    decorate: Callable[[Any], Worker | Consumer],
+    handler: Callable[..., object],
+    twin: Callable[[Loop, Any], object],
+) -> SyncWorker:
     if inspect.iscoroutinefunction(handler):
         raise UsageError(f"a handler of quorate.sync must be a plain function, got the `async def` {handler!r}")
 
     @functools.wraps(handler)
-    async def handle(*jobs: Job[Any]) -> None:
-        call = functools.partial(handler, *(SyncJob(loop, job) for job in jobs))
+    async def handle(*jobs: object) -> None:
+        call = functools.partial(handler, *(twin(loop, job) for job in jobs))
         await asyncio.get_running_loop().run_in_executor(threads, contextvars.copy_context().run, _call, call)
 
     worker = decorate(handle)
@@ -63,21 +70,24 @@ def _call(handler: Callable[[], object]) -> None:
 
 
 def threaded(
-    method: Callable[Concatenate[Any, P], Callable[[Any], Worker]],
+    method: Callable[Concatenate[Any, P], Callable[[Any], Worker | Consumer]],
+    twin: Callable[[Loop, Any], object] = SyncJob,
 ) -> Callable[Concatenate[Any, P], Callable[[Callable[..., object]], SyncWorker]]:
-    """Return the synchronous version of a method whose decorator starts a worker."""
+    """Return the synchronous version of a method whose decorator starts a worker. Handlers get a `twin`."""
 
     @functools.wraps(method)
     def decorator(self: Any, /, *args: P.args, **options: P.kwargs) -> Callable[[Callable[..., object]], SyncWorker]:
         decorate = method(self._inner, *args, **options)
-        return lambda handler: self._loop.run(_start(self._loop, decorate, handler))
+        return lambda handler: self._loop.run(_start(self._loop, decorate, handler, twin))
 
     return decorator
 
 
-def _in_transaction(
+def in_transaction(
     method: Callable[Concatenate[Any, Any, P], None],
 ) -> Callable[Concatenate[Any, SyncTransaction, P], None]:
+    """Return the synchronous version of a method that adds commands to a transaction."""
+
     @functools.wraps(method)
     def add(self: Any, tx: SyncTransaction, /, *args: P.args, **options: P.kwargs) -> None:
         method(self._inner, tx._inner, *args, **options)
@@ -90,9 +100,9 @@ class SyncQueue(Twin[Queue]):
 
     put = blocking(Queue.put)
     put_many = blocking(Queue.put_many)
-    put_in = _in_transaction(Queue.put_in)
+    put_in = in_transaction(Queue.put_in)
     cancel = blocking(Queue.cancel)
-    cancel_in = _in_transaction(Queue.cancel_in)
+    cancel_in = in_transaction(Queue.cancel_in)
     counts = blocking(Queue.counts)
     failed = iterated(Queue.failed)
     retry = blocking(Queue.retry)

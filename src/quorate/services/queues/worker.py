@@ -81,10 +81,10 @@ def check_handler(handler: Callable[..., object], argument_count: int) -> None:
     try:
         inspect.signature(handler).bind(*range(argument_count))
     except TypeError as cause:
-        raise UsageError(f"the handler {handler!r} must take the job as its only argument") from cause
+        raise UsageError(f"the handler {handler!r} must take the job or event as its only argument") from cause
 
 
-def _payload_type(handler: Handler) -> Any:
+def payload_type(handler: Callable[..., object]) -> Any:
     """Return the T of a handler's `job: Job[T]`, or Any."""
     try:
         job, *_ = inspect.signature(handler, eval_str=True).parameters.values()
@@ -101,7 +101,7 @@ class Worker:
         check_handler(handler, 1)
         self.queue = queue
         self.handler = handler
-        self.payload_type = _payload_type(handler)
+        self.payload_type = payload_type(handler)
         # 0 while it stops.
         self.concurrency = concurrency
         # Set when there is a reason for another step.

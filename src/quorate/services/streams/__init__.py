@@ -1,0 +1,1 @@
+"""Event streams: partitioned logs with consumer groups. See docs/services/streams.md."""

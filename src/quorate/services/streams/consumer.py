@@ -1,0 +1,224 @@
+"""Consumers of a stream.
+
+Each consumer is a member of its group through a tenure. All members follow the list of members and compute the same
+assignment from it. That only spreads the work: safety comes from a second tenure for each partition, which every
+change of the group's position requires.
+"""
+
+import asyncio
+import itertools
+import logging
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from quorate.client import Held, Transaction, back_off
+from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
+from quorate.services.queues.worker import Drop, check_handler, payload_type
+from quorate.services.streams.events import Event, Record, read_page
+from quorate.services.telemetry import observe
+from quorate.services.values import Span, to_seconds
+
+if TYPE_CHECKING:
+    from quorate.services.streams.stream import Stream
+
+log = logging.getLogger("quorate.streams")
+
+Handler: TypeAlias = Callable[[Event[Any]], Awaitable[object]]
+
+_RETRY_S: Final = 0.5
+_BACKOFF_S_MAX: Final = 60
+# After events whose handler did not use its transaction, the position is saved this often, and after each page.
+_SAVE_S: Final = 1.0
+
+
+class Consumer:
+    """Handles its share of the partitions in the background, through any outage, until `stop` or `close`."""
+
+    def __init__(self, stream: "Stream", group: str, handler: Handler, lease_s: float) -> None:
+        check_handler(handler, 1)
+        self.stream = stream
+        self.key = stream.group_key(group)
+        self.title = f"the group {group!r} of the stream {stream.name!r}"
+        self.handler = handler
+        self.payload_type = payload_type(handler)
+        self.lease_s = lease_s
+        # The highest number of handlers that run at the same time.
+        self.concurrency = stream.partition_count
+        stream.db.lock(self.key, lease=lease_s)  # raises now if the lease is invalid
+        # Including those that finish their last event.
+        self._readers: list[_Reader] = []
+        self._task = stream.db.spawn(self._take_part(), f"take part in {self.title}")
+
+    async def stop(self, grace: Span = 30) -> None:
+        """Leave the group, and wait for the running handlers. After `grace`, cancel them."""
+        grace_s = to_seconds(grace, "grace")
+        self._task.cancel()
+        self._assign(range(0))
+        tasks = [self._task, *(reader.task for reader in self._readers)]
+        try:
+            await asyncio.wait(tasks, timeout=grace_s)
+        finally:
+            for task in tasks:
+                task.cancel()
+        await asyncio.wait(tasks)
+
+    async def _take_part(self) -> None:
+        db, prefix = self.stream.db, f"{self.key}:member:"
+        while not db.is_closed:
+            try:
+                await self.stream.declare()
+                async with db.lock(f"{prefix}{db.executor.rng.getrandbits(64):016x}", lease=self.lease_s) as held:
+                    async with db.transaction(while_held=held) as tx:
+                        tx.put(held.name, "")
+                        tx.execute("QUORATE.ATEND", held.name, held.fencing_token, "DEL", held.name)
+                    await self._follow_members(prefix, held.name)
+            except QuorateError as error:
+                self._assign(range(0))
+                log.warning("a consumer in %s starts again: %s", self.title, error)
+                await asyncio.sleep(_RETRY_S)
+
+    async def _follow_members(self, prefix: str, name: bytes) -> None:
+        members: dict[bytes, None] = {}
+        async for item in self.stream.db.follow(prefix):
+            if item.version:
+                members[item.key] = None
+            else:
+                del members[item.key]
+            if name in members:
+                self._assign(range(sorted(members).index(name), self.stream.partition_count, len(members)))
+
+    def _assign(self, partitions: range) -> None:
+        self._readers = [reader for reader in self._readers if not reader.task.done()]
+        for reader in self._readers:
+            if reader.is_assigned and reader.partition not in partitions:
+                reader.retire()
+        kept = {reader.partition for reader in self._readers if reader.is_assigned}
+        self._readers += [_Reader(self, partition) for partition in partitions if partition not in kept]
+
+
+class _Reader:
+    """Handles the events of one partition, in order."""
+
+    def __init__(self, consumer: Consumer, partition: int) -> None:
+        self.partition = partition
+        self.is_assigned = True
+        self._consumer = consumer
+        self._db = consumer.stream.db
+        # The last event that was handled / that the cluster knows to be handled.
+        self._position = self._saved = 0
+        # Whether cancelling it now would repeat an event.
+        self._is_busy = False
+        self.task = self._db.spawn(self._run(), f"read partition {partition} for {consumer.title}")
+
+    def retire(self) -> None:
+        """Give up the partition after the event in progress."""
+        self.is_assigned = False
+        if not self._is_busy:
+            self.task.cancel()
+
+    async def _run(self) -> None:
+        consumer, db = self._consumer, self._db
+        while self.is_assigned and not db.is_closed:
+            try:
+                async with db.lock(f"{consumer.key}:{self.partition}", lease=consumer.lease_s) as held:
+                    await self._find_position(held)
+                    async for _ in db.follow(f"{consumer.stream.prefix}end:{self.partition}:"):
+                        await self._catch_up(held)
+                        if not self.is_assigned:
+                            return
+            except QuorateError as error:
+                # A commit may still be on its way. The epoch of the next tenure refuses it.
+                self._is_busy = False
+                log.warning("partition %d for %s starts again: %s", self.partition, consumer.title, error)
+                await asyncio.sleep(_RETRY_S)
+
+    async def _find_position(self, held: Held) -> None:
+        """A new group begins with the oldest event; it has not lost earlier ones."""
+        oldest = await read_page(self._db, self._consumer.stream.prefix, self.partition, 0)
+        async with self._db.transaction(while_held=held) as tx:
+            tx.execute("HSETNX", self._consumer.key, self.partition, oldest.lost_count(0))
+            tx.execute("HGET", self._consumer.key, self.partition)
+        self._position = self._saved = int(tx.replies[1])
+
+    async def _catch_up(self, held: Held) -> None:
+        consumer, now = self._consumer, asyncio.get_running_loop().time
+        while self.is_assigned:
+            page = await read_page(self._db, consumer.stream.prefix, self.partition, self._position)
+            self._is_busy = True
+            if lost_count := page.lost_count(self._position):
+                log.error("%s has lost %d expired events of partition %d", consumer.title, lost_count, self.partition)
+                self._position += lost_count
+                await self._save(held, "lost")
+            save_at = now() + _SAVE_S
+            for record in itertools.takewhile(lambda _: self.is_assigned, page.records):
+                await self._deliver(record, held)
+                if now() >= save_at:
+                    await self._save(held)
+                    save_at = now() + _SAVE_S
+            await self._save(held)
+            self._is_busy = False
+            if self._position >= page.end:
+                return
+
+    def _advance(self, held: Held, position: int, counter: str = "handled") -> Transaction:
+        """Return a transaction that moves the group to a position."""
+        tx = self._db.transaction(while_held=held)
+        tx.execute("HSET", self._consumer.key, self.partition, position)
+        tx.execute("HINCRBY", self._consumer.key, counter, position - self._saved)
+        return tx
+
+    async def _save(self, held: Held, counter: str = "handled") -> None:
+        if self._saved != self._position:
+            await self._advance(held, self._position, counter).commit()
+            self._saved = self._position
+
+    async def _deliver(self, record: Record, held: Held) -> None:
+        """Run the handler until it succeeds or drops the event, or the partition goes to another consumer."""
+        for attempt in itertools.count(1):
+            error = await self._attempt(record, held, attempt)
+            if error is not None:
+                where = (record.position, self.partition, self._consumer.title)
+                log.warning("attempt %d of event %d in partition %d failed in %s", attempt, *where, exc_info=error)
+            if error is None or isinstance(error, Drop):
+                self._position = record.position
+                return
+            await self._save(held)
+            if not self.is_assigned:
+                return
+            self._is_busy = False
+            await asyncio.sleep(min(2 ** (attempt - 1), _BACKOFF_S_MAX))
+            self._is_busy = True
+
+    async def _attempt(self, record: Record, held: Held, attempt: int) -> BaseException | None:
+        """Run the handler and apply its transaction, again after each conflict. Return the error of a failure."""
+        consumer, conflict_count = self._consumer, 0
+        while True:
+            failure: BaseException | None = None
+            try:
+                with observe("stream.process", consumer.stream.name, link=record.traceparent.decode()):
+                    fields = vars(record.decode(consumer.payload_type))
+                    event: Event[Any] = Event(
+                        **fields, attempt=attempt, held=held, _begin=lambda: self._advance(held, record.position)
+                    )
+                    # In a task of its own, so that `cancelling` counts only cancellations of this reader.
+                    await asyncio.ensure_future(consumer.handler(event))
+            except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the caller logs it
+                failure = error
+            if self.task.cancelling():  # even if the handler has caught it
+                raise asyncio.CancelledError
+            if failure is not None:
+                return failure
+            try:
+                if event._tx is not None:
+                    if not event.tx.replies:  # else the handler has committed it
+                        await event.tx.commit()
+                    self._saved = record.position
+            except Conflict:
+                await back_off(self._db.executor, conflict_count)
+                conflict_count += 1
+            except (IndefiniteError, Fenced):
+                raise
+            except QuorateError as error:
+                return error
+            else:
+                return None
