@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.client import Held, Transaction
-from quorate.kernel.errors import Conflict, Refused, TooLarge
+from quorate.kernel.errors import DefiniteError, TooLarge
 from quorate.services.telemetry import traceparent
 from quorate.services.values import decode
 from quorate.services.workflows.definitions import Child
@@ -104,8 +104,8 @@ class Activation:
             self._records.append(tx, self._info.address.id, event)
             try:
                 await self._commit(tx)
-            except (Conflict, TooLarge, Refused) as error:
-                return failure(call, error, may_retry=isinstance(error, Conflict))
+            except DefiniteError as error:  # if this worker has lost the run, recording the failure is refused too
+                return failure(call, error, may_retry=not isinstance(error, TooLarge))
             self._saved_count += 1
         return event
 

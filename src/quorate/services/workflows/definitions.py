@@ -35,6 +35,7 @@ Item = TypeVar("Item")
 Args = TypeVarTuple("Args")
 
 _COUNT_MAX: Final = 1_000
+_CHILD_KEEP_S_MIN: Final = 86_400
 
 
 def _check_count(count: int, what: str) -> int:
@@ -187,7 +188,8 @@ class Child(Operation[Any]):
 
     def __init__(self, definition: AnyWorkflow) -> None:
         super().__init__("child", definition.name, definition.result_type)
-        self.keep_s = definition.keep_s
+        # The job that starts it may be repeated after a crash, and must still find the run.
+        self.keep_s = max(definition.keep_s, _CHILD_KEEP_S_MIN)
 
 
 class _WorkflowDecorator(Protocol):
