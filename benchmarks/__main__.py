@@ -68,6 +68,15 @@ def locks(rounds: int = 5, seconds: float = 1.0) -> None:
 
 
 @app.command()
+def workflows(rounds: int = 5, seconds: float = 2.0) -> None:
+    """Benchmark workflows of ten steps with 64 clients, compared with one plain write per step."""
+    from benchmarks.workflows import compare_workflows
+    from quorate.runtime import run
+
+    typer.echo(run(compare_workflows(rounds, seconds)))
+
+
+@app.command()
 def parts(names: Annotated[list[str] | None, typer.Argument(help=f"{', '.join(PARTS)}; none: all.")] = None) -> None:
     """Benchmark clocks, replicated types, sketches, placements and replicas, compared with installed alternatives."""
     for name in names or PARTS:

@@ -106,7 +106,7 @@ async def stay(trip: Trip) -> Trip:
     return Trip(trip.nights + (await signal("longer", Trip, within="30d")).nights)
 
 
-@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 100))])
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 100))])
 def test_sagas_complete_or_are_undone_under_faults(seed: int) -> None:
     """The outside service follows the documented rule: after an undo it refuses the key of the original step."""
     rng, names = random.Random(seed), ["flight", "hotel", "car"]
@@ -173,6 +173,7 @@ def test_sagas_complete_or_are_undone_under_faults(seed: int) -> None:
     finding = check.workloads.check_saga(effects, steps=names)
     assert finding.is_valid, finding
     assert len(set(attempts)) == len(attempts)
+    assert len({(each.key, each.f, each.value) for each in effects}) == len(effects), "the keys prevent repetitions"
 
 
 @workflow
@@ -284,11 +285,6 @@ async def a_conflict_repeats_the_step():
     return str(max(await parallel(add, [1, 2, 4])))
 
 
-async def asyncio_pauses_the_run():
-    book("never")
-    await asyncio.sleep(0)
-
-
 async def a_long_history_fails_the_run():
     await book("a")
     while True:
@@ -311,7 +307,6 @@ CASES = {
     a_result_must_fit_its_annotation: ("BadPayload", "once"),
     large_checkpoints_are_split: ("[400000, 400000, 400000]", ""),
     a_conflict_repeats_the_step: ("7", ""),
-    asyncio_pauses_the_run: ("run 'r' of 'asyncio_pauses_the_run' is paused: UsageError", ""),
     a_long_history_fails_the_run: ("TooLarge: a history", "a -a"),
 }
 
@@ -339,6 +334,7 @@ def test_an_id_names_one_run_until_its_retention_ends(fleet) -> None:
             for call in (run.cancel, run.resume, functools.partial(run.signal, "late")):
                 with pytest.raises(Refused, match="succeeded"):
                     await call()
+            await db.queue("workflow.stay").put(Deliver((await run.info()).address, Event("cancelled")))
             await asyncio.sleep(7)
             assert [item async for item in db.scan("quorate:workflow:")] == []
             assert (await db.queue("workflow.stay").counts()).delayed == 0
@@ -361,7 +357,7 @@ def test_a_message_to_an_earlier_run_with_the_same_id_is_ignored(fleet) -> None:
     fleet.run(main)
 
 
-@pytest.mark.parametrize("number", [0, 1, 2, 3, 4, 5])
+@pytest.mark.parametrize("number", range(6))
 def test_a_checkpoint_whose_reply_is_lost_is_applied_once(fleet, number, monkeypatch) -> None:
     """The worker keeps its tenure, so only the version of the history can refuse the second request."""
     commit, numbers = Transaction.commit, itertools.count()
@@ -485,6 +481,37 @@ def test_code_that_does_not_fit_pauses_a_run_until_it_is_patched(fleet) -> None:
         with pytest.raises(Paused, match="Mismatch"):
             code.replay(history)
     assert LOG == ["a"]
+
+
+def test_asyncio_pauses_the_run_and_records_nothing_that_corrected_code_must_repeat(fleet) -> None:
+    @workflow
+    async def wrong():
+        await echo(1)
+        await asyncio.gather(book("never"), return_exceptions=True)
+
+    assert "paused: UsageError: 'wrong' awaits asyncio" in outcome(fleet, wrong)
+    assert [each.name for each in fleet.run(lambda db: db.workflow_run(wrong, "r").steps())] == ["echo"]
+
+
+def test_a_worker_whose_tenure_has_ended_unnoticed_cannot_write(fleet) -> None:
+    async def main(db: Client) -> None:
+        @step
+        async def write():
+            attempt = current_step()
+            attempt.tx.execute("APPEND", "attempts", attempt.number)
+            for hold in attempt.tx._holds if attempt.number == 1 else ():
+                [[holder, *_]] = await db.execute("QUORATE.HOLDERS", hold.name)
+                await db.execute("QUORATE.RELEASE", hold.name, holder)
+
+        @workflow
+        async def once():
+            await write()
+
+        db.workflow_worker(once)
+        await (await db.start(once))
+        assert await db.get("attempts") == b"2"
+
+    fleet.run(main, timeout_s=60)
 
 
 def test_arguments_of_another_version_pause_the_run(fleet) -> None:
