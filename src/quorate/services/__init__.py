@@ -10,6 +10,7 @@ from quorate.services.idempotency import IdempotencyMiddleware
 from quorate.services.once import InDoubt
 from quorate.services.queues.queue import Counts, FailedJob, Queue
 from quorate.services.queues.worker import Drop, Job, Worker
+from quorate.services.running import run_function
 from quorate.services.streams.consumer import Consumer
 from quorate.services.streams.events import Event, StoredEvent
 from quorate.services.streams.stream import GroupCounts, Stream
@@ -36,6 +37,7 @@ __all__ = [
     "Undo",
     "Worker",
     "Workflow",
+    "run_function",
     "step",
     "workflow",
     "workflows",

@@ -1,13 +1,11 @@
 """Leader election: a lock, and a key that names its holder for as long as it holds the lock."""
 
 import asyncio
-from typing import Final
 
 from quorate.client import Database, Held, Lock
-from quorate.kernel.errors import Fenced, IndefiniteError, NotLeader, Overloaded, Unreachable
+from quorate.kernel.errors import Fenced
+from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.values import check_name
-
-_RETRY_S: Final = 0.5
 
 
 def leader_key(name: str) -> bytes:
@@ -33,7 +31,7 @@ class Leadership(Lock):
                     tx.execute("QUORATE.ATEND", self._name, epoch, "DEL", self._name)
                 if held.remaining:
                     return epoch, ends_at
-            except (IndefiniteError, Unreachable, NotLeader, Overloaded, Fenced):
+            except (*OUTAGES, Fenced):
                 if self._db.is_closed:
                     raise
-                await asyncio.sleep(_RETRY_S)
+                await asyncio.sleep(RETRY_S)

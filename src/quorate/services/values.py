@@ -35,6 +35,13 @@ def check_name(name: str, what: str) -> str:
     return name
 
 
+def check_integer(value: int, what: str, least: int, most: int = 1 << 62) -> int:
+    """Return an integer. Raise UsageError if it is out of range."""
+    if not isinstance(value, int) or not least <= value <= most:
+        raise UsageError(f"{what} must be an integer from {least:,} to {most:,}, got {value!r}")
+    return value
+
+
 def encode(value: object, what: str) -> bytes:
     """Return a value as JSON. Raise UsageError for a type that JSON cannot hold, and TooLarge."""
     try:

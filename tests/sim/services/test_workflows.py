@@ -51,7 +51,9 @@ LOG: list[str] = []
 
 
 @pytest.fixture
-def fleet() -> Iterator[Fleet]:
+def fleet(monkeypatch) -> Iterator[Fleet]:
+    monkeypatch.setattr("quorate.services.workflows.worker._RETURN_COUNT_MAX", 2)
+    monkeypatch.setattr("quorate.services.workflows.worker._CRASH_COUNT_MAX", 3)
     LOG.clear()
     with World(1) as world:
         yield Fleet(world)
@@ -481,6 +483,22 @@ def test_code_that_does_not_fit_pauses_a_run_until_it_is_patched(fleet) -> None:
         with pytest.raises(Paused, match="Mismatch"):
             code.replay(history)
     assert LOG == ["a"]
+
+
+def test_an_old_worker_leaves_a_run_to_a_new_one(fleet) -> None:
+    async def main(db: Client) -> None:
+        old, new = version(lambda: False), version(lambda: patched("echo"))
+        worker, run = db.workflow_worker(new), await db.start(new)
+        await asyncio.sleep(2)
+        await worker.stop()
+        worker = db.workflow_worker(old)
+        await run.signal("go")
+        await asyncio.sleep(1)
+        await worker.stop()
+        db.workflow_worker(new)
+        assert await run is True
+
+    fleet.run(main, timeout_s=60)
 
 
 def test_asyncio_pauses_the_run_and_records_nothing_that_corrected_code_must_repeat(fleet) -> None:

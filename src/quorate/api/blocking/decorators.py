@@ -1,33 +1,28 @@
 """Synchronous idempotent and cached functions."""
 
-import asyncio
-import contextvars
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Generic, Literal, ParamSpec, TypeVar
 
 from quorate.api.blocking.bridge import Loop, Twin, blocking, wrapped
 from quorate.api.blocking.store import SyncTransaction
 from quorate.kernel.errors import UsageError
-from quorate.services import Cached, Client, Span
+from quorate.services import Cached, Client, Span, run_function
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
 def in_own_thread(function: Callable[P, R]) -> Callable[P, Awaitable[R]]:
-    """Return the async version of a function. In a pool of threads, functions that call each other could deadlock."""
+    """Return the async version of a plain function."""
     if inspect.iscoroutinefunction(function):
         raise UsageError(f"a database of quorate.sync needs a plain function, got the async {function!r}")
 
     @functools.wraps(function)
     async def call(*args: P.args, **kwargs: P.kwargs) -> R:
-        thread = ThreadPoolExecutor(1)
-        result = thread.submit(contextvars.copy_context().run, functools.partial(function, *args, **kwargs))
-        thread.shutdown(wait=False)
-        return await asyncio.wrap_future(result)
+        result: R = await run_function(function, *args, **kwargs)
+        return result
 
     return call
 

@@ -1,17 +1,14 @@
 """Synchronous queues and schedules. Their handlers are plain functions, which run in threads."""
 
-import asyncio
-import contextvars
 import functools
 import inspect
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
 from quorate.api.blocking.store import SyncTransaction
 from quorate.kernel.errors import UsageError
-from quorate.services import Consumer, Job, Queue, Span, Worker
+from quorate.services import Consumer, Job, Queue, Span, Worker, run_function
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -54,19 +51,9 @@ async def _start(
 
     @functools.wraps(handler)
     async def handle(*jobs: object) -> None:
-        call = functools.partial(handler, *(twin(loop, job) for job in jobs))
-        await asyncio.get_running_loop().run_in_executor(threads, contextvars.copy_context().run, _call, call)
+        await run_function(handler, *(twin(loop, job) for job in jobs))
 
-    worker = decorate(handle)
-    threads = ThreadPoolExecutor(worker.concurrency, "quorate job")
-    return SyncWorker(loop, worker)
-
-
-def _call(handler: Callable[[], object]) -> None:
-    try:
-        handler()
-    except (StopIteration, SystemExit) as cause:  # the first cannot end a future, and the second would end the loop
-        raise RuntimeError(f"the handler raised {cause!r}") from cause
+    return SyncWorker(loop, decorate(handle))
 
 
 def threaded(

@@ -10,7 +10,7 @@ from quorate.client import Database, Transaction
 from quorate.kernel.errors import TooLarge, UsageError
 from quorate.services.queues.worker import Handler, Worker
 from quorate.services.telemetry import observe, traceparent
-from quorate.services.values import Span, check_name, decode, encode, to_seconds
+from quorate.services.values import Span, check_integer, check_name, decode, encode, to_seconds
 from quorate.store import queue_messages as messages
 
 ATTEMPT_COUNT_MAX: Final = 1_000_000
@@ -38,13 +38,6 @@ class FailedJob(NamedTuple):
     payload: Any
     attempts: int
     error: str
-
-
-def check_integer(value: int, what: str, least: int, most: int) -> int:
-    """Return an integer. Raise UsageError if it is out of range."""
-    if not isinstance(value, int) or not least <= value <= most:
-        raise UsageError(f"{what} must be an integer from {least:,} to {most:,}, got {value!r}")
-    return value
 
 
 def _to_ms(span: Span, what: str, least: float = 0.0) -> int:

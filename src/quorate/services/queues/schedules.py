@@ -17,9 +17,10 @@ import cronsim
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import QuorateError, UsageError
-from quorate.services.queues.queue import ATTEMPT_COUNT_MAX, Queue, check_integer
-from quorate.services.queues.worker import RETRY_S, Drop, Job, Worker, check_handler
-from quorate.services.values import Span, check_name, decode, encode, to_seconds
+from quorate.services.queues.queue import ATTEMPT_COUNT_MAX, Queue
+from quorate.services.queues.worker import Drop, Job, Worker, check_handler
+from quorate.services.running import RETRY_S
+from quorate.services.values import Span, check_integer, check_name, decode, encode, to_seconds
 from quorate.store import queue_messages as messages
 
 log = logging.getLogger("quorate.queues")

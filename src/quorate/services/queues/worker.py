@@ -14,15 +14,11 @@ import msgspec
 from quorate.client import Held, Transaction
 from quorate.kernel.errors import (
     Conflict,
-    DiskFull,
     Fenced,
-    IndefiniteError,
-    NotLeader,
-    Overloaded,
     QuorateError,
-    Unreachable,
     UsageError,
 )
+from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import observe
 from quorate.services.values import Span, decode, to_seconds
 from quorate.store import queue_messages as messages
@@ -35,8 +31,6 @@ log = logging.getLogger("quorate.queues")
 T = TypeVar("T")
 Handler: TypeAlias = "Callable[[Job[Any]], Awaitable[object]]"
 
-_OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
-RETRY_S: Final = 0.5
 _LEAVE_S_MAX: Final = 2.0
 # An idle worker still asks this often, to remove old dead letters and to notice a clock that was set back.
 _IDLE_S_MAX: Final = 30.0
@@ -154,7 +148,7 @@ class _Shift:
             while self._worker.concurrency or self._tasks or self._outcomes:
                 try:
                     await self._take()
-                except _OUTAGES:
+                except OUTAGES:
                     await asyncio.sleep(RETRY_S)
         finally:
             self._is_over = True
@@ -231,7 +225,7 @@ class _Shift:
         while True:
             try:
                 await tx.commit()
-            except _OUTAGES:
+            except OUTAGES:
                 if self._is_over:
                     raise
                 await asyncio.sleep(RETRY_S)

@@ -1,6 +1,5 @@
 """Turns the public methods of a class into calls and back. Annotations decide how values are decoded."""
 
-import asyncio
 import functools
 import inspect
 import logging
@@ -13,6 +12,7 @@ import msgspec
 
 from quorate.kernel.errors import BadPayload, IndefiniteError, Refused, UsageError
 from quorate.services.rpc.wire import Call
+from quorate.services.running import run_function
 from quorate.services.values import decode, encode
 
 T = TypeVar("T")
@@ -94,14 +94,8 @@ class Interface(Generic[T]):
         except TypeError as cause:
             raise BadPayload(f"the arguments do not fit {call.method}: {cause}") from cause
         try:
-            return encode(await run(functools.partial(getattr(instance, call.method), **arguments)), "the result")
+            return encode(await run_function(getattr(instance, call.method), **arguments), "the result")
         except Exception as cause:
             # Also for a definite error: it describes one step of the method, and earlier steps may have had effects.
             log.warning("%s of %s failed", call.method, call.target, exc_info=True)
             raise RemoteError(f"{type(cause).__name__}: {cause}") from cause
-
-
-async def run(function: Callable[[], Any]) -> Any:
-    """Call a function of the user, in a thread if it is not asynchronous. Await its result if that is possible."""
-    result = function() if inspect.iscoroutinefunction(function) else await asyncio.to_thread(function)
-    return await result if inspect.isawaitable(result) else result

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from quorate.client import Held, Transaction, back_off
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
 from quorate.services.queues.worker import Drop, check_handler, payload_type
+from quorate.services.running import RETRY_S
 from quorate.services.streams.events import Event, Record, read_page
 from quorate.services.telemetry import observe
 from quorate.services.values import Span, to_seconds
@@ -25,7 +26,6 @@ log = logging.getLogger("quorate.streams")
 
 Handler: TypeAlias = Callable[[Event[Any]], Awaitable[object]]
 
-_RETRY_S: Final = 0.5
 _BACKOFF_S_MAX: Final = 60
 # After events whose handler did not use its transaction, the position is saved this often, and after each page.
 _SAVE_S: Final = 1.0
@@ -75,7 +75,7 @@ class Consumer:
             except QuorateError as error:
                 self._assign(range(0))
                 log.warning("a consumer in %s starts again: %s", self.title, error)
-                await asyncio.sleep(_RETRY_S)
+                await asyncio.sleep(RETRY_S)
 
     async def _follow_members(self, prefix: str, name: bytes) -> None:
         members: dict[bytes, None] = {}
@@ -130,7 +130,7 @@ class _Reader:
                 # A commit may still be on its way. The epoch of the next tenure refuses it.
                 self._is_busy = False
                 log.warning("partition %d for %s starts again: %s", self.partition, consumer.title, error)
-                await asyncio.sleep(_RETRY_S)
+                await asyncio.sleep(RETRY_S)
 
     async def _find_position(self, held: Held) -> None:
         """A new group begins with the oldest event; it has not lost earlier ones."""

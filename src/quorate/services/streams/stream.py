@@ -10,7 +10,7 @@ from quorate.kernel.errors import TooLarge, UsageError
 from quorate.services.streams.consumer import Consumer, Handler
 from quorate.services.streams.events import StoredEvent, read_page
 from quorate.services.telemetry import observe, traceparent
-from quorate.services.values import PAYLOAD_BYTES_MAX, Span, check_name, encode, to_seconds
+from quorate.services.values import PAYLOAD_BYTES_MAX, Span, check_integer, check_name, encode, to_seconds
 
 PARTITION_COUNT_MAX: Final = 256
 BATCH_COUNT_MAX: Final = 1_000
@@ -23,12 +23,6 @@ class GroupCounts(NamedTuple):
     waiting: int
     # Removed by the retention before the group had handled them.
     lost: int
-
-
-def _check_number(value: int, what: str, least: int, most: int = 1 << 62) -> int:
-    if not isinstance(value, int) or not least <= value <= most:
-        raise UsageError(f"{what} must be an integer from {least} to {most:,}, got {value!r}")
-    return value
 
 
 def _optional(name: str | None, what: str) -> str:
@@ -52,7 +46,7 @@ class Stream:
         if "}" in name:
             raise UsageError(f"the name of a stream must not contain '}}', got {name!r}")
         self.prefix = f"quorate:stream:{{{name}}}:"
-        self.partition_count = _check_number(partitions, "partitions", 1, PARTITION_COUNT_MAX)
+        self.partition_count = check_integer(partitions, "partitions", 1, PARTITION_COUNT_MAX)
         self._keep_ms = 0 if keep is None else round(1000 * to_seconds(keep, "keep", least=1))
         self._keep_ids_ms = round(1000 * to_seconds(keep_ids, "keep_ids", least=1))
         self._layout = b"%d %b" % (partitions, b"forever" if keep is None else b"limited")
@@ -103,10 +97,10 @@ class Stream:
         if expected is not None and (key is None or self._keep_ms):
             raise UsageError("expected needs a key, and a stream with keep=None")
         data = [encode(payload, "the payload") for payload in payloads]
-        _check_number(len(data), "the number of payloads", 1, BATCH_COUNT_MAX)
+        check_integer(len(data), "the number of payloads", 1, BATCH_COUNT_MAX)
         if (size_bytes := sum(map(len, data))) > PAYLOAD_BYTES_MAX:
             raise TooLarge(f"the payloads may have at most {PAYLOAD_BYTES_MAX:,} bytes together, got {size_bytes:,}")
-        condition = "" if expected is None else _check_number(expected, "expected", 0)
+        condition = "" if expected is None else check_integer(expected, "expected", 0)
         settings = (self.prefix, self._layout, self._keep_ms, self._keep_ids_ms)
         about = (_optional(key, "key"), _optional(id, "id"), condition, traceparent())
         return ["QUORATE.EAPPEND", *settings, *about, *data]
@@ -127,8 +121,8 @@ class Stream:
         if partition is not None:
             if wanted:
                 raise UsageError("give a key or a partition, not both")
-            numbers = range(_check_number(partition, "partition", 0, self.partition_count - 1), partition + 1)
-        if _check_number(after, "after", 0) and len(numbers) > 1:
+            numbers = range(check_integer(partition, "partition", 0, self.partition_count - 1), partition + 1)
+        if check_integer(after, "after", 0) and len(numbers) > 1:
             raise UsageError("after needs a key or a partition, because each partition counts its own positions")
         await self.declare()
         for number in numbers:

@@ -16,12 +16,13 @@ import msgspec
 
 from quorate.client import Held, Transaction
 from quorate.kernel.errors import DefiniteError, TooLarge
+from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent
 from quorate.services.values import decode
 from quorate.services.workflows.definitions import Child
 from quorate.services.workflows.history import NULL, VALUE_BYTES_MAX, Address, Event, Failed, RunInfo
 from quorate.services.workflows.interpreter import Call, Interpreter
-from quorate.services.workflows.records import OUTAGES, RETRY_S, Deliver, Records, Start
+from quorate.services.workflows.records import Deliver, Records, Start
 from quorate.services.workflows.steps import failure, key_of, run_attempt
 
 # While steps run, `Wake` jobs wait for the turn, so the inbox is read this often.

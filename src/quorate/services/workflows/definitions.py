@@ -24,7 +24,7 @@ from typing import (
 import msgspec
 
 from quorate.kernel.errors import UsageError
-from quorate.services.values import Span, check_name, decode, to_seconds
+from quorate.services.values import Span, check_integer, check_name, decode, to_seconds
 from quorate.services.workflows.history import Event, Paused, to_data
 from quorate.services.workflows.interpreter import Branch, Call, Interpreter, Operation, Wait, current
 from quorate.services.workflows.records import check_workflow_name
@@ -36,12 +36,6 @@ Args = TypeVarTuple("Args")
 
 _COUNT_MAX: Final = 1_000
 _CHILD_KEEP_S_MIN: Final = 86_400
-
-
-def _check_count(count: int, what: str) -> int:
-    if not isinstance(count, int) or not 1 <= count <= _COUNT_MAX:
-        raise UsageError(f"{what} must be an integer from 1 to {_COUNT_MAX:,}, got {count!r}")
-    return count
 
 
 class _Definition:
@@ -95,7 +89,7 @@ class Step(_Definition, Generic[P, T]):
         super().__init__(function, name)
         if not isinstance(delays, list | tuple) or not delays:
             raise UsageError(f'delays must be a list of time spans, such as [1, "5m"], got {delays!r}')
-        self.attempts = _check_count(attempts, "attempts")
+        self.attempts = check_integer(attempts, "attempts", 1, _COUNT_MAX)
         self.delays_s = [to_seconds(delay, "a delay") for delay in delays]
         self.retry_on = retry_on
         self.timeout_s = to_seconds(timeout, "timeout", least=0.001)
@@ -272,7 +266,7 @@ def settle(
 
     It abandons the others as soon as more than `tolerate` calls have failed, or `enough` have succeeded.
     """
-    _check_count(concurrency, "concurrency")
+    check_integer(concurrency, "concurrency", 1, _COUNT_MAX)
 
     async def run() -> list[Operation[T]]:
         unstarted = enumerate(branch(function, item) for item in items)

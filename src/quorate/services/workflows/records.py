@@ -15,15 +15,13 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from quorate.client import Database, Transaction
-from quorate.kernel.errors import DiskFull, IndefiniteError, NotLeader, Overloaded, Unreachable, UsageError
+from quorate.kernel.errors import UsageError
 from quorate.services.queues.queue import Queue
 from quorate.services.values import check_name, decode
 from quorate.services.workflows.history import Address, Event, RunInfo
 
 log = logging.getLogger("quorate.workflows")
 
-OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
-RETRY_S: Final = 0.5
 _PREFIX: Final = "quorate:workflow:"
 _NAME_BYTES_MAX: Final = 100
 
@@ -70,7 +68,7 @@ class Records:
         tag = f"workflow.{check_workflow_name(workflow)}"
         self.db = db
         self.prefix = f"{_PREFIX}{{{tag}}}:"
-        self.queue = Queue(db, tag, attempts=None, backoff=(0.5, 5), keep_keys=0)
+        self.queue = Queue(db, tag, attempts=None, backoff=(1, 60), keep_keys=0)
 
     def key(self, run_id: str, part: Literal["run", "history", "inbox"]) -> bytes:
         """Return one of the keys of a run."""

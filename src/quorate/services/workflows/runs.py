@@ -9,6 +9,7 @@ import msgspec
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import Overloaded, Refused, Stopped, UsageError
+from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent
 from quorate.services.values import check_name, decode
 from quorate.services.workflows.definitions import AnyWorkflow, Workflow
@@ -23,7 +24,7 @@ from quorate.services.workflows.history import (
     summarise,
     to_data,
 )
-from quorate.services.workflows.records import OUTAGES, RETRY_S, Records, Start, scan_runs
+from quorate.services.workflows.records import Records, Start, scan_runs
 
 T = TypeVar("T")
 

@@ -3,15 +3,12 @@
 import asyncio
 import contextvars
 import copy
-import functools
-import inspect
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from quorate.client import Transaction
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
+from quorate.services.running import run_function
 from quorate.services.telemetry import observe
 from quorate.services.values import decode
 from quorate.services.workflows.history import Address, Error, Event, Undo, to_data
@@ -70,7 +67,7 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction) -> Event:
     try:
         with observe(f"workflow.{call.kind}", step.name):
             async with asyncio.timeout(step.timeout_s):
-                result = await _invoke(functools.partial(step.function, *args, **options))
+                result = await run_function(step.function, *args, **options)
     except Exception as error:  # noqa: BLE001  (recorded as the outcome)
         log.warning("attempt %d of %s in run %r failed", call._attempt, step.name, run.id, exc_info=True)
         return failure(call, error, may_retry=isinstance(error, step.retry_on) and not isinstance(error, Undo))
@@ -81,18 +78,6 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction) -> Event:
     except (UsageError, TooLarge, BadPayload, TypeError) as error:
         return failure(call, error, may_retry=False)
     return call._event("succeeded", data=data)
-
-
-async def _invoke(function: Callable[[], Any]) -> Any:
-    if inspect.iscoroutinefunction(function):
-        return await function()
-    # Not the default executor: it has few threads, and long steps would block name lookups and each other.
-    thread = ThreadPoolExecutor(1, "quorate-step")
-    try:
-        result = await asyncio.get_running_loop().run_in_executor(thread, contextvars.copy_context().run, function)
-    finally:
-        thread.shutdown(wait=False)
-    return await result if inspect.isawaitable(result) else result
 
 
 def failure(call: Call[Any], error: Exception, *, may_retry: bool = True) -> Event:

@@ -14,12 +14,14 @@ from quorate.services.telemetry import observe
 from quorate.services.values import Span
 from quorate.services.workflows.activation import Activation
 from quorate.services.workflows.definitions import AnyWorkflow
-from quorate.services.workflows.history import Error
+from quorate.services.workflows.history import Error, Paused
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.records import Message, Records, Wake
 from quorate.services.workflows.runs import check_workflow
 
 _CRASH_COUNT_MAX: Final = 10
+# During a rolling deployment another worker may fit the history, so the job is returned this often before a pause.
+_RETURN_COUNT_MAX: Final = 8
 
 
 class WorkflowWorker:
@@ -67,4 +69,6 @@ async def _wake(records: Records, workflow: AnyWorkflow, job: Job[Message], run_
             observe("workflow.run", workflow.name, parent=info.traceparent),
             contextlib.closing(Interpreter(workflow, history)) as interpreter,
         ):
+            if interpreter.defect and job.attempt <= _RETURN_COUNT_MAX:
+                raise Paused(f"leaving run {run_id!r} to a worker with other code: {interpreter.defect}")
             await Activation(records, job.held, info, interpreter, saved_count=len(history), version=version).run()

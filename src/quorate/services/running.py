@@ -1,0 +1,43 @@
+"""What the workers of all services share: waiting through outages, and calling functions of the user."""
+
+import asyncio
+import contextvars
+import functools
+import inspect
+import os
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final
+
+from quorate.kernel.errors import DiskFull, IndefiniteError, NotLeader, Overloaded, Unreachable
+
+OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
+"""Errors that end when the cluster recovers. The request may have been applied, so it must be safe to repeat."""
+RETRY_S: Final = 0.5
+
+# Services limit their own concurrency. In a small pool such as asyncio's, functions that call each other could
+# deadlock, and long ones would block name lookups. A thread starts only if no other is idle.
+_THREAD_COUNT_MAX: Final = 10_000
+
+
+async def run_function(function: Callable[..., Any], /, *args: object, **options: object) -> Any:
+    """Call a function of the user, in a thread if it is not asynchronous. Await its result if that is possible."""
+    call = functools.partial(function, *args, **options)
+    if inspect.iscoroutinefunction(function):
+        return await call()
+    context = contextvars.copy_context()
+    result = await asyncio.get_running_loop().run_in_executor(_threads(os.getpid()), context.run, _call, call)
+    return await result if inspect.isawaitable(result) else result
+
+
+@functools.cache
+def _threads(_process_id: int) -> ThreadPoolExecutor:
+    """Return the pool of a process. The threads of its parent do not exist after fork()."""
+    return ThreadPoolExecutor(_THREAD_COUNT_MAX, "handler")
+
+
+def _call(function: Callable[[], object]) -> object:
+    try:
+        return function()
+    except (StopIteration, SystemExit) as cause:  # the first cannot end a future, and the second would end the loop
+        raise RuntimeError(f"the handler raised {cause!r}") from cause
