@@ -14,10 +14,10 @@ from quorate.services.streams.stream import Stream
 from quorate.services.values import Span
 from quorate.services.workflows import AnyWorkflow, RunInfo, Status, Workflow, WorkflowWorker
 from quorate.services.workflows.runs import Run, list_runs, start_run
+from quorate.store import queue_messages
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
-from quorate.store import queue_messages
 
 
 class Client(Database):

@@ -20,7 +20,6 @@ from quorate.store.queues.messages import (
 )
 from quorate.store.reply import CommandError
 from quorate.store.state.space import Change
-from quorate.store.state.values import Set
 
 WORKER_COUNT_MAX: Final = 1_000
 _CONFLICT_DELAY_MS: Final = 50
@@ -72,8 +71,7 @@ class Dispatch(Jobs):
         return is_held(self.space, worker_tenure(self.key, worker), self.header.seats[worker].epoch)
 
     def _deliver(self, step: Step, seat: Seat) -> list[Delivery]:
-        key = self._running_key(step.worker)
-        running = self.space.mutable(key, Set)
+        running = self.running[step.worker]
         count = max(0, min(step.free_count, BATCH_COUNT_MAX - len(running)))
         items = list(islice(self.indexes["ready"].items(), count))
         if self.header.counts["suspect"] and not seat.suspect:
@@ -85,8 +83,7 @@ class Dispatch(Jobs):
                 seat.suspect = job.id
             job.worker, job.step = step.worker, step.number
             self.attach(job, "running")
-            running.add(job.id.to_bytes(8))
-            self.space.save(key, running)
+            running[item[-8:]] = b""
             payload = self.payload(job)
             deliveries.append(Delivery(job.id, 1 + job.failure_count + job.loss_count, payload, job.given.traceparent))
             size_bytes += len(payload)
@@ -127,17 +124,12 @@ class Dispatch(Jobs):
                 self.fail(job, b"the worker crashed or lost its lease")
         del self.header.seats[worker]
 
-    def _running_key(self, worker: bytes) -> bytes:
-        return self.prefix + b"running:" + worker
-
     def _running(self, worker: bytes) -> list[Record]:
-        return [self.at(item) for item in self.space.value(self._running_key(worker), Set)]
+        return [self.at(item) for item in self.running.read(worker)]
 
     def _take_back(self, job: Record) -> Record:
-        key, seat = self._running_key(job.worker), self.header.seats[job.worker]
-        running = self.space.mutable(key, Set)
-        running.discard(job.id.to_bytes(8))
-        self.space.save(key, running)
+        self.running[job.worker].pop(job.id.to_bytes(8), None)
+        seat = self.header.seats[job.worker]
         if seat.suspect == job.id:
             seat.suspect = 0
         return self.detach(job)

@@ -1,14 +1,39 @@
 """A sorted set that is spread over many keys, so that a checkpoint writes only the pages that changed."""
 
+from binascii import hexlify
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final
+from typing import Final, Generic
 
 from quorate.store.state.space import Space
-from quorate.store.state.values import List
+from quorate.store.state.values import List, V
 
 PAGE_ITEM_COUNT_MAX: Final = 256
+
+
+class Edits(dict[bytes, V], Generic[V]):
+    """The collections that one command changes, by the end of their key. Each is looked up only once."""
+
+    def __init__(self, space: Space, prefix: bytes, kind: type[V]) -> None:
+        self._space = space
+        self._prefix = prefix
+        self._kind = kind
+
+    def __missing__(self, name: bytes) -> V:
+        value = self[name] = self._space.mutable(self._prefix + name, self._kind)
+        # Also now: if the command fails halfway, memory must not differ from the next checkpoint.
+        self._space.save(self._prefix + name, value)
+        return value
+
+    def read(self, name: bytes) -> V:
+        """Return a collection that the caller does not change."""
+        return self[name] if name in self else self._space.value(self._prefix + name, self._kind)
+
+    def save(self) -> None:
+        """Store new collections and remove empty ones."""
+        for name, value in self.items():
+            self._space.save(self._prefix + name, value)
 
 
 class Index:
@@ -18,49 +43,47 @@ class Index:
     page may be empty. A small index is therefore one key, and an empty index has none.
     """
 
-    def __init__(self, space: Space, root: bytes) -> None:
-        self._space = space
+    def __init__(self, lists: Edits[List], root: bytes) -> None:
+        self._lists = lists
         self._root = root
+        self._bounds: List | None = None
 
-    def _page_key(self, bounds: List, number: int) -> bytes:
-        return self._root + b":" + (bounds[number - 1].hex().encode() if number else b"")
+    def _locate(self, item: bytes) -> tuple[int, bytes]:
+        """Return the number and the name of the page for an item."""
+        if self._bounds is None:
+            self._bounds = self._lists.read(self._root)
+        number = bisect_right(self._bounds, item)
+        return number, self._root + b":" + (hexlify(self._bounds[number - 1]) if number else b"")
 
     def add(self, item: bytes) -> None:
         """Add an item that the index does not contain."""
-        space = self._space
-        bounds = space.mutable(self._root, List)
-        number = bisect_right(bounds, item)
-        key = self._page_key(bounds, number)
-        page = space.mutable(key, List)
-        page.insert(bisect_left(page, item), item)
+        number, name = self._locate(item)
+        page = self._lists[name]
+        page.insert(len(page) if page and page[-1] < item else bisect_left(page, item), item)
         if len(page) > PAGE_ITEM_COUNT_MAX:
-            upper = List(page.pop() for _ in range(len(page) // 2))
-            upper.reverse()
-            bounds.insert(number, upper[0])
-            space.put(self._page_key(bounds, number + 1), upper)
-            space.save(self._root, bounds)
-        space.save(key, page)
+            upper = [page.pop() for _ in range(len(page) // 2)]
+            self._bounds = self._lists[self._root]
+            self._bounds.insert(number, upper[-1])
+            self._lists[self._locate(upper[-1])[1]].extendleft(upper)
 
     def remove(self, item: bytes) -> None:
         """Remove an item if the index contains it."""
-        space = self._space
-        bounds = space.mutable(self._root, List)
-        number = bisect_right(bounds, item)
-        key = self._page_key(bounds, number)
-        page = space.mutable(key, List)
+        number, name = self._locate(item)
+        page = self._lists[name]
         if item in page:
             page.remove(item)
-            space.save(key, page)
         if number and not page:
-            del bounds[number - 1]
-            space.save(self._root, bounds)
+            self._bounds = self._lists[self._root]
+            del self._bounds[number - 1]
 
     def items(self, start: bytes = b"") -> Iterator[bytes]:
         """Yield the items from `start` on. The index must not change during the iteration."""
-        bounds = self._space.value(self._root, List)
-        for number in range(bisect_right(bounds, start), len(bounds) + 1):
-            page = self._space.value(self._page_key(bounds, number), List)
-            yield from islice(page, bisect_left(page, start), None)
+        number, name = self._locate(start)
+        page = self._lists.read(name)
+        yield from islice(page, bisect_left(page, start), None)
+        bounds = self._lists.read(self._root)
+        for later in range(number, len(bounds)):
+            yield from self._lists.read(self._locate(bounds[later])[1])
 
     def first(self, prefix: bytes = b"") -> bytes | None:
         """Return the lowest item with a prefix, or None."""

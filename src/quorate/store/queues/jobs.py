@@ -12,10 +12,11 @@ from typing import Annotated, Final, Literal, TypeAlias, TypeVar, get_args
 
 import msgspec
 
-from quorate.store.queues.index import Index
+from quorate.store.queues.index import Edits, Index
 from quorate.store.queues.messages import HEADER_PREFIX, PRIORITY_MAX, NewJob, Policy, parts_prefix
 from quorate.store.reply import CommandError, printable
 from quorate.store.state.space import Space
+from quorate.store.state.values import Hash, List
 
 T = TypeVar("T")
 State: TypeAlias = Literal["delayed", "blocked", "ready", "suspect", "running", "failed"]
@@ -117,13 +118,18 @@ class Jobs:
         self.prefix = parts_prefix(key)
         data = space.value(key, bytes)
         self.header = unpack(_HEADERS, data, "the stored queue") if data else Header(dict.fromkeys(_STATES, 0))
+        self._lists = Edits(space, self.prefix, List)
         self.indexes = {
-            state: Index(space, self.prefix + state.encode()) for state in ("delayed", "ready", "suspect", "failed")
+            state: Index(self._lists, state.encode()) for state in ("delayed", "ready", "suspect", "failed")
         }
-        self._turns = Index(space, self.prefix + b"turns")
+        self._turns = Index(self._lists, b"turns")
+        # Worker → ids of its jobs.
+        self.running = Edits(space, self.prefix + b"running:", Hash)
 
     def save(self) -> None:
-        """Store the header."""
+        """Store the header and the indexes."""
+        self._lists.save()
+        self.running.save()
         self.space.put(self.key, _encode(self.header))
 
     def advance(self, job_count_max: int) -> None:
@@ -238,7 +244,7 @@ class Jobs:
     def remove(self, job: Record, keep_key_ms: int = 0) -> None:
         """Remove a detached job."""
         self._release(job, keep_key_ms)
-        self.space.delete(b"%bjob:%d" % (self.prefix, job.id))
+        self.space.remove(b"%bjob:%d" % (self.prefix, job.id))
         if not job.given.payload:
             self.space.delete(self._payload_key(job))
 
