@@ -77,6 +77,14 @@ def workflows(rounds: int = 5, seconds: float = 2.0) -> None:
 
 
 @app.command()
+def dns(rounds: int = 5, seconds: float = 1.0) -> None:
+    """Benchmark the DNS port of one node with dnsperf, compared with one thread of Unbound."""
+    from benchmarks.dns import compare_dns
+
+    typer.echo("\n".join(compare_dns(rounds, seconds)))
+
+
+@app.command()
 def parts(names: Annotated[list[str] | None, typer.Argument(help=f"{', '.join(PARTS)}; none: all.")] = None) -> None:
     """Benchmark clocks, replicated types, sketches, placements and replicas, compared with installed alternatives."""
     for name in names or PARTS:

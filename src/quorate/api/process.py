@@ -38,8 +38,8 @@ from quorate.storage import LMDBBase
 
 log = logging.getLogger("quorate.process")
 
-_OTHER_FILE_COUNT = 600
-"""Files of a node besides its clients: log, state, peers, new peers (256), and HTTP connections (256)."""
+_OTHER_FILE_COUNT = 632
+"""Files of a node besides its clients: log, state, peers, new peers (256), HTTP (256) and DNS (32) connections."""
 ADMIN_PASSWORD_FILE = "admin-password"
 """File in the directory of a local cluster, from which the command line reads the password."""
 
@@ -209,6 +209,7 @@ admin_password = "{password}"
 peer = "{peers[node - 1]}"
 redis = "{redis[node - 1]}"
 http = "{free_address()}"
+dns = "{free_address()}"
 
 [peers]
 {_lines(peers)}
@@ -336,6 +337,9 @@ def _print_addresses(configs: list[Config], directory: Path, console: Console) -
     console.print(f"  python: async with quorate.connect({url!r}) as db: …", highlight=False, soft_wrap=True)
     console.print(f"  health: http://{configs[0].listen.http}/health", highlight=False)
     console.print(f"  quorate status --at {','.join(addresses)}", highlight=False, soft_wrap=True)
+    if configs[0].listen.dns:
+        host, _, port = configs[0].listen.dns.rpartition(":")
+        console.print(f"  services: dig @{host} -p {port} NAME.service.quorate SRV", highlight=False)
     secret = directory / ADMIN_PASSWORD_FILE
     if secret.exists():  # directories of version 0.1.0 have none
         console.print(f"  administration: --admin-password @{secret}", highlight=False, soft_wrap=True)

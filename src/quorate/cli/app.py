@@ -9,7 +9,19 @@ from rich.console import Console
 from rich.markup import escape
 
 from quorate import __version__
-from quorate.cli import check, cluster, compare, data, keyspaces, laboratory, maelstrom, queues, simulation, workflows
+from quorate.cli import (
+    check,
+    cluster,
+    compare,
+    data,
+    discovery,
+    keyspaces,
+    laboratory,
+    maelstrom,
+    queues,
+    simulation,
+    workflows,
+)
 from quorate.kernel.errors import QuorateError
 
 app = typer.Typer(
@@ -26,6 +38,10 @@ _COMMANDS: dict[str, Callable[..., None]] = {
     "transfer-leader": cluster.transfer_leader,
     "queues": queues.queues,
     "repair": keyspaces.repair,
+    "services": discovery.services,
+    "register": discovery.register,
+    "gateway": discovery.gateway,
+    "sidecar": discovery.sidecar,
     "trial": laboratory.trial,
     "bench": laboratory.bench,
     "check": check.check,

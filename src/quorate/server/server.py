@@ -1,21 +1,25 @@
-"""Server: a node with its Redis and HTTP ports."""
+"""Server: a node with its Redis, HTTP and DNS ports."""
 
+import asyncio
 import logging
 import ssl
 from collections.abc import Callable
 
+from quorate.client import LocalExecutor
+from quorate.doors.dns import DNSServer
 from quorate.doors.http import HttpServer
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
 from quorate.server.config import parse_address
 from quorate.server.node import Node
+from quorate.services import Catalog
 from quorate.store import queue_counts
 
 log = logging.getLogger("quorate.server")
 
 
 class Server:
-    """A node with its Redis and HTTP ports.
+    """A node with its Redis, HTTP and DNS ports.
 
     Args:
         node: The node, not started yet.
@@ -26,11 +30,14 @@ class Server:
         self.node = node
         self.redis_address: Address | None = None
         self.http_address: Address | None = None
+        self.dns_address: Address | None = None
         # Called after everything is closed; releases the directory lock.
         self.on_stopped: Callable[[], None] = lambda: None
         self._redis_tls = redis_tls
         self._resp: RespServer | None = None
         self._http: HttpServer | None = None
+        self._dns: DNSServer | None = None
+        self._following: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Recover the node, connect to its peers, and open the configured ports.
@@ -62,8 +69,14 @@ class Server:
                 ),
             )
             self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self._redis_tls)
+        catalog = Catalog(LocalExecutor(self.node, env))
+        if listen.http or listen.dns:
+            self._following = asyncio.create_task(catalog.run_on_node(), name="follow the registry")
+        if listen.dns:
+            self._dns = DNSServer(env, catalog)
+            self.dns_address = await self._dns.start(parse_address(listen.dns, "listen.dns"))
         if listen.http:
-            self._http = HttpServer(env, self.node.info, numbers=self._numbers, queues=self._queues)
+            self._http = HttpServer(env, self.node.info, numbers=self._numbers, queues=self._queues, catalog=catalog)
             self.http_address = await self._http.start(parse_address(listen.http, "listen.http"))
 
     def _changes_missed(self) -> None:
@@ -87,10 +100,16 @@ class Server:
         }
         if resp is not None:
             found |= resp.numbers()
+        if self._dns is not None:
+            found["dns_queries"] = self._dns.query_count
         return found
 
     async def stop(self) -> None:
         """Close the ports, answer pending requests, and close the node."""
+        if self._following is not None:
+            self._following.cancel()
+        if self._dns is not None:
+            await self._dns.stop()
         if self._http is not None:
             await self._http.stop()
         if self._resp is not None:

@@ -10,6 +10,12 @@ from quorate.services.idempotency import IdempotencyMiddleware
 from quorate.services.once import InDoubt
 from quorate.services.queues.queue import Counts, FailedJob, Queue
 from quorate.services.queues.worker import Drop, Job, Worker
+from quorate.services.registry.catalog import Catalog
+from quorate.services.registry.health import health_check
+from quorate.services.registry.instance import Instance, check_label
+from quorate.services.registry.registration import Registration
+from quorate.services.registry.service import Service
+from quorate.services.rpc import RemoteError
 from quorate.services.running import run_function
 from quorate.services.streams.consumer import Consumer
 from quorate.services.streams.events import Event, StoredEvent
@@ -19,6 +25,7 @@ from quorate.services.workflows import Run, Undo, Workflow, step, workflow
 
 __all__ = [
     "Cached",
+    "Catalog",
     "Client",
     "Consumer",
     "Counts",
@@ -28,15 +35,21 @@ __all__ = [
     "GroupCounts",
     "IdempotencyMiddleware",
     "InDoubt",
+    "Instance",
     "Job",
     "Queue",
+    "Registration",
+    "RemoteError",
     "Run",
+    "Service",
     "Span",
     "StoredEvent",
     "Stream",
     "Undo",
     "Worker",
     "Workflow",
+    "check_label",
+    "health_check",
     "run_function",
     "step",
     "workflow",

@@ -1,5 +1,6 @@
 """The object that `quorate.open`, `join` and `connect` return."""
 
+import functools
 from collections.abc import AsyncIterator, Callable
 from typing import Any, TypeVar, TypeVarTuple, overload
 
@@ -10,6 +11,8 @@ from quorate.services.once import once, once_transaction
 from quorate.services.queues.queue import Queue
 from quorate.services.queues.schedules import Plan, Schedule, TickHandler, remove_schedule
 from quorate.services.queues.worker import Worker
+from quorate.services.registry.registration import expose, serve
+from quorate.services.registry.service import Service
 from quorate.services.streams.stream import Stream
 from quorate.services.values import Span
 from quorate.services.workflows import AnyWorkflow, RunInfo, Status, Workflow, WorkflowWorker
@@ -96,6 +99,17 @@ class Client(Database):
     def stream(self, name: str, *, keep: Span | None = "7d", partitions: int = 8, keep_ids: Span = "1h") -> Stream:
         """Return an event stream; see `Stream`."""
         return Stream(self, name, keep=keep, partitions=partitions, keep_ids=keep_ids)
+
+    serve = serve
+    expose = expose
+
+    def service(self, name: str, *, zone: str = "") -> Service:
+        """Return a registered service, the same object every time. Calls prefer the instances in `zone`."""
+        return self._find_service(name, zone)
+
+    @functools.cached_property
+    def _find_service(self) -> Callable[[str, str], Service]:
+        return functools.cache(functools.partial(Service, self))
 
     def leadership(self, name: str, candidate: str, *, lease: float = 15.0) -> Lock:
         """Wait to become the leader, and lead during the block. It is cancelled before another client can lead.

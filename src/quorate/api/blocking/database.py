@@ -11,6 +11,7 @@ from quorate.api.asynchronous import connect, join, open_
 from quorate.api.blocking.bridge import Loop, blocking, iterated, spawning, wrapped
 from quorate.api.blocking.decorators import SyncDecorators
 from quorate.api.blocking.queues import SyncQueue, threaded
+from quorate.api.blocking.registry import SyncRegistration, SyncService
 from quorate.api.blocking.store import SyncKeyspace, SyncLock, SyncTransaction, SyncWatch
 from quorate.api.blocking.streams import SyncStream
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
@@ -56,6 +57,8 @@ class SyncDatabase(SyncDecorators):
     stream = wrapped(Client.stream, SyncStream)
     every = threaded(Client.every)
     unschedule = blocking(Client.unschedule)
+    serve = wrapped(Client.serve, SyncRegistration)
+    expose = wrapped(Client.expose, SyncRegistration)
     semaphore = wrapped(Client.semaphore, SyncLock)
     transaction = wrapped(Client.transaction, SyncTransaction)
 
@@ -89,6 +92,10 @@ class SyncDatabase(SyncDecorators):
             return result
         with self.transaction() as attempt:
             return body(attempt)
+
+    def service(self, name: str, *, zone: str = "") -> SyncService:
+        """Return a registered service. Calls prefer the instances in `zone`."""
+        return SyncService(self._loop, self._inner, name, zone)
 
     def close(self) -> None:
         """Close all connections, and the node if it is part of this process. A second call does nothing."""

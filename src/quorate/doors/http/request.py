@@ -1,13 +1,16 @@
-"""A strict parser for one HTTP/1.x request head with limits: GET and HEAD without a body.
+"""A strict parser for one HTTP/1.x request with limits: GET and HEAD without a body, and the POST of Envoy.
 
 Source: RFC 9112 (message syntax), sections 2.2, 3 and 5; stricter where the RFC allows it.
 """
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 HEAD_BYTES_MAX: Final = 8 * 1024
+# Envoy lists all its extensions in every request.
+BODY_BYTES_MAX: Final = 256 * 1024
+ENVOY_PATH: Final = "/v3/discovery:endpoints"
 _REQUEST_LINE: Final = re.compile(rb"([A-Z]{1,16}) (/[\x21-\x7e]{0,1023}) HTTP/1\.([01])")
 _HEADER: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]{1,128}):[ \t]*([\x20-\x7e\t\x80-\xff]*?)[ \t]*")
 
@@ -16,10 +19,13 @@ _HEADER: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]{1,128}):[ \t]*([\x20-
 class HttpRequest:
     """A valid request."""
 
-    # "GET" or "HEAD".
+    # "GET", "HEAD" or "POST".
     method: str
     # Without the query.
     path: str
+    body: bytes = b""
+    # The length that the head announces.
+    body_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,10 +37,11 @@ class Refusal:
 
 
 class RequestReader:
-    """Collects bytes until a request head is complete or invalid. One request per connection."""
+    """Collects bytes until a request is complete or invalid. One request per connection."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
+        self._head: HttpRequest | Refusal | None = None
 
     def feed(self, data: bytes) -> HttpRequest | Refusal | None:
         """Add received bytes; return the request, a refusal, or None if more bytes are needed.
@@ -46,7 +53,11 @@ class RequestReader:
         if end > HEAD_BYTES_MAX or (end < 0 and len(self._buffer) > HEAD_BYTES_MAX):
             return Refusal(431, f"the request head exceeds {HEAD_BYTES_MAX} bytes")
         if end >= 0:
-            return _read_head(bytes(self._buffer[:end]))
+            head = self._head = self._head or _read_head(bytes(self._buffer[:end]))
+            if isinstance(head, Refusal):
+                return head
+            stop = end + 4 + head.body_bytes
+            return replace(head, body=bytes(self._buffer[end + 4 : stop])) if len(self._buffer) >= stop else None
         # Refuse garbage as soon as its first line is complete or cannot be a request line.
         line, newline, _ = bytes(self._buffer).partition(b"\n")
         if newline and _REQUEST_LINE.fullmatch(line.removesuffix(b"\r")) is None:
@@ -69,6 +80,11 @@ def _read_head(head: bytes) -> HttpRequest | Refusal:
         headers[header[1].lower()] = header[2]
     if found[3] == b"1" and b"host" not in headers:
         return Refusal(400, "HTTP/1.1 requires a Host header")
+    if found[1] == b"POST" and found[2].decode() == ENVOY_PATH:
+        length = headers.get(b"content-length", b"")
+        if b"transfer-encoding" in headers or not re.fullmatch(rb"\d{1,9}", length) or int(length) > BODY_BYTES_MAX:
+            return Refusal(400, f"a Content-Length of at most {BODY_BYTES_MAX} is required")
+        return HttpRequest("POST", ENVOY_PATH, body_bytes=int(length))
     if found[1] not in (b"GET", b"HEAD"):
         return Refusal(405, "only GET and HEAD are supported")
     if b"transfer-encoding" in headers or headers.get(b"content-length", b"0") != b"0":

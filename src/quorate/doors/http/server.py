@@ -1,4 +1,4 @@
-"""Serves `/health`, `/ready`, `/status` and `/metrics`, one request per connection."""
+"""Serves `/health`, `/ready`, `/status`, `/metrics` and the service registry, one request per connection."""
 
 import asyncio
 import ssl
@@ -9,10 +9,12 @@ from typing import Final, cast
 
 import msgspec
 
+from quorate.doors.http.discovery import PATHS, discover
 from quorate.doors.http.metrics import QueueCounts, render_metrics
 from quorate.doors.http.request import HttpRequest, Refusal, RequestReader
 from quorate.env import Address, Env, Listener, Timer
 from quorate.kernel import SECOND, Duration
+from quorate.services import Catalog
 from quorate.store import NodeInfo
 
 _TEXT: Final = "text/plain; charset=utf-8"
@@ -41,6 +43,7 @@ class HttpServer:
         config: limits.
         numbers: returns further metrics by name for `/metrics` and `/status`, for example those of the Redis port.
         queues: returns the counts of queues for `/metrics`.
+        catalog: the service registry.
     """
 
     def __init__(
@@ -50,12 +53,14 @@ class HttpServer:
         config: HttpConfig | None = None,
         numbers: Callable[[], Mapping[str, int | float]] = dict,
         queues: Callable[[], QueueCounts] = list,
+        catalog: Catalog | None = None,
     ) -> None:
         self.env = env
         self.config = config or HttpConfig()
         self._info = info
         self._numbers = numbers
         self._queues = queues
+        self._catalog = catalog
         self._listeners: list[Listener] = []
         self.connections: dict[_Connection, None] = {}
         self.request_count = 0
@@ -83,6 +88,9 @@ class HttpServer:
     def answer(self, request: HttpRequest) -> tuple[int, str, bytes]:
         """Return status, content type and body of the response."""
         self.request_count += 1
+        if self._catalog is not None and request.path.startswith(PATHS):
+            status, content = discover(self._catalog, request)
+            return status, _JSON, msgspec.json.encode(content) + b"\n"
         info = self._info()
         match request.path:
             case "/health":
@@ -103,7 +111,7 @@ class HttpServer:
             case "/metrics":
                 return 200, _METRICS, render_metrics(info, self._numbers(), self._queues())
             case _:
-                return 404, _TEXT, b"not found; available: /health, /ready, /ready/KEYSPACE, /status and /metrics\n"
+                return 404, _TEXT, b"not found; available: /health, /ready[/KEYSPACE], /status, /metrics, /services\n"
 
     @staticmethod
     def _health(reason: str | None, fine: str = "ok") -> tuple[int, str, bytes]:
@@ -171,7 +179,7 @@ class _Connection(asyncio.Protocol):
                 self._server.refused_count += 1
                 self._answer(found.status, _TEXT, found.reason.encode() + b"\n", has_body=True)
             case HttpRequest():
-                self._answer(*self._server.answer(found), has_body=found.method == "GET")
+                self._answer(*self._server.answer(found), has_body=found.method != "HEAD")
 
     def close(self) -> None:
         """Close after sending pending output."""

@@ -89,11 +89,11 @@ def check(config: Config, *, name: str = "configuration") -> None:
     doubled = [node for node, address in addresses.items() if list(addresses.values()).count(address) > 1]
     if doubled:
         raise ConfigError(f"{name}: peers: nodes {doubled} have the same address")
-    for key in ("peer", "redis", "http"):
+    for key in ("peer", "redis", "http", "dns"):
         text = getattr(config.listen, key)
         if text or (key == "peer" and len(addresses) > 1):
             parse_address(text, f"{name}: listen.{key}")
-    ports = [text for text in (config.listen.peer, config.listen.redis, config.listen.http) if text[-2:] != ":0"]
+    ports = [text for text in msgspec.structs.astuple(config.listen) if text[-2:] != ":0"]
     for text in ports:
         if text and ports.count(text) > 1:
             raise ConfigError(f"{name}: listen: two ports have the address {text}")

@@ -15,8 +15,10 @@ class Listen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     peer: str = "127.0.0.1:7100"
     # Redis clients; "" disables the port.
     redis: str = "127.0.0.1:6380"
-    # Health, status and metrics over HTTP; "" disables the port.
+    # Health, status, metrics and registered services over HTTP; "" disables the port.
     http: str = "127.0.0.1:7180"
+    # Registered services over DNS, UDP and TCP; "" disables the port.
+    dns: str = ""
 
 
 class TLS(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -1,0 +1,177 @@
+"""Commands for the service registry: list it, register any program, run Envoy."""
+
+import asyncio
+import json
+import os
+import signal
+import sys
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+from rich.console import Console
+from rich.table import Table
+
+from quorate.cli.access import Access, for_clients
+from quorate.cli.envoy import Bootstrap
+from quorate.env import Address
+from quorate.kernel.errors import UsageError
+
+_Name = Annotated[str, typer.Argument(help="Name of the service.")]
+_Port = Annotated[int, typer.Option(help="Port of the program.", min=1, max=65_535)]
+_Check = Annotated[str, typer.Option(help="tcp, or an HTTP path that must answer with 2xx.")]
+_Zone = Annotated[str, typer.Option(help="Zone of the instance.")]
+_Drain = Annotated[float, typer.Option(help="Seconds between leaving the registry and stopping.")]
+_Nodes = Annotated[str, typer.Option(help="HTTP addresses of the nodes, host:port, separated by commas.")]
+_Print = Annotated[bool, typer.Option("--print", help="Print Envoy's configuration and exit.")]
+_TLS = Annotated[
+    tuple[str, str, str] | None,
+    typer.Option(metavar="CERT KEY CA", help="PEM files for mutual TLS between gateways and sidecars."),
+]
+
+
+@for_clients
+def services(access: Access, name: Annotated[str | None, typer.Argument(help="Only this service.")] = None) -> None:
+    """Show the registered instances of services."""
+    from quorate.api import connect
+    from quorate.services import Catalog
+
+    async def load() -> Catalog:
+        async with connect(f"quorate://{access.at}", **access.login) as db:
+            catalog = Catalog(db.executor, name)
+            await catalog.load()
+            return catalog
+
+    table = Table("service", "id", "address", "health", "zone", "weight", "meta", box=None, pad_edge=False)
+    for column in table.columns:
+        column.overflow = "fold"
+    for service, instances in asyncio.run(load()).services.items():
+        for one in instances.values():
+            meta = " ".join(f"{key}={value!r}" for key, value in one.meta.items())
+            table.add_row(service, one.id, one.address, one.health, repr(one.zone)[1:-1], str(one.weight), meta)
+    Console(markup=False, emoji=False).print(table if table.row_count else "no instance is registered")
+
+
+@for_clients
+def register(
+    access: Access,
+    name: _Name,
+    port: _Port,
+    command: Annotated[list[str] | None, typer.Argument(help="The program to run, after --.")] = None,
+    host: Annotated[str, typer.Option(help="IP address at which callers reach the program.")] = "127.0.0.1",
+    check: _Check = "tcp",
+    deep_check: Annotated[str | None, typer.Option(help="HTTP path that also checks dependencies.")] = None,
+    zone: _Zone = "",
+    weight: Annotated[int, typer.Option(help="Share of the calls, relative to other instances.")] = 1,
+    meta: Annotated[list[str] | None, typer.Option(help="KEY=VALUE; may be repeated.")] = None,
+    drain: _Drain = 2.0,
+) -> None:
+    """Keep any program in the registry, until it ends or until SIGINT or SIGTERM."""
+    record = {"host": host, "port": port, "zone": zone, "weight": weight, "meta": _pairs(meta or [], "KEY=VALUE")}
+    work = _run_registered(access, name, command, check=check, deep_check=deep_check, drain=drain, **record)
+    raise typer.Exit(asyncio.run(work))
+
+
+def gateway(
+    routes: Annotated[list[str], typer.Argument(help="/PREFIX=SERVICE, such as /orders=orders /=web.")],
+    listen: Annotated[str, typer.Option(help="Address for clients, ip:port.")] = "127.0.0.1:8000",
+    nodes: _Nodes = "127.0.0.1:7180",
+    mtls: _TLS = None,
+    only_print: _Print = False,
+) -> None:
+    """Run Envoy as a gateway that routes requests to services by their path."""
+    by_prefix = _pairs(routes, "/PREFIX=SERVICE", start="/")
+    bootstrap = _bootstrap(nodes, mtls, list(by_prefix.values()))
+    bootstrap.route_by_path(_address(listen, "--listen"), by_prefix)
+    command = _envoy(bootstrap, only_print)
+    os.execv(command[0], command)
+
+
+@for_clients
+def sidecar(
+    access: Access,
+    name: _Name,
+    port: _Port,
+    listen: Annotated[str, typer.Option(help="Address for callers, ip:port; it is registered.")],
+    upstream: Annotated[list[str] | None, typer.Option(help="A service that it calls; may be repeated.")] = None,
+    outbound: Annotated[str, typer.Option(help="Address of the HTTP proxy for these calls.")] = "127.0.0.1:15001",
+    check: _Check = "tcp",
+    zone: _Zone = "",
+    drain: _Drain = 2.0,
+    nodes: _Nodes = "127.0.0.1:7180",
+    mtls: _TLS = None,
+    only_print: _Print = False,
+) -> None:
+    """Run Envoy next to a local program: register it, pass requests to it, and balance the requests that it sends."""
+    from quorate.runtime import RealStreams
+    from quorate.services import health_check
+
+    public, local = _address(listen, "--listen"), Address("127.0.0.1", port)
+    bootstrap = _bootstrap(nodes, mtls, upstream or [])
+    bootstrap.forward(public, local)
+    if upstream:
+        bootstrap.route_by_host(_address(outbound, "--outbound"), upstream)
+    checks = [health_check(check, RealStreams(), local), health_check("tcp", RealStreams(), public)]
+
+    async def check_both() -> None:
+        for one in checks:
+            await one()
+
+    command = _envoy(bootstrap, only_print)
+    work = _run_registered(access, name, command, check=check_both, zone=zone, drain=drain, **public._asdict())
+    raise typer.Exit(asyncio.run(work))
+
+
+async def _run_registered(access: Access, name: str, command: list[str] | None, **options: Any) -> int:
+    """Return the exit status of the program. After a signal, drain first and then stop the program."""
+    from quorate.api import connect
+
+    stop = asyncio.Event()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    async with connect(f"quorate://{access.at}", **access.login) as db:
+        async with db.serve(name, sigterm=False, **options):
+            if not command:
+                await stop.wait()
+                return 0
+            # In a session of its own, so that Ctrl-C does not stop it before it has drained.
+            child = await asyncio.create_subprocess_exec(*command, start_new_session=True)
+            db.spawn(child.wait(), "wait for the program").add_done_callback(lambda _: stop.set())
+            await stop.wait()
+        if child.returncode is None:
+            child.terminate()
+            asyncio.get_running_loop().add_signal_handler(signal.SIGINT, child.kill)
+        status = await child.wait()
+    return status if status >= 0 else 128 - status
+
+
+def _pairs(texts: list[str], form: str, start: str = "") -> dict[str, str]:
+    for text in texts:
+        if "=" not in text or not text.startswith(start):
+            raise UsageError(f"expected {form}, got {text!r}")
+    return dict(text.split("=", 1) for text in texts)
+
+
+def _address(text: str, option: str) -> Address:
+    from quorate.server import parse_address
+
+    return parse_address(text, option)
+
+
+def _bootstrap(nodes: str, tls: tuple[str, str, str] | None, names: list[str]) -> Bootstrap:
+    from quorate.services import check_label
+
+    for name in names:
+        check_label(name)
+    return Bootstrap([_address(text, "--nodes") for text in nodes.split(",")], tls)
+
+
+def _envoy(bootstrap: Bootstrap, only_print: bool) -> list[str]:
+    """Return the command that runs Envoy, or print its configuration and exit."""
+    from quorate.lab.processes import program
+
+    if only_print:
+        typer.echo(json.dumps(bootstrap.to_json(), indent=2))
+        raise typer.Exit
+    path = program("envoy", package="quorate-db[envoy]", more=[Path(sys.executable).parent])
+    return [path, "--disable-hot-restart", "--log-level", "warning", "--config-yaml", json.dumps(bootstrap.to_json())]

@@ -1,0 +1,118 @@
+"""Builds Envoy's start-up configuration. Envoy polls the nodes for instances; no request passes through Quorate."""
+
+from collections.abc import Sequence
+from typing import Any, Final, TypeAlias
+
+from quorate.env import Address
+
+Json: TypeAlias = dict[str, Any]
+
+# With an underscore, which the name of a service cannot contain.
+_NODES: Final = "quorate_nodes"
+_LOCAL: Final = "local_program"
+# Only requests that no instance has received are repeated.
+_RETRY_ON: Final = "connect-failure,refused-stream,reset-before-request"
+
+
+def _extension(kind: str, **fields: object) -> Json:
+    return {"name": kind, "typed_config": {"@type": f"type.googleapis.com/envoy.extensions.{kind}", **fields}}
+
+
+def _socket(address: Address) -> Json:
+    return {"socket_address": {"address": address.host, "port_value": address.port}}
+
+
+def _fixed_cluster(name: str, addresses: Sequence[Address]) -> Json:
+    endpoints = [{"endpoint": {"address": _socket(address)}} for address in addresses]
+    assignment = {"cluster_name": name, "endpoints": [{"lb_endpoints": endpoints}]}
+    return {"name": name, "type": "STRICT_DNS", "dns_lookup_family": "V4_PREFERRED", "load_assignment": assignment}
+
+
+class Bootstrap:
+    """The listeners and clusters of one Envoy.
+
+    Args:
+        nodes: HTTP addresses of the nodes.
+        tls: Files with certificate, key and authority, for mutual TLS between Envoys; None for plain connections.
+    """
+
+    def __init__(self, nodes: Sequence[Address], tls: tuple[str, str, str] | None) -> None:
+        self._tls = tls
+        self._listeners: list[Json] = []
+        # A node that is cut off answers from an old state, so prefer those that know a leader.
+        check = {
+            "timeout": "1s",
+            "interval": "1s",
+            "no_traffic_interval": "1s",
+            "http_health_check": {"path": "/ready"},
+        }
+        checks = [{**check, "healthy_threshold": 1, "unhealthy_threshold": 1}]
+        self._clusters = {_NODES: {**_fixed_cluster(_NODES, nodes), "health_checks": checks}}
+
+    def route_by_path(self, address: Address, services: dict[str, str]) -> None:
+        """Listen, and send each request to the service with the longest matching prefix of its path."""
+        routes = [self._route(prefix, services[prefix]) for prefix in sorted(services, key=len, reverse=True)]
+        self._listen(address, {"*": routes})
+
+    def route_by_host(self, address: Address, services: Sequence[str]) -> None:
+        """Listen, and send each request to the service that its Host header names."""
+        self._listen(address, {name: [self._route("/", name)] for name in services})
+
+    def forward(self, address: Address, program: Address) -> None:
+        """Listen for other Envoys, and send all requests to the local program."""
+        self._clusters[_LOCAL] = _fixed_cluster(_LOCAL, [program])
+        routes = [{"match": {"prefix": "/"}, "route": {"cluster": _LOCAL}}]
+        self._listen(address, {"*": routes}, **self._security("Downstream", {}, require_client_certificate=True))
+
+    def to_json(self) -> Json:
+        """Return the configuration."""
+        resources = {"listeners": self._listeners, "clusters": list(self._clusters.values())}
+        return {"node": {"id": "quorate", "cluster": "quorate"}, "static_resources": resources}
+
+    def _listen(self, address: Address, routes: dict[str, list[Json]], **chain: object) -> None:
+        hosts = [{"name": host, "domains": [host], "routes": found} for host, found in routes.items()]
+        manager = _extension(
+            "filters.network.http_connection_manager.v3.HttpConnectionManager",
+            stat_prefix=f"port_{address.port}",
+            route_config={"virtual_hosts": hosts, "ignore_port_in_host_matching": True},
+            http_filters=[_extension("filters.http.router.v3.Router")],
+            use_remote_address=True,
+            normalize_path=True,
+            request_headers_timeout="10s",
+        )
+        chains = [{"filters": [manager], **chain}]
+        # With port reuse, a second Envoy on the same address would silently get half of the connections.
+        self._listeners.append({"address": _socket(address), "enable_reuse_port": False, "filter_chains": chains})
+
+    def _route(self, prefix: str, service: str) -> Json:
+        source = {"api_type": "REST", "transport_api_version": "V3", "cluster_names": [_NODES], "refresh_delay": "0.5s"}
+        identity = {"match_typed_subject_alt_names": [{"san_type": "DNS", "matcher": {"exact": service}}]}
+        self._clusters[service] = {
+            "name": service,
+            "type": "EDS",
+            "eds_cluster_config": {"eds_config": {"resource_api_version": "V3", "api_config_source": source}},
+            "connect_timeout": "2s",
+            "lb_policy": "LEAST_REQUEST",
+            "outlier_detection": {"interval": "1s", "base_ejection_time": "1s", "max_ejection_percent": 50},
+            "circuit_breakers": {"thresholds": [{"retry_budget": {"min_retry_concurrency": 10}}]},
+            **self._security("Upstream", identity, sni=service),
+        }
+        retries = {
+            "retry_on": _RETRY_ON,
+            "num_retries": 2,
+            "retry_host_predicate": [_extension("retry.host.previous_hosts.v3.PreviousHostsPredicate")],
+            "host_selection_retry_max_attempts": 10,
+        }
+        match = {"path_separated_prefix": prefix.rstrip("/")} if prefix.rstrip("/") else {"prefix": "/"}
+        return {"match": match, "route": {"cluster": service, "retry_policy": retries}}
+
+    def _security(self, side: str, validation: Json, **fields: object) -> Json:
+        if self._tls is None:
+            return {}
+        certificate, key, authority = ({"filename": path} for path in self._tls)
+        fields["common_tls_context"] = {
+            "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
+            "tls_certificates": [{"certificate_chain": certificate, "private_key": key}],
+            "validation_context": {"trusted_ca": authority, **validation},
+        }
+        return {"transport_socket": _extension(f"transport_sockets.tls.v3.{side}TlsContext", **fields)}

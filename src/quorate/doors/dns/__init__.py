@@ -1,0 +1,5 @@
+"""The DNS port: an authoritative server for the zone `quorate.`, which contains the service registry."""
+
+from quorate.doors.dns.server import DNSServer
+
+__all__ = ["DNSServer"]

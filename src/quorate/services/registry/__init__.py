@@ -1,0 +1,1 @@
+"""The service registry: instances register their addresses, and callers spread their calls over them."""
