@@ -82,7 +82,7 @@ class HyperLogLog(GrowingSketch):
         for rank in range(self._rank_bits, 0, -1):
             total = 0.5 * (total + histogram[rank])
         total += registers * _sigma(histogram[0] / registers)
-        return registers * registers / (2 * math.log(2) * total)
+        return registers * registers / (2 * math.log(2) * total) if total else math.inf
 
     def merge(self, other: "HyperLogLog") -> "HyperLogLog":
         """Return the counter of the keys of both; raise `Incompatible` for different precisions."""

@@ -56,7 +56,16 @@ def take(connection: "Connection", request: Request, spec: CommandSpec | None) -
             return False
         if session.queue is not None and _queue(connection, session, request, spec):
             return True
+        if session.is_tracking:
+            return _begin_tracked(connection, request, spec)
     return _begin(connection, request, spec)
+
+
+def _begin_tracked(connection: "Connection", request: Request, spec: CommandSpec) -> bool:
+    connection.server.tracking.note(connection, request, spec)
+    if is_started := _begin(connection, request, spec):
+        connection.server.tracking.note_started(connection, spec)
+    return is_started
 
 
 def _refusal(connection: "Connection", request: Request, spec: CommandSpec | None) -> ReplyError | None:

@@ -9,8 +9,10 @@ from quorate.doors.resp.blocking import Blocking
 from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.memory import ClientMemory
+from quorate.doors.resp.notifications import Notifications
 from quorate.doors.resp.pubsub import PubSub
 from quorate.doors.resp.settings import Settings
+from quorate.doors.resp.tracking import Tracking
 from quorate.doors.resp.watches import Watches
 from quorate.env import Address, Env, Listener, Timer
 from quorate.kernel import SECOND, Duration, seconds
@@ -47,7 +49,8 @@ class RespServer:
         self.config = config or RespConfig()
         self.pubsub = PubSub()
         self.watches = Watches(backend)
-        self.settings = Settings(self.config)
+        self.settings = Settings(self.config, Notifications(backend, self.pubsub))
+        self.tracking = Tracking(self)
         self.memory = ClientMemory(self.config)
         self.blocking = Blocking(backend, self.clock)
         self.address: Address | None = None
@@ -204,6 +207,8 @@ class RespServer:
             self._led_at_ns = now
         elif now - self._led_at_ns > _LEADERLESS_MAX:
             self.blocking.end_all()
+        if self.tracking.modes and self.backend.info().leader is None:
+            self.tracking.invalidate_all()
         for connection in list(self.blocked.values()):
             if now - connection.blocked_since_ns > self.config.output_timeout:
                 self.overrun_count += 1

@@ -30,6 +30,7 @@ class Session:
         "is_dirty",
         "is_muted",
         "is_skipping",
+        "is_tracking",
         "kept_name_bytes",
         "levels",
         "library_name",
@@ -42,6 +43,7 @@ class Session:
         "queue_db",
         "shard_channels",
         "skips_next",
+        "tracked",
         "user",
         "watch_generation",
         "watch_pending_count",
@@ -75,6 +77,9 @@ class Session:
         self.shard_channels: dict[bytes, None] = {}
         # Prefixes of QUORATE.WATCH, each with its database.
         self.prefixes: dict[tuple[int, bytes], None] = {}
+        # CLIENT TRACKING: whether it is on / the keys that were read, or the prefixes of BCAST.
+        self.is_tracking = False
+        self.tracked: dict[bytes, None] = {}
         # QUORATE.LEVEL: READ and WRITE → how many replicas must answer in leaderless keyspaces.
         self.levels: dict[bytes, bytes] = {}
 
@@ -102,7 +107,7 @@ class Session:
     @property
     def is_plain(self) -> bool:
         """Whether commands behave as on a new connection."""
-        is_special = self.queue is not None or self.skips_next or self.is_skipping or self.levels
+        is_special = self.queue is not None or self.skips_next or self.is_skipping or self.levels or self.is_tracking
         return not is_special and not self.is_resp2_subscriber
 
     def name_limit_error(self) -> ReplyError | None:
@@ -143,3 +148,4 @@ class Session:
         """End all subscriptions, after the connection was lost or reset."""
         self.connection.server.pubsub.leave(self.connection)
         self.connection.server.watches.leave(self.connection)
+        self.connection.server.tracking.leave(self.connection)

@@ -3,9 +3,11 @@
 from typing import Final
 
 from quorate.doors.resp.config import RespConfig
+from quorate.doors.resp.notifications import LETTERS, Notifications
 from quorate.kernel import SECOND, Duration
 from quorate.store import Limits, ReplyError
 
+_EVENTS: Final = "notify-keyspace-events"
 # Stored without any effect: they configure encodings and features that this store does not have.
 _WITHOUT_EFFECT: Final = {
     "activedefrag": "no",
@@ -55,7 +57,6 @@ _FIXED: Final = {
     "latency-monitor-threshold": "0",
     "maxmemory": "0",
     "maxmemory-policy": "noeviction",
-    "notify-keyspace-events": "",
     "replica-read-only": "yes",
     "save": "",
     "slowlog-log-slower-than": "-1",
@@ -65,11 +66,12 @@ _FIXED: Final = {
 class Settings:
     """The parameters of one node. They are not replicated and are lost on restart."""
 
-    def __init__(self, config: RespConfig) -> None:
+    def __init__(self, config: RespConfig, notifications: Notifications) -> None:
+        self._notifications = notifications
         self.database_count = Limits().database_count
         # How long a connection without subscriptions may be idle; 0: forever. Set by CONFIG SET timeout.
         self.idle_timeout = config.idle_timeout
-        self._values = dict(_WITHOUT_EFFECT)
+        self._values = {**_WITHOUT_EFFECT, _EVENTS: ""}
         self._values["proto-max-bulk-len"] = str(config.bulk_bytes_max)
         self._fixed = dict(_FIXED)
         self._fixed["databases"] = str(self.database_count)
@@ -86,6 +88,9 @@ class Settings:
             if name == "timeout":
                 if not value.isdigit() or len(value) > 9:
                     return _failed(name, "argument couldn't be parsed into an integer")
+            elif name == _EVENTS:
+                if value.strip(LETTERS):
+                    return _failed(name, f"Invalid event class character. Use '{LETTERS}'.")
             elif name in self._fixed:
                 if value != self._fixed[name]:
                     return _failed(name, "can't set immutable config")
@@ -94,6 +99,8 @@ class Settings:
         for name, value in changes.items():
             if name == "timeout":
                 self.idle_timeout = Duration(int(value) * SECOND)
+            elif name == _EVENTS:
+                self._values[name] = self._notifications.configure(value)
             elif name in self._values:
                 self._values[name] = value
         return None

@@ -1,6 +1,8 @@
-"""Bit operations on strings: SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP."""
+"""Bit operations on strings: SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP, BITFIELD."""
 
+from collections.abc import Iterator
 from functools import reduce
+from typing import NamedTuple
 
 from quorate.store.command import command
 from quorate.store.commands.arguments import ONE, check_key, check_size
@@ -132,3 +134,69 @@ def _bitop(space: Space, args: list[bytes]) -> Reply:
     else:
         space.delete(args[2])
     return width
+
+
+class _Field(NamedTuple):
+    """One operation of BITFIELD. Offset and width count bits."""
+
+    verb: bytes
+    offset: int
+    width: int
+    lowest: int
+    operand: int
+    overflow: bytes
+
+    def apply(self, data: bytearray) -> int | None:
+        first, stop, shift = self.offset // 8, (self.offset + self.width + 7) // 8, -(self.offset + self.width) % 8
+        word, span = int.from_bytes(data[first:stop].ljust(stop - first, b"\0")), 1 << self.width
+        old = ((word >> shift) - self.lowest) % span + self.lowest
+        if self.verb == b"GET":
+            return old
+        new = old + self.operand if self.verb == b"INCRBY" else self.operand
+        if self.verb == b"SET" and self.lowest == 0:
+            new %= 1 << 64  # Redis reads the value as unsigned
+        nearest = min(max(new, self.lowest), self.lowest + span - 1)
+        if new != nearest and self.overflow == b"FAIL":
+            return None
+        new = nearest if self.overflow == b"SAT" else (new - self.lowest) % span + self.lowest
+        data[first:stop] = (word ^ (old ^ new) % span << shift).to_bytes(stop - first)
+        return old if self.verb == b"SET" else new
+
+
+def _fields(args: list[bytes]) -> Iterator[_Field]:
+    at, overflow = 2, b"WRAP"
+    while at < len(args):
+        verb = args[at].upper()
+        count = {b"OVERFLOW": 1, b"GET": 2, b"SET": 3, b"INCRBY": 3}.get(verb)
+        if count is None or at + count >= len(args):
+            raise syntax_error()
+        kind, *numbers = args[at + 1 : at + 1 + count]
+        at += 1 + count
+        if verb == b"OVERFLOW":
+            if (overflow := kind.upper()) not in (b"WRAP", b"SAT", b"FAIL"):
+                raise CommandError("ERR", "Invalid OVERFLOW type specified")
+            continue
+        width = int(kind[1:]) if kind[1:].isdigit() and len(kind) <= 3 else 0
+        if not 0 < width <= {b"i": 64, b"u": 63}.get(kind[:1], 0):
+            advice = "Use something like i16 u8. Note that u64 is not supported but i64 is."
+            raise CommandError("ERR", f"Invalid bitfield type. {advice}")
+        offset = _offset(numbers[0][1:]) * width if numbers[0][:1] == b"#" else _offset(numbers[0])
+        lowest = -(1 << width - 1) if kind[:1] == b"i" else 0
+        yield _Field(verb, offset, width, lowest, 0 if verb == b"GET" else integer(numbers[1]), overflow)
+
+
+@command("BITFIELD key [GET | SET | INCRBY type offset [n] | OVERFLOW WRAP | SAT | FAIL] …", -2, "write denyoom", ONE)
+@command("BITFIELD_RO key [GET type offset] …", -2, "readonly fast", ONE)
+def _bitfield(space: Space, args: list[bytes]) -> Reply:
+    fields = list(_fields(args))
+    size_bytes = max(((field.offset + field.width + 7) // 8 for field in fields if field.verb != b"GET"), default=0)
+    if size_bytes and args[0] == b"BITFIELD_RO":
+        raise CommandError("ERR", "BITFIELD_RO only supports the GET subcommand")
+    check_size(space, size_bytes)
+    before = space.value(args[1], bytes)
+    space.store.spend(len(args) + max(len(before), size_bytes) // BYTES_PER_ELEMENT)
+    data = bytearray(before.ljust(size_bytes, b"\0"))
+    replies: list[Reply] = [field.apply(data) for field in fields]
+    if data != before:
+        space.put(args[1], bytes(data), None)
+    return replies

@@ -7,12 +7,12 @@ from quorate.store.command import command
 from quorate.store.commands.arguments import ALL, ONE, PATTERN_BYTE, TWO, ScanOptions, check_key, glob_of
 from quorate.store.commands.encodings import encoding_of
 from quorate.store.commands.numbers import integer, syntax_error
-from quorate.store.limits import LOOKED_UP, ORDERED
+from quorate.store.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED
 from quorate.store.reply import OK, CommandError, Reply, ReplyError, SimpleString, printable, wrong_arity
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end, random_key
 from quorate.store.state.space import Space
 from quorate.store.state.streams import Stream
-from quorate.store.state.values import KINDS, copy_value, decode_entry
+from quorate.store.state.values import KINDS, copy_value, decode_entry, encode_entry
 
 # Number of keys between two checks of the cost limit.
 _STRIDE = 1_000
@@ -177,6 +177,21 @@ def _flush(space: Space, args: list[bytes], *, is_all: bool = False) -> Reply:
                 one.note_change(key, "delete")
         one.flush()
     return OK
+
+
+@command("MEMORY USAGE key [SAMPLES count]: returns the bytes of a key as it is stored", -2, "readonly", (2, 2, 1))
+def _memory(space: Space, args: list[bytes]) -> Reply:
+    if args[1].upper() != b"USAGE":
+        raise CommandError("ERR", f"MEMORY {printable(args[1])} is not supported; use MEMORY USAGE or INFO memory")
+    if len(args) != 3 and (len(args) != 5 or args[3].upper() != b"SAMPLES" or integer(args[4]) < 0):
+        raise syntax_error()
+    entry = space.find(args[2])
+    if entry is None:
+        return None
+    space.store.spend(0 if isinstance(entry.value, bytes) else len(entry.value) // 2)
+    size_bytes = len(args[2]) + len(encode_entry(entry))
+    space.store.spend(size_bytes // BYTES_PER_ELEMENT)
+    return size_bytes
 
 
 def _check_object(args: Sequence[bytes]) -> ReplyError | None:

@@ -85,6 +85,8 @@ class KeyValueStore:
         # Keys that expire by this time are invisible: log time, or in a query the later of log time and wall clock.
         self.horizon_ms = 0
         self.is_querying = False
+        # Name and arguments of the current command.
+        self.args: list[bytes] = []
         # Whether the command being applied has changed something.
         self.is_changed = False
         # Cost of the current command / of all commands since the caller last reset it.
@@ -187,7 +189,7 @@ class KeyValueStore:
 
     def run(self, command: Command) -> Reply:
         """Execute one command, ignoring its session. Internal to this package."""
-        args = command.args
+        args = self.args = command.args
         arg_count = len(args)
         spec = COMMANDS.get(args[0]) if args else None
         if spec is None:

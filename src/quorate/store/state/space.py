@@ -24,6 +24,8 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     db: int
     key: bytes
     kind: ChangeKind
+    # Name and arguments of the command that made it; meaningless for an expiry.
+    command: list[bytes] = []
 
 
 class WrongTypeError(CommandError):
@@ -185,7 +187,7 @@ class Space:
         self.dirty[key] = None
         store.is_changed = True
         if store.on_change is not None:
-            store.on_change(Change(store.revision + 1, self.db, key, kind))
+            store.on_change(Change(store.revision + 1, self.db, key, kind, store.args))
 
     def delete(self, key: bytes) -> bool:
         """Remove a key; return whether it existed."""

@@ -6,7 +6,7 @@ from typing import Final
 from quorate.doors.resp.commands.handshake import BAD_NAME, is_name
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.session import Session
-from quorate.doors.resp.table import NO_REPLY, NOT_YET, Container, NoReply, always
+from quorate.doors.resp.table import NO_REPLY, NOT_YET, Container, NoReply
 from quorate.doors.resp.wire import DoorReply, Verbatim
 from quorate.kernel import MILLISECOND, SECOND, Duration
 from quorate.store import OK, ReplyError
@@ -77,7 +77,7 @@ def _describe(connection: Connection) -> bytes:
         "events": "r",
         "cmd": _text(connection.last_command).lower(),
         "user": session.user,
-        "redir": -1,
+        "redir": connection.server.tracking.modes[connection].redirect if session.is_tracking else -1,
         "resp": output.protocol,
         "lib-name": session.library_name.decode(),
         "lib-ver": session.library_version.decode(),
@@ -259,16 +259,3 @@ def _unblock(connection: Connection, args: list[bytes]) -> DoorReply:
         return ReplyError("ERR", "value is not an integer or out of range")
     other = connection.server.connections.get(int(args[2]))
     return int(other is not None and other.server.blocking.release(other, is_error=word == b"ERROR"))
-
-
-@client("TRACKING", -3, "Supports only OFF: use QUORATE.WATCH, which pushes key changes by prefix.")
-def _tracking(_connection: Connection, args: list[bytes]) -> DoorReply:
-    if args[2].upper() == b"OFF":
-        return OK
-    return ReplyError("ERR", "CLIENT TRACKING is not supported; use QUORATE.WATCH, which pushes key changes by prefix")
-
-
-client("GETREDIR", 2, "Returns -1: tracking is not supported.")(always(-1))
-client("TRACKINGINFO", 2, "Reports that tracking is off.")(
-    always({b"flags": [b"off"], b"redirect": -1, b"prefixes": []})
-)

@@ -1,0 +1,120 @@
+"""Client-side caching: tells clients which of the keys that they have read have changed.
+
+A key is registered before its read starts, and an invalidation follows the replies to all requests in flight. So a
+client never receives an old value after the invalidation for it.
+"""
+
+from collections import Counter
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from quorate.doors.resp.parser import Request
+from quorate.doors.resp.pubsub import Subscribers, push
+from quorate.doors.resp.wire import DoorReply, Push
+from quorate.store import GRANTED_PREFIX, Change, CommandSpec, keys_of
+
+if TYPE_CHECKING:
+    from quorate.doors.resp.connection import Connection
+    from quorate.doors.resp.server import RespServer
+
+_CHANNEL: Final = b"__redis__:invalidate"
+# Invalidations that wait for the replies to one client. With more, it is disconnected.
+_WAITING_COUNT_MAX: Final = 100_000
+
+
+@dataclass(slots=True)
+class TrackingMode:
+    """The options of CLIENT TRACKING ON."""
+
+    # In lower case: bcast, optin, optout, noloop.
+    flags: list[bytes]
+    # Id of the connection that receives the invalidations; 0: this one.
+    redirect: int = 0
+    # Whether CLIENT CACHING has reversed the default for the next command or transaction.
+    is_reversed: bool = False
+
+
+class Tracking:
+    """The tracking clients of a node. Subscribes to the backend only while there are any."""
+
+    def __init__(self, server: "RespServer") -> None:
+        self._server = server
+        self.modes: dict[Connection, TrackingMode] = {}
+        self.keys: Subscribers[bytes] = Subscribers(lambda session: session.tracked)
+        self.prefixes: Subscribers[bytes] = Subscribers(lambda session: session.tracked)
+        self._prefix_lengths: Counter[int] = Counter()
+
+    def begin(self, connection: "Connection", mode: TrackingMode, prefixes: list[bytes]) -> None:
+        """Start tracking, or add new prefixes."""
+        self.modes[connection] = mode
+        connection.get_session().is_tracking = True
+        for prefix in prefixes:
+            self.prefixes.add(connection, prefix)
+        self._prefix_lengths.update(map(len, prefixes))
+        self._server.backend.watch(self._on_change)
+        self._server.backend.on_missed[self.invalidate_all] = None
+
+    def leave(self, connection: "Connection") -> None:
+        """Stop tracking. Idempotent."""
+        mode = self.modes.pop(connection, None)
+        if mode is None:
+            return
+        connection.get_session().is_tracking = False
+        if b"bcast" in mode.flags:
+            self._prefix_lengths -= Counter(map(len, self.prefixes.names(connection)))
+            self.prefixes.leave(connection)
+        self.keys.leave(connection)
+        if not self.modes:
+            self._server.backend.unwatch(self._on_change)
+
+    def note(self, connection: "Connection", request: Request, spec: CommandSpec) -> None:
+        """Register the keys that a request is about to read."""
+        mode, session = self.modes[connection], connection.get_session()
+        if b"bcast" in mode.flags or (b"optin" in mode.flags) != mode.is_reversed:
+            return
+        if session.tracked and session.kept_name_bytes > self._server.config.kept_name_bytes_max:
+            self.keys.leave(connection)
+            self._invalidate(connection, None)
+        for _, args, one in session.queue or [(connection.db, request, spec)]:
+            if one.is_readonly or one.name in ("eval", "evalsha"):
+                for key in keys_of(one, args):
+                    self.keys.add(connection, key)
+
+    def note_started(self, connection: "Connection", spec: CommandSpec) -> None:
+        """End the effect of CLIENT CACHING."""
+        if connection in self.modes and spec.name not in ("client", "multi"):
+            self.modes[connection].is_reversed = False
+
+    def invalidate_all(self) -> None:
+        """Make all clients empty their caches, because this node may have missed changes."""
+        for connection in list(self.modes):
+            self._invalidate(connection, None)
+
+    def _on_change(self, change: Change) -> None:
+        key = change.key
+        if change.db >= self._server.settings.database_count or key.startswith(GRANTED_PREFIX):
+            return
+        connections = dict(self.keys.get(key, {}))
+        for connection in connections:
+            self.keys.remove(connection, key)
+        for length in self._prefix_lengths:
+            connections |= self.prefixes.get(key[:length], {})
+        for connection in connections:
+            self._invalidate(connection, [key])
+
+    def _invalidate(self, connection: "Connection", keys: list[bytes] | None) -> None:
+        redirect = self.modes[connection].redirect
+        target = self._server.connections.get(redirect) if redirect else connection
+        items: list[DoorReply] = [b"invalidate", keys]
+        if target is None:
+            target, items = connection, [b"tracking-redir-broken", redirect]
+        session = target.get_session()
+        if target.output.protocol == 2:
+            if target is not connection and session.is_resp2_subscriber:
+                push({target: None}, [b"message", _CHANNEL, keys])
+        elif target.pipeline.count == 0 or session.is_muted or session.is_skipping:
+            push({target: None}, items)
+        elif len(target.pipeline.hooks or ()) < _WAITING_COUNT_MAX:
+            target.reply(Push(items))
+        else:
+            target.abort()
