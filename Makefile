@@ -3,7 +3,7 @@ PYTHON ?= python3
 BIN := .venv/bin
 STAMP := .venv/.ready
 
-.PHONY: demo test check soak sim bench bench-parts docs fast slow quick lint types floors setup
+.PHONY: demo test acceptance check soak sim bench bench-parts docs fast slow quick lint types floors setup
 
 setup: $(STAMP)
 
@@ -20,6 +20,10 @@ demo: $(STAMP)
 
 test: $(STAMP)
 	@$(BIN)/python -m pytest -n auto -q
+
+# The complete test suites of other projects; `make test` runs their short parts.
+acceptance: $(STAMP)
+	@$(BIN)/python -m pytest -q -m "soak or not soak" -o faulthandler_timeout=0 tests/acceptance
 
 quick: $(STAMP)
 	@$(BIN)/python -m pytest -n auto -q -m "not slow"

@@ -183,20 +183,9 @@ def test_a_lock_by_set_nx_holds(client):
     assert client.set("lock", "you", nx=True, px=10_000) is None
 
 
-def test_a_lock_that_needs_a_script_says_what_to_use_instead(client):
-    """redis-py takes a lock with SET NX and releases it with EVALSHA. The page shows how to do without."""
-    lock = client.lock("lock")
-    assert lock.acquire()
-    with pytest.raises(redis.ResponseError, match="to release a lock, run WATCH key, GET key"):
-        lock.release()
-    page = Path(__file__).parents[2] / "docs" / "redis" / "transactions.md"
-    shown = {"redis": redis}
-    exec(page.read_text().partition("```python\n")[2].partition("```")[0], shown)
-    assert shown["release"](client, "lock", client.get("lock").decode())
-    assert shown["acquire"](client, "lock", "me", 10)
-    assert not shown["acquire"](client, "lock", "you", 10)
-    assert not shown["release"](client, "lock", "you")
-    assert shown["release"](client, "lock", "me")
+def test_a_lock_is_released_by_its_script(client):
+    with client.lock("lock"):
+        assert not client.lock("lock").acquire(blocking=False)
     assert not client.exists("lock")
 
 

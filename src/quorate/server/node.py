@@ -26,7 +26,7 @@ from quorate.server.kinds import open_keyspaces, settle_undeclared
 from quorate.server.members import REPLACED, Members
 from quorate.server.part import KeyspacePart, Part, PartContext
 from quorate.server.raft_part import Replica
-from quorate.server.routing import Chooser, join_lanes
+from quorate.server.routing import Chooser, join_lanes, without_scripts
 from quorate.server.space import DiskSpace
 from quorate.server.status import keyspace_infos
 from quorate.storage import Base, WriteAheadLog
@@ -107,6 +107,8 @@ class Node:
         for keyspace in open_keyspaces(context, self._make_base):
             self.parts[keyspace.group_id] = self.keyspaces[keyspace.name] = keyspace
         self._lanes = join_lanes([replica.lanes for replica in self.replicas.values()])
+        if not self.config.scripts:
+            self._lanes = without_scripts(self._lanes)
         if self.config.keyspaces:
             self._lanes = Chooser(self.config.keyspaces, self.keyspaces, self._lanes).lanes()
         for stage in (self._end_turn, self.links.flush, context.wal.flush, self._flush_callers):

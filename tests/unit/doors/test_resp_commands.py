@@ -420,8 +420,6 @@ class TestIntrospection:
     def test_wait_tells_what_a_majority_holds(self, desk):
         assert desk.ask(desk.connect(), "SET k 1", "WAIT 0 100", "WAIT 3 100") == b"+OK\r\n:0\r\n:0\r\n"
 
-    @pytest.mark.parametrize(
-        "line", ["MONITOR", "SAVE", "SHUTDOWN", "DEBUG SLEEP 1", "CLIENT TRACKING on", "PSYNC ? -1"]
-    )
+    @pytest.mark.parametrize("line", ["MONITOR", "SAVE", "SHUTDOWN", "DEBUG SLEEP 1", "FCALL f 0", "PSYNC ? -1"])
     def test_what_is_not_supported_is_refused_with_a_reason(self, desk, line):
         assert b"not supported" in desk.ask(desk.connect(), line)

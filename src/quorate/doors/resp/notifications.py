@@ -35,8 +35,6 @@ def _steps(change: Change) -> list[bytes]:
     """Return what a command did to one of its keys, as names in `_EVENTS`."""
     args = change.command
     name = args[0].lower()
-    if name in (b"blpop", b"brpop", b"blmove", b"brpoplpush", b"blmpop", b"bzpopmin", b"bzpopmax", b"bzmpop"):
-        name = name[1:]
     match name:
         case b"rename" | b"renamenx" | b"move":
             return [name.removesuffix(b"nx") + (b"_from" if change.kind == "delete" else b"_to")]

@@ -44,6 +44,7 @@ _WITHOUT_EFFECT: Final = {
     "stream-node-max-bytes": "4096",
     "stream-node-max-entries": "100",
     "tcp-keepalive": "300",
+    "tracking-table-max-keys": "1000000",
     "zset-max-listpack-entries": "128",
     "zset-max-listpack-value": "64",
     "zset-max-ziplist-entries": "128",

@@ -110,6 +110,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     admin_password: str = ""
     # Answer reads under the leader's lease, without a round trip; safe only while clock drift stays within its bound.
     lease_reads: bool = False
+    # Accept Lua scripts. A malicious one can block the cluster: set false on all nodes unless you trust the clients.
+    scripts: bool = True
     listen: Listen = Listen()
     # Redis addresses of all nodes, sent to clients on request: id → host:port.
     redis: dict[int, str] = {}

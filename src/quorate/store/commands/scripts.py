@@ -38,7 +38,7 @@ def _compile(space: Space, source: bytes) -> tuple[object, list[bytes]]:
     """Return the compiled script and the flags from a first line such as `#!lua flags=no-writes`."""
     flags: list[bytes] = []
     if source.startswith(b"#!"):
-        engine, *options = source.partition(b"\n")[0].split()
+        engine, *options = source[:200].partition(b"\n")[0].split()
         if engine != b"#!lua":
             raise CommandError("ERR", f"Unexpected engine in script shebang: {printable(engine)}")
         for option in options:

@@ -9,6 +9,7 @@ from quorate.store.lua.libraries import text
 from quorate.store.reply import (
     OK,
     PONG,
+    KeyedRows,
     NilArray,
     Pairs,
     Reply,
@@ -81,7 +82,7 @@ class Calls:
                 if store.on_publish is not None:
                     store.on_publish(channel if name == b"PUBLISH" else SHARD_MARK + channel, message)
                 return 0  # the number of subscribers differs between nodes
-        return ReplyError("ERR", f"Unknown Redis command called from script, or not allowed: {printable(args[0])}")
+        return ReplyError("ERR", f"Unknown command, or this command is not allowed from script: {printable(args[0])}")
 
 
 def from_reply(reply: Reply, protocol: int) -> Any:
@@ -92,6 +93,8 @@ def from_reply(reply: Reply, protocol: int) -> Any:
             return reply
         case None | NilArray():
             return False if is_flat else None
+        case KeyedRows() if not is_flat:
+            return {b"map": dict(from_reply(list(reply), protocol))}
         case list():
             return [from_reply(item, protocol) for item in reply]
         case SimpleString():

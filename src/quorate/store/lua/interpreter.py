@@ -127,11 +127,17 @@ class Interpreter:
 
     def _host(self, name: bytes, *values: Any) -> tuple[Any, ...]:
         """Run a function for Lua; see `host_results` in sandbox.lua. An exception would give Lua a Python object."""
+        if self._stop_cause is not None:
+            return None, None
         try:
             self._store.spend(ORDERED)
+            if name == b"many":
+                name, count, table = values
+                self._store.spend(count)
+                values = tuple(table[index + 1] for index in range(count))
             return self._invoke(name, values)
         except BaseException as cause:  # noqa: BLE001 - `_finish` raises it
-            self._stop_cause = self._stop_cause or cause
+            self._stop_cause = cause
             return None, None
 
     def _invoke(self, name: bytes, values: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -104,7 +104,11 @@ local libraries = {
   },
 }
 for name, library, field in string.gmatch(host_names, "((%w+)%.(%S+))") do
-  libraries[library][field] = function(...) return host_results(host(name, ...)) end
+  libraries[library][field] = function(...)
+    -- With thousands of arguments on the stack, lupa would have no room left for its own work.
+    if select("#", ...) > 100 then return host_results(host("many", name, select("#", ...), {...})) end
+    return host_results(host(name, ...))
+  end
 end
 
 -- A script can neither catch nor imitate the errors that stop it.
@@ -112,7 +116,7 @@ local function caught(is_ok, ...)
   if is_ok then return true, ... end
   local problem = ...
   if is_stopped or problem == NO_MEMORY then error(problem, 0) end
-  charge(100)
+  charge(HOOK_STEPS) -- the error may have come from calling the hook, on a full C stack
   return false, sized(type(problem) == "table" and rawget(problem, "err") or problem)
 end
 

@@ -1,0 +1,25 @@
+"""`scripts = false`: refuses scripts before they enter the log. The node still applies those that others accepted."""
+
+from functools import partial
+from typing import Final
+
+from quorate.server.part import Lanes, Send
+from quorate.server.routing.sequencer import Sequencers
+from quorate.store import Caller, Command, ReplyError, transaction_parts
+
+_REFUSED: Final = ReplyError("NOPERM", "scripts are disabled and nothing was done; see `scripts` in the configuration")
+
+
+def without_scripts(lanes: Lanes) -> Lanes:
+    """Return lanes that refuse scripts, and transactions that contain one."""
+    return Lanes(*(partial(_route, send, Sequencers()) for send in lanes))
+
+
+def _route(send: Send, sequencers: Sequencers, command: Command, caller: Caller) -> None:
+    slot = sequencers.slot(command, caller)
+    parts = transaction_parts(command) if command.args[0] == b"QUORATE.EXEC" else [command]
+    if any(part.args[0].startswith((b"EVAL", b"SCRIPT")) for part in parts):
+        slot.complete(_REFUSED)
+        slot.flush()
+    else:
+        send(command, slot)

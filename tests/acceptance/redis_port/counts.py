@@ -1,0 +1,19 @@
+"""The tables of docs/redis/compatibility.md say which parts of a suite run, and how many of their tests must pass."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+PAGE = Path(__file__).parents[3] / "docs" / "redis" / "compatibility.md"
+
+
+def parts(heading: str) -> list[object]:
+    """Return each part in the table below a heading with its number of passed tests, as test parameters."""
+    section = PAGE.read_text().split(f"## {heading}\n")[1].partition("\n## ")[0]
+    rows = re.findall(r"^\| `(.+)` \| (\d+) \| \d+ \| (yes|no) \|$", section, re.MULTILINE)
+    assert rows, f"no table below {heading}"
+    return [
+        pytest.param(name, int(count), id=name, marks=() if is_short == "yes" else pytest.mark.soak)
+        for name, count, is_short in rows
+    ]

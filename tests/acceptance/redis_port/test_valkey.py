@@ -1,0 +1,60 @@
+"""The TCL suite of Valkey 8.1.1, from Debian's source package, or from the checkout that VALKEY_SOURCE names."""
+
+import os
+import re
+import shutil
+import subprocess
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from quorate.lab.processes.programs import NotInstalled, program
+from tests.acceptance.redis_port.counts import parts
+from tests.acceptance.suites import check_results, known_failures, unpacked
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+HERE = Path(__file__).parent
+ARCHIVE = "pool/main/v/valkey/valkey_8.1.1+dfsg1.orig.tar.xz"
+SHA256 = "d9bbd82eecb82f359e649a0007ad3dc1b47cc15afa626348ca86b73c4ae2c7ee"
+# The suite's own tags for tests that need the internals of Valkey.
+TAGS = "-slow -needs:debug -needs:repl -needs:save -needs:config-maxmemory -needs:pfdebug -repl -large-memory"
+
+
+def download(directory: Path) -> Path:
+    """Fetch the source from a mirror that apt is configured to use."""
+    helper = program("apt-helper", package="apt", more=["/usr/lib/apt"])
+    mirrors = subprocess.check_output(
+        ["apt-get", "indextargets", "--no-release-info", "--format", "$(REPO_URI)"], text=True
+    )
+    archive = directory / "valkey.tar.xz"
+    for mirror in dict.fromkeys(mirrors.split()):
+        if subprocess.run([helper, "download-file", mirror + ARCHIVE, archive], check=False).returncode == 0:
+            return archive
+    raise NotInstalled(f"no mirror has {ARCHIVE}", package="valkey source (a download)")
+
+
+@pytest.mark.parametrize(("part", "passed_count"), parts("Valkey"))
+def test_only_known_tests_of_valkey_fail(part: str, passed_count: int, port: str, tmp_path: Path) -> None:
+    command = [program("tclsh", package="tcl"), "tests/test_helper.tcl", "--single", f"unit/{part}", "--tags", TAGS]
+    command += f"--host 127.0.0.1 --port {port} --baseport {10_000 + int(port) % 10_000} --timeout 30".split()
+    command += ["--durable", "--ignore-encoding", "--ignore-digest"]
+    for name in known_failures(HERE / "valkey_not_run.txt"):
+        command += ["--skiptest", "/^" + ".*".join(map(re.escape, name.split("*"))) + "$"]
+    shutil.copytree(Path(os.environ.get("VALKEY_SOURCE") or unpacked(SHA256, download), "tests"), tmp_path / "tests")
+    # This file runs its tests through FUNCTION, then through EVAL, under the same names.
+    scripting = tmp_path / "tests/unit/scripting.tcl"
+    scripting.write_bytes(scripting.read_bytes().replace(b"is_eval {0 1}", b"is_eval {1}"))
+    done = subprocess.run(
+        command, cwd=tmp_path, env={**os.environ, "TERM": "dumb"}, capture_output=True, timeout=280, check=False
+    )
+    output = (done.stdout + done.stderr).decode(errors="replace")
+    print(output)
+    results, seen = {}, Counter()
+    for verdict, name in re.findall(
+        r"^\[(ok|err|exception|TIMEOUT)\]: (.*?) *(?:\(\d+ ms\)|in tests/\S+)?$", output, re.MULTILINE
+    ):
+        seen[name] += 1
+        results[f"{part}: {name}" + (f" #{seen[name]}" if seen[name] > 1 else "")] = verdict == "ok"
+    check_results(results, HERE / "valkey.txt", passed_count_min=passed_count)
