@@ -27,7 +27,7 @@ def test_only_known_tests_of_redis_py_fail(part: str, passed_count: int, port: s
     command = [sys.executable, "-m", "pytest", f"tests/{part}.py", "-q", "--tb=line", f"--junitxml={report}"]
     command += ["-p", "pytest_asyncio.plugin", "-p", "pytest_timeout", "-p", "no:cacheprovider"]
     command += [f"--redis-url={url}", f"--redis-mod-url={url}", "-m", "not (redismod or onlycluster or replica or ssl)"]
-    command += ["-k", "not Deadlock and not AutoReconnect"]  # they test the threads of the client, and can hang
+    command += ["-k", "not AutoReconnect"]  # one thread closes the socket that another one reads, which can hang
     environment = {**os.environ, "PYTHONPATH": plugins, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     subprocess.run(command, cwd=from_index(*SDIST, sdist=True), env=environment, timeout=280, check=False)
     results: dict[str, bool] = {}
