@@ -17,11 +17,12 @@ if sys.flags.optimize:  # assertions check invariants in production too
 if TYPE_CHECKING:
     from quorate.api import connect, join
     from quorate.api import open_ as open  # noqa: A004  (quorate.open is named after the builtin)
+    from quorate.client import transactional
     from quorate.sim import simulate
 
 __version__ = "0.1.0"
 
-__all__ = ["__version__", "connect", "join", "open", "simulate"]
+__all__ = ["__version__", "connect", "join", "open", "simulate", "transactional"]
 
 _NAMES = {"open": "open_", "connect": "connect", "join": "join"}
 
@@ -36,6 +37,10 @@ def __getattr__(name: str) -> Any:
         from quorate import sim
 
         return sim.simulate
+    if name == "transactional":
+        from quorate import client
+
+        return client.transactional
     if name in _NAMES:
         from quorate import api
 

@@ -40,6 +40,7 @@ from quorate.storage import inspect as inspect_log
 
 CHUNK_BYTES: Final = 1 << 20
 MAGIC: Final = b"quorate snapshot 1\n"
+_WITHOUT_RANGES: Final = "[bold red]warning[/]: snapshots do not contain keyspaces in ranges; they are restored empty"
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):
@@ -108,6 +109,8 @@ def save_snapshot(directory: Path, file: Path, console: Console) -> None:
             for name, count, _chunks in shares:
                 # "those of this node": a restore also needs the other nodes' files.
                 console.print(f"{file}: {count:,} copies of keyspace {name}, those of this node", soft_wrap=True)
+            if any((directory / "state").glob("ranges-*")):
+                console.print(_WITHOUT_RANGES, soft_wrap=True)
         finally:
             base.close()
 
@@ -147,6 +150,8 @@ def restore_snapshot(
     check_files(snapshots)
     loaded = [load_config(path) for path in configs]
     _check_configs(loaded)
+    if any(keyspace.kind == "ranges" for keyspace in loaded[0].keyspaces.values()):
+        console.print(_WITHOUT_RANGES, soft_wrap=True)
     joined = _join(snapshots, loaded[0], is_partial=is_partial)
     for config in loaded:
         directory = Path(config.data)

@@ -21,6 +21,7 @@ from quorate.server import (
     check_cells,
     decoded,
     initial_records,
+    is_in_ranges,
     is_leaderless,
     mark_of,
     meta_at_rest,
@@ -76,6 +77,8 @@ def examine(directory: Path, console: Console) -> bool:
                 if is_leaderless(group):
                     kinds = Counter(type(record).__name__ for _ordinal, record in decoded(group, records))
                     console.print(f"keyspace {group}: in the log {kinds['Stored']:,} cells, {kinds['Hinted']:,} hints")
+                elif is_in_ranges(group):
+                    console.print(f"ranges {group}: in the log {len(records):,} records")
                 else:
                     _print_records(console, group, [RECORDS.decode(record) for _ordinal, record in records])
         except StorageError as cause:
@@ -97,6 +100,13 @@ def examine(directory: Path, console: Console) -> bool:
         for path in sorted((directory / "state").glob("keyspace-*")):
             records = logged.get(GroupId(int(path.name.removeprefix("keyspace-"))), [])
             is_sound = _examine_keyspace(path, records, console) and is_sound
+        for path in sorted((directory / "state").glob("ranges-*")):
+            try:
+                _require_sound(path)
+                console.print(f"{path.name}: all checksums match; only a start checks that the log continues it")
+            except QuorateError as cause:
+                is_sound = False
+                console.print(f"[red]{path.name}: {cause}[/]", soft_wrap=True)
     console.print("[green]sound[/]" if is_sound else "[red]not sound[/]")
     return is_sound
 

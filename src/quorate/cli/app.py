@@ -42,6 +42,7 @@ _COMMANDS: dict[str, Callable[..., None]] = {
     "register": discovery.register,
     "gateway": discovery.gateway,
     "sidecar": discovery.sidecar,
+    "ranges": keyspaces.ranges,
     "trial": laboratory.trial,
     "bench": laboratory.bench,
     "check": check.check,

@@ -17,7 +17,9 @@ museum = typer.Typer(help="Known bugs of other systems: plant one and find it.",
 # Repeated from `quorate.lab.jobs`, so that --help does not import `quorate.lab`.
 _ON_HELP = "local, local:N, dask://HOST:PORT, ray://HOST:PORT, dask://local, ray://local."
 _RESULTS_HELP = "Save results in this file; the same command resumes from it."
-_LEVEL_HELP = "loop: whole servers; core: Raft alone; leaderless: its machines alone; both (the first two); all."
+_LEVEL_HELP = (
+    "loop: whole servers; core: Raft alone; leaderless: its machines alone; ranges; both (the first two); all."
+)
 
 
 def _levels(name: str) -> "tuple[Level, ...]":
@@ -28,14 +30,16 @@ def _levels(name: str) -> "tuple[Level, ...]":
             return ("loop",)
         case "core":
             return ("core",)
+        case "ranges":
+            return ("ranges",)
         case "leaderless":
             return ("leaderless",)
         case "both":
             return ("loop", "core")
         case "all":
-            return ("loop", "core", "leaderless")
+            return ("loop", "core", "leaderless", "ranges")
         case _:
-            raise UsageError(f"--level must be loop, core, leaderless, both or all, got {name!r}")
+            raise UsageError(f"--level must be loop, core, leaderless, ranges, both or all, got {name!r}")
 
 
 def sim(

@@ -5,16 +5,20 @@ from quorate.client.executor import Consistency, Executor, KeyChange
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level, Siblings
 from quorate.client.local import LocalExecutor
 from quorate.client.locks import Held, Lock
+from quorate.client.ranges.keyspace import RangeKeyspace, transactional
+from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.watch import Watch
 from quorate.client.wire import Connection
 
 __all__ = [
+    "ISOLATIONS",
     "Connection",
     "Consistency",
     "Database",
     "Executor",
     "Held",
+    "Isolation",
     "Item",
     "KeyChange",
     "Keyspace",
@@ -22,6 +26,8 @@ __all__ = [
     "Level",
     "LocalExecutor",
     "Lock",
+    "RangeKeyspace",
+    "RangeTransaction",
     "RemoteExecutor",
     "SessionForgotten",
     "Siblings",
@@ -29,4 +35,5 @@ __all__ = [
     "Versioned",
     "Watch",
     "back_off",
+    "transactional",
 ]

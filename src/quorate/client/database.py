@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Self, TypeVar
 from quorate.client.executor import Consistency, Executor
 from quorate.client.keyspace import Keyspace, to_bytes
 from quorate.client.locks import Held, Lock
+from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.watch import Watch
 from quorate.kernel.errors import (
     Conflict,
@@ -67,6 +68,7 @@ class Database:
 
     def __init__(self, executor: Executor, on_close: Callable[[], Awaitable[None]] | None = None) -> None:
         self.executor = executor
+        self._ranges: dict[str, RangeKeyspace] = {}
         self._on_close = on_close
         self._is_closed = False
         self._tasks: dict[asyncio.Task[Any], None] = {}
@@ -193,6 +195,12 @@ class Database:
     def keyspace(self, name: str) -> Keyspace:
         """Return a keyspace by its name. If the cluster does not declare it, the first call on it fails."""
         return Keyspace(self.executor, name)
+
+    def ranges(self, name: str) -> RangeKeyspace:
+        """Return a keyspace with `placement.by = "range"`, which has transactions over any keys."""
+        if name not in self._ranges:
+            self._ranges[name] = RangeKeyspace(self.executor, name)
+        return self._ranges[name]
 
     def lock(self, name: Key, *, lease: float = 15.0, wait: bool = True) -> Lock:
         """Return a lock: `async with db.lock("invoices") as held`. At most one client of the cluster holds it.

@@ -6,7 +6,7 @@
     ├── OperationError
     │   ├── DefiniteError         did not happen and will not
     │   │   ├── Overloaded  NotLeader  Unreachable  Conflict  WrongType  TooLarge  DiskFull  Refused
-    │   │       Stale  SiblingsFound  Fenced
+    │   │       Stale  SiblingsFound  Fenced  HistoryCollected
     │   └── IndefiniteError       may have happened, or may still happen
     │       └── TimedOut  ConnectionLost  Stopped  LeaseLost
     └── StorageError              a node's own files are unusable; the node stops
@@ -103,6 +103,12 @@ class Stale(DefiniteError):
     code = "STALE"
 
 
+class HistoryCollected(DefiniteError):
+    """A read or transaction needs versions that are older than the history of its keyspace."""
+
+    code = "COLLECTED"
+
+
 class SiblingsFound(DefiniteError):
     """The key has several concurrent values and no rule that selects one."""
 
@@ -190,7 +196,8 @@ class DiskError(StorageError):
 def _leaves(root: type[QuorateError]) -> dict[str, type[QuorateError]]:
     found: dict[str, type[QuorateError]] = {}
     for child in root.__subclasses__():
-        found[child.code] = child
+        if "code" in vars(child):  # a subclass that inherits its code does not replace its parent
+            found[child.code] = child
         found.update(_leaves(child))
     return found
 

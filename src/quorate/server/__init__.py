@@ -13,6 +13,7 @@ from quorate.server.config import (
     check,
     check_keyspaces,
     group_of,
+    is_in_ranges,
     is_leaderless,
     keyspace_problems,
     load,
@@ -36,6 +37,8 @@ from quorate.server.leaderless.topologies import first_topology
 from quorate.server.node import Node
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import founding_mark, initial_records, mark_of, open_state
+from quorate.server.ranges.exchange import Move
+from quorate.server.ranges.part import RangesPart
 from quorate.server.server import Server
 from quorate.server.status import design_of
 
@@ -45,8 +48,10 @@ __all__ = [
     "Keyspace",
     "Limits",
     "Listen",
+    "Move",
     "Node",
     "Placement",
+    "RangesPart",
     "Replica",
     "Replication",
     "Server",
@@ -64,6 +69,7 @@ __all__ = [
     "founding_mark",
     "group_of",
     "initial_records",
+    "is_in_ranges",
     "is_leaderless",
     "join_known",
     "join_shares",

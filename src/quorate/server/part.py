@@ -188,7 +188,7 @@ class KeyspacePart(Part):
     """A part that holds one declared keyspace alone."""
 
     def __init__(self, context: PartContext, name: str, keyspace: Keyspace, base: Base) -> None:
-        super().__init__(context, group_of(name), base)
+        super().__init__(context, group_of(name, keyspace.kind), base)
         self.name = name
         self.keyspace = keyspace
 

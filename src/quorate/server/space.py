@@ -96,6 +96,11 @@ class DiskSpace:
         room_bytes, until = self._short_peers.get(peer, (0, Instant(0)))
         return room_bytes if self._env.clock.now() < until else _UNKNOWN
 
+    @property
+    def is_any_short(self) -> bool:
+        """Whether the disk of any node is short of space, as far as this node knows."""
+        return self.is_short or any(map(self.is_short_at, self._short_peers))
+
     def is_short_at(self, node: NodeId) -> bool:
         """Return whether the disk of a node is short of space, as far as this node knows."""
         return self.is_short if node == self._env.node else self.room_of(node) != _UNKNOWN

@@ -9,6 +9,8 @@ from quorate.store import KeyspaceInfo
 
 def design_of(keyspace: Keyspace, config: Config) -> str:
     """Return replica counts and consistency levels as text: `leaderless N=3 R=QUORUM W=1 sloppy`."""
+    if keyspace.kind == "ranges":
+        return f"raft in ranges, N={keyspace.replication.replicas or min(3, len(config.peers))}"
     if not keyspace.is_leaderless:
         return f"{keyspace.replication.by} on {len(config.peers)} nodes"
     counts = replica_counts(keyspace, config.node_ids, config.sites)
@@ -23,7 +25,7 @@ def keyspace_infos(config: Config, parts: Mapping[str, KeyspacePart]) -> list[Ke
     return [
         KeyspaceInfo(
             name=name,
-            by=keyspace.replication.by,
+            by=keyspace.kind,
             database=(keyspace.database or 0) if keyspace.is_selectable else None,
             prefix=keyspace.prefix,
             design=design_of(keyspace, config),

@@ -7,6 +7,7 @@ from quorate.storage.doctor import inspect, inspect_lmdb
 from quorate.storage.lmdbbase import LMDBBase
 from quorate.storage.memorybase import MemoryBase
 from quorate.storage.scan import Cut, Log, Segment
+from quorate.storage.table import Table
 from quorate.storage.volatile import MemoryDisk
 from quorate.storage.wal import WriteAheadLog
 
@@ -24,6 +25,7 @@ __all__ = [
     "Restorer",
     "Segment",
     "Snapshot",
+    "Table",
     "Usage",
     "WriteAheadLog",
     "chunks_of",

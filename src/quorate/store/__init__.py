@@ -2,7 +2,7 @@
 
 from quorate.storage import MemoryBase
 from quorate.store import commands as _commands  # registers the commands
-from quorate.store import leaderless
+from quorate.store import leaderless, range_calls
 from quorate.store.backend import (
     Backend,
     KeyspaceInfo,
@@ -101,6 +101,7 @@ __all__ = [
     "prefix_end",
     "queue_counts",
     "queue_messages",
+    "range_calls",
     "slot_of",
     "stream_read",
     "transaction",

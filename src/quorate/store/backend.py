@@ -53,7 +53,7 @@ class KeyspaceInfo(msgspec.Struct, kw_only=True):
     """A declared keyspace, as seen by a node."""
 
     name: str
-    # raft or leaderless.
+    # raft, ranges or leaderless.
     by: str
     # Database number on the Redis port; None: selected by name only.
     database: int | None

@@ -71,6 +71,13 @@ def test_a_declaration_that_can_be_satisfied_is_accepted(keyspace: Keyspace) -> 
         (leaderless(replicas=2, write="THREE"), "THREE needs more copies than the 2 of each key"),
         (leaderless(read="ANY"), "'ANY' (only for writes) is not known"),
         (leaderless(write="MOST"), "'MOST' is not known"),
+        (Keyspace(Placement("range"), Replication(replicas=9)), "must be a number from 1 to"),
+        (Keyspace(Placement("range"), isolation="none"), "must be one of read-committed"),
+        (Keyspace(Placement("range"), history_s=0), "must be from 1 to"),
+        (Keyspace(Placement("range", split_at=("b", "a"))), "must ascend"),
+        (Keyspace(Placement("range", split_at=("a:1",), keep_together=1)), "keep_together joins"),
+        (Keyspace(Placement(split_mb=1), database=1), 'need by = "range"'),
+        (leaderless(history_s=5), "keep old versions"),
         (leaderless(placement=Placement(by="range")), "'range' is only for Raft"),
         (leaderless(placement=Placement(virtual_nodes=0)), "must be from 1 to 1024"),
         (leaderless(hint_rate=0), "hint_rate: must be 1 or more"),
@@ -91,10 +98,6 @@ def test_a_declaration_that_can_be_satisfied_is_accepted(keyspace: Keyspace) -> 
 )
 def test_an_impossible_declaration_is_refused_with_the_reason(keyspace: Keyspace, reason: str) -> None:
     assert reason in reasons(keyspace)
-
-
-def test_ordered_placement_needs_one_raft_group() -> None:
-    assert "range needs one group" in reasons(Keyspace(database=1, placement=Placement(by="range")), group_count=4)
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from quorate.api.asynchronous import connect, join, open_
 from quorate.api.blocking.bridge import Loop, blocking, iterated, spawning, wrapped
 from quorate.api.blocking.decorators import SyncDecorators
 from quorate.api.blocking.queues import SyncQueue, threaded
+from quorate.api.blocking.ranges import SyncRangeKeyspace
 from quorate.api.blocking.registry import SyncRegistration, SyncService
 from quorate.api.blocking.store import SyncKeyspace, SyncLock, SyncTransaction, SyncWatch
 from quorate.api.blocking.streams import SyncStream
@@ -49,6 +50,7 @@ class SyncDatabase(SyncDecorators):
     execute = blocking(Client.execute)
     watch = wrapped(Client.watch, SyncWatch)
     keyspace = wrapped(Client.keyspace, SyncKeyspace)
+    ranges = wrapped(Client.ranges, SyncRangeKeyspace)
     lock = wrapped(Client.lock, SyncLock)
     leadership = wrapped(Client.leadership, SyncLock)
     leader = blocking(Client.leader)

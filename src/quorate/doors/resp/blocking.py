@@ -13,6 +13,7 @@ Clients of one node are served first come, first served. There is no order betwe
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import cached_property
 from typing import TYPE_CHECKING, Final, cast
 
 from quorate.doors.resp.table import NO_REPLY, NoReply
@@ -20,7 +21,7 @@ from quorate.doors.resp.waiters import XREADY, QueueKey, StreamWaiter, Waiter
 from quorate.doors.resp.wire import DoorReply
 from quorate.env import Clock
 from quorate.kernel import Duration, milliseconds
-from quorate.store import COMMANDS, NIL_ARRAY, Answer, Backend, Change, Command, Reply, ReplyError
+from quorate.store import COMMANDS, NIL_ARRAY, Answer, Backend, Change, Command, KeyspaceInfo, Reply, ReplyError
 
 if TYPE_CHECKING:
     from quorate.doors.resp.connection import Connection
@@ -73,6 +74,10 @@ class Blocking:
         """The number of waiting clients."""
         return len(self._by_connection)
 
+    @cached_property
+    def _in_ranges(self) -> list[KeyspaceInfo]:
+        return [one for one in self._backend.info().keyspaces if one.by == "ranges"]
+
     def begin(self, waiter: Waiter, timeout: Duration) -> None:
         """Take an element for a client, now or as soon as there is one.
 
@@ -80,6 +85,12 @@ class Blocking:
             waiter: a new waiter.
             timeout: how long to wait; 0: forever.
         """
+        for one in self._in_ranges:  # their changes are not reported, so the client would never wake
+            if one.database == waiter.connection.db and any(key.startswith(one.prefix.encode()) for key in waiter.keys):
+                waiter.connection.reply(
+                    ReplyError("ERR", f"commands cannot block in keyspace {one.name}, which is in ranges")
+                )
+                return
         is_first = waiter.count == XREADY or not any(queue_key in self._queues for queue_key in waiter.queue_keys)
         # Watch for changes before the first attempt, so that none is missed in between.
         if not self._by_connection:

@@ -142,6 +142,10 @@ def _runner_of(level: Level) -> Callable[..., Outcome]:
             from quorate.lab.campaigns.core_run import run_core
 
             return run_core
+        case "ranges":
+            from quorate.lab.campaigns.ranges import run_ranges
+
+            return run_ranges
         case "leaderless":
             from quorate.lab.campaigns.leaderless import run_leaderless
 

@@ -66,7 +66,23 @@ _LEADERLESS: Final = (
     "swim: a member refuted what was said of it",
 )
 
-MARKS: Final[dict[Level, tuple[str, ...]]] = {"loop": _LOOP, "core": _CORE, "leaderless": _LEADERLESS}
+_RANGES: Final = (
+    "ranges: asleep",
+    "ranges: installed a snapshot",
+    "ranges: merged",
+    "ranges: moved",
+    "ranges: recovered a transaction",
+    "ranges: removed a copy",
+    "ranges: split",
+    "ranges: thawed",
+)
+
+MARKS: Final[dict[Level, tuple[str, ...]]] = {
+    "loop": _LOOP,
+    "core": _CORE,
+    "leaderless": _LEADERLESS,
+    "ranges": _RANGES,
+}
 """Level → the marks that its campaigns must reach."""
 
 ENOUGH_SEEDS: Final = 300

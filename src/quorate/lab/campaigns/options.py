@@ -7,9 +7,9 @@ import msgspec
 from quorate.kernel import Duration, seconds
 from quorate.sim import FaultSchedule
 
-Level = Literal["loop", "core", "leaderless"]
-LEVELS: tuple[Level, ...] = ("loop", "core", "leaderless")
-"""Whole servers; Raft machines alone; machines of a leaderless keyspace alone."""
+Level = Literal["loop", "core", "leaderless", "ranges"]
+LEVELS: tuple[Level, ...] = ("loop", "core", "leaderless", "ranges")
+"""Whole servers; Raft machines alone; machines of a leaderless keyspace alone; whole servers with ranges."""
 
 # The kind of failure; "" if the run passed.
 Kind = Literal[
@@ -17,6 +17,7 @@ Kind = Literal[
     "invariant",
     "divergence",
     "not linearizable",
+    "anomaly",
     "undecided",
     "no progress",
     "data lost",
@@ -32,7 +33,12 @@ Kind = Literal[
     "exception",
 ]
 
-SPANS: dict[Level, Duration] = {"loop": seconds(6), "core": seconds(12), "leaderless": seconds(15)}
+SPANS: dict[Level, Duration] = {
+    "loop": seconds(6),
+    "core": seconds(12),
+    "leaderless": seconds(15),
+    "ranges": seconds(8),
+}
 """Default simulated time under faults."""
 
 
@@ -42,7 +48,7 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
     Fields:
         seed: the source of every choice.
         level: loop runs the whole shipped server on its own event loop, core runs only Raft's machines, leaderless only
-            those of a leaderless keyspace.
+            those of a leaderless keyspace, ranges the whole server with transactions over ranges.
         node_count: 0: drawn.
         span: time under faults, before the second phase; 0: the default of the level.
         bug: a planted bug of the museum, by name.

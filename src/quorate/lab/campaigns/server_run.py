@@ -26,7 +26,7 @@ from quorate.lab.campaigns.outcome import conclude, require_linearizable
 from quorate.lab.load import Bucket, Intent, Recorder, Worker, Workload, final_reads
 from quorate.lab.systems import Client
 from quorate.protocols.raft import Raft
-from quorate.server import Storage
+from quorate.server import Keyspace, Storage
 from quorate.sim import (
     FaultSchedule,
     Nemesis,
@@ -76,6 +76,7 @@ class LoopRun:
             ),
             group_count=conditions.group_count,
             lease_reads=conditions.lease_reads,
+            keyspaces=self._keyspaces(),
         )
         hosts = {host.number: host for host in self.cluster.hosts}
         self.nemesis = Nemesis(world, hosts, atlas=conditions.atlas)
@@ -95,6 +96,9 @@ class LoopRun:
             self.nemesis.follow(FaultSchedule.drawn(dice, sorted(hosts), options.time, conditions.mix))
         self.lab = make_env(world.lab)
         self.exercises = make_exercises(conditions.exercises, self.lab, world.choices.random("exercises"))
+
+    def _keyspaces(self) -> dict[str, Keyspace]:
+        return {}
 
     def _machines(self, group: GroupId) -> Sequence[Raft]:
         return [server.node.replicas[group].machine for server in self.cluster.live().values()]
@@ -188,7 +192,7 @@ class LoopRun:
         self.aimer.is_stopped = True
         world = self.world
         sound = [node for node in sorted(self.nemesis.targets) if not self.nemesis.is_damaged(node)]
-        kept = choose_quorum(sound, world.choices.stream("quorum"))
+        kept = self._survivors(sound)
         world.trace("nemesis", f"faults end; nodes {kept} are kept")
         # A kept node whose sync failed may still be stopping: it is restarted afterwards.
         self.cluster.stopped = {node: cause for node, cause in self.cluster.stopped.items() if node in kept}
@@ -197,6 +201,9 @@ class LoopRun:
         world.links.policy = type(world.links.policy)()
         self.nemesis.mend(keep=kept)
         self.kept = kept
+
+    def _survivors(self, sound: list[int]) -> Sequence[int]:
+        return choose_quorum(sound, self.world.choices.stream("quorum"))
 
     async def _prove_progress(self) -> None:
         recorder = self.recorder
@@ -261,13 +268,16 @@ class LoopRun:
             raise self.watcher.broken
 
 
-def run_loop(options: SimOptions, fixed: dict[str, object] | None = None, *, trace: bool = False) -> Outcome:
+def run_loop(
+    options: SimOptions, fixed: dict[str, object] | None = None, *, trace: bool = False, kind: type[LoopRun] = LoopRun
+) -> Outcome:
     """Run one plan at loop level and return its outcome; never raises for a failure of the system.
 
     Args:
         options: the options of the run.
         fixed: conditions to use instead of drawn ones.
         trace: print one line per notable event to standard error.
+        kind: the clients and checks.
     """
     began = time.process_time()
     marks.reset()
@@ -275,7 +285,7 @@ def run_loop(options: SimOptions, fixed: dict[str, object] | None = None, *, tra
     conditions = draw_conditions(world.choices, AIM_NAMES, dict(fixed or {}), options.node_count)
     world.links.policy, world.disk_policy = conditions.link, conditions.disk
     with _silence(), _yields_take_time(world.choices.stream("yields")), world:
-        run = LoopRun(options, world, conditions, is_traced=trace)
+        run = kind(options, world, conditions, is_traced=trace)
         return conclude(
             options,
             world,

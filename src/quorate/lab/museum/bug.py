@@ -17,6 +17,7 @@ CHECKERS: Final = {
     "invariant": "the safety properties of the protocol, over all nodes after every step",
     "divergence": "the same entry has the same effect on every node and after every restart",
     "not linearizable": "the histories of clients are checked key by key",
+    "anomaly": "transactions keep their isolation level, and each read shows exactly the commits before its time",
     "lost write": "acknowledged writes are in every overlapping read, and on every owner at the end",
     "resurrection": "deleted keys that were not written again are absent at the end",
     "no convergence": "after all faults are healed, replicas become equal and no hint is left",
@@ -45,7 +46,7 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
     # Kinds of failure that count as caught; any other kind is an error of the museum.
     caught_by: tuple[str, ...]
     # The level of `lab.campaigns` at which it is run.
-    level: Literal["loop", "core", "leaderless"]
+    level: Literal["loop", "core", "leaderless", "ranges"]
     # Production class or function → its replacement.
     plants: tuple[tuple[Any, Any], ...]
     # Conditions that are fixed; all others are drawn from the seed.

@@ -16,6 +16,7 @@ Source      Junqueira, Reed & Serafini 2011, section III (rule 3, primary order)
 """
 
 from quorate.protocols.ordering.calls import (
+    Campaign,
     Compact,
     PeerLost,
     Propose,
@@ -54,7 +55,7 @@ from quorate.protocols.ordering.outputs import (
 from quorate.protocols.ordering.replicator import Replicator
 
 __all__ = [
-    "COMMAND", "CONFIGURATION", "CONFIGURATIONS", "EMPTY", "Committed", "Compact", "Configuration",
+    "COMMAND", "CONFIGURATION", "CONFIGURATIONS", "EMPTY", "Campaign", "Committed", "Compact", "Configuration",
     "DeliveredOrder", "EntriesLost", "Entry", "Epoch", "Index", "InstallSnapshot", "InvariantBroken", "PeerLost",
     "Propose", "Proposed", "Read", "ReadFailed", "ReadReady", "Reconfigure", "Reconfigured", "Refused",
     "Replicator", "RoleChanged", "SendSnapshot", "SnapshotMarker", "SnapshotReceived", "SnapshotRefused",

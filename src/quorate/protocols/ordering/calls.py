@@ -35,6 +35,10 @@ class TransferLeadership(Call, frozen=True, gc=False, tag=True):
     token: int
 
 
+class Campaign(Call, frozen=True, gc=False, tag=True):
+    """Start an election now if no leader is known, as in a group that was just created. A protocol may ignore it."""
+
+
 class Compact(Call, frozen=True, gc=False, tag=True):
     """Report a durable checkpoint of the state up to an applied index, so that the log can be compacted."""
 

@@ -37,6 +37,7 @@ from quorate.kernel import (
     marks,
 )
 from quorate.protocols.ordering import (
+    Campaign,
     Compact,
     PeerLost,
     Propose,
@@ -100,6 +101,7 @@ class Raft(Elections, Membership, Reads, Following):
         Read: "_on_read",
         Reconfigure: "_on_reconfigure",
         TransferLeadership: "_on_transfer_leadership",
+        Campaign: "_on_campaign",
         Compact: "_on_compact",
         SnapshotReceived: "_on_snapshot_received",
         SnapshotSent: "_on_snapshot_sent",
@@ -194,6 +196,10 @@ class Raft(Elections, Membership, Reads, Following):
         self._notify_commit(role)
         self._start_waiting_reads(role)
         self._advance_membership(role)
+
+    def _on_campaign(self, _call: Campaign) -> None:
+        if isinstance(self.role, Follower) and self.leader is None and self._may_campaign:
+            self._campaign()
 
     def _on_compact(self, call: Compact) -> None:
         """Compact the log up to a checkpoint (§7); recovery starts from the marker."""

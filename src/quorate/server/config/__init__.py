@@ -8,6 +8,7 @@ from quorate.server.config.keyspaces import (
     Replication,
     Site,
     group_of,
+    is_in_ranges,
     is_leaderless,
     replica_counts,
 )
@@ -29,6 +30,7 @@ __all__ = [
     "check",
     "check_keyspaces",
     "group_of",
+    "is_in_ranges",
     "is_leaderless",
     "keyspace_problems",
     "level_word",

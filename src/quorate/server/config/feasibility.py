@@ -10,11 +10,21 @@ Source      Bailis et al. 2014, "Highly Available Transactions", table 3; Gilber
 
 import re
 from collections.abc import Iterator, Mapping
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from quorate.kernel import NodeId
 from quorate.protocols.leaderless import LEVELS, REPLICA_COUNT_MAX
-from quorate.server.config.keyspaces import DATABASE_COUNT, NAME_MAX, Keyspace, Site, group_of, replica_counts
+from quorate.protocols.transactions import KEY_BYTES_MAX
+from quorate.server.config.keyspaces import (
+    DATABASE_COUNT,
+    NAME_MAX,
+    Keyspace,
+    Placement,
+    Site,
+    group_of,
+    replica_counts,
+)
 from quorate.server.config.schema import Config
 
 STICKY: Final = ("read-your-writes", "monotonic-reads", "monotonic-writes", "writes-follow-reads", "causal")
@@ -31,6 +41,7 @@ _UNAVAILABLE_ISOLATIONS: Final = {
 _AVAILABLE_ISOLATIONS: Final = ("read-uncommitted", "read-committed", "monotonic-atomic-view", "item-cut")
 NO_LOST_UPDATES: Final = "no-lost-updates"
 ISOLATIONS: Final = ("none", *_AVAILABLE_ISOLATIONS, NO_LOST_UPDATES, *_UNAVAILABLE_ISOLATIONS)
+_RANGE_ISOLATIONS: Final = ("read-committed", "snapshot", "serializable", "strict-serializable")
 BUILT_IN_MERGES: Final = ("lines", "max", "min")
 _READ_LEVELS: Final = tuple(level for level in LEVELS if level not in ("NONE", "ANY", "EACH_QUORUM"))
 
@@ -45,19 +56,25 @@ class Refusal(NamedTuple):
     anomaly: str = ""
 
 
-def refusals(
-    keyspace: Keyspace, *, nodes: tuple[NodeId, ...], sites: Mapping[NodeId, Site], group_count: int = 1
-) -> list[Refusal]:
+def refusals(keyspace: Keyspace, *, nodes: tuple[NodeId, ...], sites: Mapping[NodeId, Site]) -> list[Refusal]:
     """Return all reasons why these nodes cannot hold a keyspace as declared; empty if they can."""
     found: Iterator[Refusal]
     match keyspace.replication.by:
         case "raft":
-            found = _raft(keyspace, nodes, group_count)
+            found = _ranges(keyspace, nodes) if keyspace.kind == "ranges" else _raft(keyspace, nodes)
         case "leaderless":
             found = _leaderless(keyspace, nodes, dict(sites))
         case other:
             return [Refusal("replication.by", f"{other!r} is not known; known are raft, leaderless")]
-    return [*_unknown_words(keyspace), *found]
+    return [*_unknown_words(keyspace), *found, *_only_for_ranges(keyspace)]
+
+
+def _only_for_ranges(keyspace: Keyspace) -> Iterator[Refusal]:
+    placement = keyspace.placement
+    if placement.by != "range" and placement != Placement(placement.by, placement.virtual_nodes):
+        yield Refusal("placement", 'split_mb, split_requests_per_s, split_at and keep_together need by = "range"')
+    if placement.by != "range" and keyspace.history_s != Keyspace().history_s:
+        yield Refusal("history_s", 'only keyspaces with placement.by = "range" keep old versions')
 
 
 def keyspace_problems(config: Config) -> Iterator[tuple[str, Refusal]]:
@@ -75,7 +92,7 @@ def keyspace_problems(config: Config) -> Iterator[tuple[str, Refusal]]:
         if merge != keyspace.conflicts and merge not in (*BUILT_IN_MERGES, *config.merges):
             known = ", ".join(BUILT_IN_MERGES)
             yield name, Refusal("conflicts", f"merges.{merge} is not declared, and not one of {known}")
-        for refusal in refusals(keyspace, nodes=config.node_ids, sites=config.sites, group_count=config.group_count):
+        for refusal in refusals(keyspace, nodes=config.node_ids, sites=config.sites):
             yield name, refusal
     yield from _overlaps(config.keyspaces)
 
@@ -102,7 +119,7 @@ def _unknown_words(keyspace: Keyspace) -> Iterator[Refusal]:
             yield Refusal(f"replication.{key}", f"{word!r} is not known; known are {', '.join(words)}")
 
 
-def _raft(keyspace: Keyspace, nodes: tuple[NodeId, ...], group_count: int) -> Iterator[Refusal]:
+def _raft(keyspace: Keyspace, nodes: tuple[NodeId, ...]) -> Iterator[Refusal]:
     copies = keyspace.replication.replicas
     if copies is not None and copies != len(nodes):
         yield Refusal(
@@ -110,14 +127,38 @@ def _raft(keyspace: Keyspace, nodes: tuple[NodeId, ...], group_count: int) -> It
         )
     if keyspace.placement.by == "ring":
         yield Refusal("placement.by", "ring is only for leaderless keyspaces; on Raft use slots or range")
-    if keyspace.placement.by == "range" and group_count > 1:
-        yield Refusal("placement.by", f"range needs one group, but group_count is {group_count}; use slots")
+    if not keyspace.is_selectable:
+        yield Refusal("database", "a Raft keyspace needs a database from 0 to 15, a prefix, or both")
+    yield from _one_log(keyspace)
+
+
+def _ranges(keyspace: Keyspace, nodes: tuple[NodeId, ...]) -> Iterator[Refusal]:
+    copies, placement = keyspace.replication.replicas, keyspace.placement
+    if isinstance(copies, dict) or (copies is not None and not 1 <= copies <= len(nodes)):
+        yield Refusal("replication.replicas", f"must be a number from 1 to {len(nodes)}, the nodes, got {copies}")
+    if keyspace.isolation not in ("", *_RANGE_ISOLATIONS):
+        yield Refusal("isolation", f"must be one of {', '.join(_RANGE_ISOLATIONS)}, got {keyspace.isolation!r}")
+    for key, value, least, most in (
+        ("placement.split_mb", placement.split_mb, 0.001, 1024),
+        ("placement.split_requests_per_s", placement.split_requests_per_s, 1, 10**9),
+        ("placement.keep_together", placement.keep_together, 0, 16),
+        ("history_s", keyspace.history_s, 1, 365 * 86_400),
+    ):
+        if not least <= value <= most:
+            yield Refusal(key, f"must be from {least} to {most}, got {value}")
+    for before, start in pairwise(("", *placement.split_at)):
+        if start <= before or len(start.encode()) > KEY_BYTES_MAX:
+            yield Refusal("placement.split_at", f"keys must ascend and have 1 to {KEY_BYTES_MAX} bytes, got {start!r}")
+        elif 0 < placement.keep_together <= start[:-1].count(":"):
+            yield Refusal("placement.split_at", f"{start!r} would separate keys that keep_together joins")
+    yield from _one_log(keyspace)
+
+
+def _one_log(keyspace: Keyspace) -> Iterator[Refusal]:
     if keyspace.conflicts:
         yield Refusal("conflicts", "cannot be set on Raft: its log orders all writes, so there are no conflicts")
     if not keyspace.acknowledge:
         yield Refusal("acknowledge", "Raft always acknowledges writes; only leaderless keyspaces can turn this off")
-    if not keyspace.is_selectable:
-        yield Refusal("database", "a Raft keyspace needs a database from 0 to 15, a prefix, or both")
     if keyspace.replication.sloppy:
         yield Refusal("replication.sloppy", "Raft has no sloppy quorums: only its members can vote")
 

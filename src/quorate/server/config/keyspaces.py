@@ -16,16 +16,25 @@ DATABASE_COUNT: Final = 16
 NAME_MAX: Final = 64
 _GROUP_BASE: Final = 1 << 20
 """Lower group numbers belong to Raft groups."""
+_RANGES_BASE: Final = 1 << 31
 
 
 class Placement(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """[keyspaces.NAME.placement]: which nodes hold which keys."""
 
-    # ring: a hash ring per data centre (leaderless); slots: hash slots spread over the Raft groups; range: all keys in
-    # order in one Raft group. "": ring for leaderless, slots for Raft.
+    # ring: a hash ring per data centre (leaderless); slots: hash slots spread over the Raft groups; range: keys in
+    # order, in ranges that split, merge and move. "": ring for leaderless, slots for Raft.
     by: str = ""
     # Positions of each node on the ring. Greater: better balance, but more ranges to compare and to move.
     virtual_nodes: int = 16
+    # A range splits above this size, MiB. Greater: fewer ranges, but each move takes longer.
+    split_mb: float = 64
+    # A range splits above this load.
+    split_requests_per_s: int = 10_000
+    # Keys at which a range always starts, in ascending order.
+    split_at: tuple[str, ...] = ()
+    # Keys that start with the same N parts, each ended by a colon, stay in one range; 0: no such rule.
+    keep_together: int = 0
 
 
 class Replication(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -104,6 +113,13 @@ class Keyspace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: str = ""
     # false: writes are answered before they are executed, and the client is not informed if they are lost.
     acknowledge: bool = True
+    # How long ranges keep old versions, seconds. It limits `as_of` and the length of transactions.
+    history_s: int = 600
+
+    @property
+    def kind(self) -> str:
+        """What holds the keyspace: raft (the groups that all nodes share), ranges or leaderless."""
+        return "ranges" if (self.replication.by, self.placement.by) == ("raft", "range") else self.replication.by
 
     @property
     def is_leaderless(self) -> bool:
@@ -134,14 +150,19 @@ class Site(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     weight: float = 1.0
 
 
-def group_of(name: str) -> GroupId:
-    """Return the group number of a keyspace in the node's log. It depends only on the name."""
-    return GroupId(_GROUP_BASE + hash_key(name.encode()) % (1 << 30))
+def group_of(name: str, kind: str = "leaderless") -> GroupId:
+    """Return the group number of a keyspace in the node's log. It depends only on its name and kind."""
+    return GroupId((_RANGES_BASE if kind == "ranges" else _GROUP_BASE) + hash_key(name.encode()) % (1 << 30))
 
 
 def is_leaderless(group: GroupId) -> bool:
     """Return whether a group in a node's log is a leaderless keyspace, whether or not it is still declared."""
-    return group >= _GROUP_BASE
+    return _GROUP_BASE <= group < _RANGES_BASE
+
+
+def is_in_ranges(group: GroupId) -> bool:
+    """Return whether a group in a node's log is a keyspace in ranges, whether or not it is still declared."""
+    return group >= _RANGES_BASE
 
 
 def replica_counts(keyspace: Keyspace, nodes: tuple[NodeId, ...], sites: dict[NodeId, Site]) -> dict[str, int]:

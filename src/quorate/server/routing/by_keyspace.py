@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, Literal, NamedTuple, TypeAlias
 
+from quorate.protocols.transactions import COMMAND
 from quorate.server.config import Keyspace
 from quorate.server.part import KeyspacePart, Lanes
 from quorate.server.routing.sequencer import Sequencers
@@ -28,6 +29,11 @@ class Chosen(NamedTuple):
     part: KeyspacePart | None
     database: int
     prefix: bytes
+
+    @property
+    def is_in_ranges(self) -> bool:
+        """Whether the keyspace is partitioned into ranges."""
+        return self.part is not None and self.part.keyspace.kind == "ranges"
 
 
 class Chooser:
@@ -59,8 +65,11 @@ class Chooser:
         """Send a command to its keyspace, or refuse it with the reason."""
         slot = (self._writes if lane == "write" else self._reads).slot(command, caller)
         name = command.args[0]
-        refused = self._wrapped(lane, command, slot, caller) if name in leaderless.WRAPPERS else None
-        if name not in leaderless.WRAPPERS:
+        if name in leaderless.WRAPPERS:
+            refused = self._wrapped(lane, command, slot, caller)
+        elif name == COMMAND:
+            refused = self._to_ranges(command.args, slot)
+        else:
             refused = self._send(lane, command, slot, _LOCAL if lane == "local" else leaderless.PLAIN, caller)
         if refused is not None:
             slot.complete(refused)
@@ -84,18 +93,21 @@ class Chooser:
             return _refuse_deduplication(chosen.name)
         assert chosen.part is not None, "keyspaces on Raft are not chosen by database and keys"
         args = command.args
-        if chosen.prefix:
+        if chosen.is_in_ranges:
+            if not options.is_plain and options is not _LOCAL:
+                return _refuse_options(f"keyspace {chosen.name}")
+        elif chosen.prefix:
             args = rekeyed(args, lambda key: key[len(chosen.prefix) :])
         chosen.part.execute(args, options, slot, owner)
         return None
 
     def choose(self, command: Command) -> Chosen | ReplyError | None:
-        """Return the leaderless keyspace for a command's database and keys, None for Raft, or an error."""
+        """Return the keyspace for a command's database and keys, None for Raft, or an error."""
         name = command.args[0]
         if name in _ACROSS:
-            refused = self._across(command)
-            if refused is not None:
-                return refused
+            across = self._across(command)
+            if across is not None:
+                return across
         claims = self._by_database.get(command.db)
         if claims is None:
             return None
@@ -109,28 +121,39 @@ class Chooser:
             return _CROSS_KEYSPACE
         return next(iter(found.values()), None)
 
-    def _across(self, command: Command) -> ReplyError | None:
-        """Return the error for a command that spans databases and is refused; None if it is allowed."""
+    def _across(self, command: Command) -> Chosen | ReplyError | None:
+        """Return the error for a command that spans databases, or the ranges that run a transaction; else None."""
         name, args = command.args[0], command.args
         if name == b"QUORATE.EXEC":
-            for inner in transaction_parts(command):
-                chosen = self.choose(inner)
+            choices = [self.choose(inner) for inner in transaction_parts(command)]
+            for chosen in choices:
+                if isinstance(chosen, Chosen) and chosen.is_in_ranges:
+                    return chosen if all(other is chosen for other in choices) else _CROSS_KEYSPACE
                 if isinstance(chosen, Chosen):
                     return leaderless.refusal(name, chosen.name)
                 if chosen is not None:
                     return chosen
             return None
         if name == b"FLUSHALL":
-            claimed = next((claims[0].name for claims in self._by_database.values()), None)
-            return leaderless.refusal(name, claimed) if claimed is not None else None
+            claimed = next((claims[0] for claims in self._by_database.values()), None)
+            return _refusal(name, claimed) if claimed is not None else None
         # MOVE key db; COPY source destination … DB db.
         words = [word.upper() for word in args]
         place = 2 if name == b"MOVE" else (words.index(b"DB", 3) + 1 if b"DB" in words[3:] else len(args))
         target = args[place] if place < len(args) else b""
         claims = self._by_database.get(int(target), ()) if target.isdigit() and len(target) < 6 else ()
-        return leaderless.refusal(name, claims[0].name) if claims and not claims[0].prefix else None
+        return _refusal(name, claims[0]) if claims and not claims[0].prefix else None
 
     # -- by name --------
+
+    def _to_ranges(self, args: list[bytes], slot: Caller) -> ReplyError | None:
+        """Send a request of the Python client; return an error if its keyspace is not in ranges."""
+        name = args[1].decode(errors="replace") if len(args) == 3 else ""
+        chosen = self._by_name.get(name)
+        if chosen is None or chosen.part is None or not chosen.is_in_ranges:
+            return ReplyError("USAGE", f'there is no keyspace {name[:64]!r} with placement.by = "range"')
+        chosen.part.execute(args, leaderless.PLAIN, slot)
+        return None
 
     def _wrapped(self, lane: LaneName, command: Command, slot: Caller, owner: Caller) -> ReplyError | None:
         """Send a command that is wrapped with options; return an error if it is refused."""
@@ -150,6 +173,10 @@ class Chooser:
         chosen = self._by_name.get(options.keyspace)
         if chosen is None:
             return ReplyError("ERR", f"there is no keyspace '{options.keyspace}'; see QUORATE.KEYSPACES")
+        if chosen.is_in_ranges:
+            return ReplyError(
+                "USAGE", f"keyspace {chosen.name} is in ranges: use db.ranges(), its database or its prefix"
+            )
         if chosen.part is None:
             return self._named_on_raft(lane, chosen, Command(chosen.database, args, command.key), spec, options, slot)
         if command.key is not None:
@@ -194,8 +221,14 @@ def rekeyed(args: list[bytes], rename: Callable[[bytes], bytes], spec: CommandSp
     return renamed
 
 
+def _refusal(command: bytes, chosen: Chosen) -> ReplyError:
+    if chosen.is_in_ranges:
+        return ReplyError("ERR", f"'{command.decode().lower()}' is not available: keyspace {chosen.name} is in ranges")
+    return leaderless.refusal(command, chosen.name)
+
+
 def _refuse_deduplication(name: str) -> ReplyError:
-    sentence = f"QUORATE.ONCE is refused in keyspace {name}: leaderless keyspaces do not deduplicate requests"
+    sentence = f"QUORATE.ONCE is refused in keyspace {name}: leaderless keyspaces and ranges have no sessions"
     return ReplyError("ERR", sentence)
 
 

@@ -40,5 +40,6 @@ _NO_KEYSPACES: Final = "this command needs [keyspaces] in the configuration, and
     "readonly movablekeys",
     reason=_NO_KEYSPACES,
 )
+@command("Runs a request of the Python client: QUORATE.RANGES keyspace body", 3, "write", reason=_NO_KEYSPACES)
 def _refuse(_space: Space, _args: list[bytes], *, reason: str) -> Reply:
     raise CommandError("ERR", reason)

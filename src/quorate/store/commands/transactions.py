@@ -74,11 +74,18 @@ def transaction(
     return Command(db, [b"QUORATE.EXEC", _TRANSACTIONS.encode(body)])
 
 
+def transaction_body(args: list[bytes]) -> _Transaction | None:
+    """Return the content of a transaction; None if it cannot be decoded."""
+    try:
+        return _TRANSACTIONS.decode(args[1])
+    except (Malformed, IndexError):
+        return None
+
+
 def transaction_parts(command: Command) -> list[Command]:
     """Return a read of each watched key and the commands of a transaction; empty if it cannot be decoded."""
-    try:
-        body = _TRANSACTIONS.decode(command.args[1])
-    except (Malformed, IndexError):
+    body = transaction_body(command.args)
+    if body is None:
         return []
     watched = [Command(watch.db, [b"QUORATE.VERSIONS", watch.key]) for watch in body.watches]
     held = [Command(command.db, [b"QUORATE.HOLDERS", hold.name]) for hold in body.holds]

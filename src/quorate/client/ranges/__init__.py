@@ -1,0 +1,1 @@
+"""The Python API of keyspaces in ranges: transactions over any keys, and reads of the past."""

@@ -1,0 +1,118 @@
+"""Channel: sends the requests of one keyspace to any node, and repeats them. All of them are idempotent."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.client.executor import Executor
+from quorate.client.keyspace import Key, to_bytes
+from quorate.kernel import seconds
+from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, TooLarge, Unreachable, UsageError, WrongType
+from quorate.protocols.transactions import (
+    COMMAND,
+    END,
+    KEY_BYTES_MAX,
+    REQUESTS,
+    RESPONSES,
+    STRING,
+    Commit,
+    Describe,
+    Request,
+    Rows,
+    Scan,
+    Span,
+    make_id,
+)
+from quorate.store import ARGUMENT_BYTES_MAX, prefix_end
+
+PAGE_ROW_COUNT: Final = 1_000
+_RETRY_FOR: Final = seconds(10)
+_RETRY_S: Final = 0.05
+_TIME_VALID_FOR: Final = seconds(5)
+
+
+class Channel:
+    """The connection of one client to one keyspace."""
+
+    def __init__(self, executor: Executor, name: str) -> None:
+        self.executor = executor
+        self.name = name
+        # The default level of the keyspace; empty before `prepare`.
+        self.isolation = ""
+        # The latest time in any response, so that later reads include it; and the last one, with its arrival.
+        self.seen = self.time = self._heard_at = 0
+
+    async def ask(self, request: Request) -> Any:
+        """Return the response to a request. Only a commit raises IndefiniteError."""
+        body, clock = REQUESTS.encode((self.seen, request)), self.executor.env.clock
+        if len(body) > ARGUMENT_BYTES_MAX:
+            raise TooLarge(
+                f"a transaction may have {ARGUMENT_BYTES_MAX:,} bytes, got {len(body):,}; split it into several"
+            )
+        deadline, is_in_doubt = clock.now() + _RETRY_FOR, False
+        while True:
+            try:
+                # Reads too are sent as writes, so that the node does not hold one kind back for the other.
+                reply = await self.executor.send([COMMAND, self.name.encode(), body], is_write=True)
+                break
+            except QuorateError as cause:
+                is_in_doubt = is_in_doubt or isinstance(cause, IndefiniteError)
+                if isinstance(cause, IndefiniteError) and clock.now() < deadline:
+                    await asyncio.sleep(_RETRY_S)
+                elif is_in_doubt and isinstance(request, Commit):
+                    raise TimedOut(
+                        "no node reported the outcome in time; the transaction may have committed"
+                    ) from cause
+                elif isinstance(cause, IndefiniteError):
+                    raise Unreachable("no node answered in time; nothing was changed") from cause
+                else:
+                    raise
+        self.time, response = RESPONSES.decode(reply)
+        self.seen, self._heard_at = max(self.seen, self.time), clock.now()
+        return response
+
+    async def prepare(self) -> None:
+        """Fetch the settings and the time of the cluster, unless they are recent."""
+        if not self.isolation or self.executor.env.clock.now() - self._heard_at > _TIME_VALID_FOR:
+            self.isolation = (await self.ask(Describe())).isolation
+
+    def new_id(self) -> bytes:
+        """Return an id, after `prepare`. It does not depend on the wall clock of this process."""
+        return make_id(self.time, self.executor.rng.getrandbits(64))
+
+    async def pages(self, scan: Scan) -> AsyncIterator[Rows]:
+        """Yield the pages of a scan, all at the time of the first one."""
+        while scan.start < scan.end:
+            page = await self.ask(scan)
+            yield page
+            scan = replace(scan, at=page.at, start=page.resume[0], resume_after=page.resume[1])
+
+
+def to_key(key: Key) -> bytes:
+    """Return a key as bytes. Raise UsageError or TooLarge."""
+    data = to_bytes(key)
+    if len(data) > KEY_BYTES_MAX:
+        raise TooLarge(f"a key may have at most {KEY_BYTES_MAX} bytes, got {len(data):,}")
+    return data
+
+
+def to_span(prefix: Key, start: Key, end: Key | None) -> Span:
+    """Return the span of the keys that have a prefix and are between two bounds. It may be empty."""
+    first = to_key(prefix)
+    return max(first, to_key(start)), min(prefix_end(first) or END, END if end is None else to_key(end))
+
+
+def page_size(limit: int | None) -> int:
+    """Return the rows per page for a scan with a limit."""
+    if limit is not None and (not isinstance(limit, int) or limit < 1):
+        raise UsageError(f"limit must be 1 or more, or None, got {limit!r}")
+    return min(limit or PAGE_ROW_COUNT, PAGE_ROW_COUNT)
+
+
+def to_value(key: bytes, stored: bytes) -> bytes:
+    """Return the string in a stored value."""
+    if stored[:1] != STRING:
+        raise WrongType(f"{key!r} holds a Redis collection; read it with a Redis client")
+    return stored[1:]

@@ -1,0 +1,203 @@
+"""RangeKeyspace: single operations, scans, reads of the past, and transactions that are retried."""
+
+import asyncio
+import functools
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from datetime import UTC, datetime, timedelta
+from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
+
+from quorate.client.executor import Executor
+from quorate.client.keyspace import Key
+from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_span, to_value
+from quorate.client.ranges.transaction import Isolation, RangeTransaction
+from quorate.kernel.errors import Conflict, UsageError
+from quorate.protocols.transactions import SECOND_US, Describe, Get, RangeInfo, Scan
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Moment: TypeAlias = int | datetime
+"""A time from `now`, `put` or `commit_time` (microseconds since 1970), or a datetime with a time zone."""
+
+RETRY_FOR_S: Final = 10.0
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+class Version(NamedTuple):
+    """One write of a key; the value of a deletion is None."""
+
+    key: bytes
+    time: int
+    value: bytes | None
+
+
+class Attempts:
+    """The attempts of one transaction."""
+
+    def __init__(self, channel: Channel, isolation: Isolation | None, retry_for: float) -> None:
+        self.current = RangeTransaction(channel, isolation)
+        self._channel = channel
+        self._isolation = isolation
+        self._deadline = channel.executor.env.clock.now() + _checked_span(retry_for, "retry_for") * 1e9
+
+    async def retry(self, cause: Conflict) -> None:
+        """Prepare the next attempt. Raise the conflict if it is not that of the transaction, or the time is over."""
+        executor = self._channel.executor
+        if cause is not self.current.conflict or executor.env.clock.now() >= self._deadline:
+            raise cause
+        await asyncio.sleep(executor.rng.random() * min(2 ** (self.current.attempt - 1), 64) / 1_000)
+        self.current = RangeTransaction(self._channel, self._isolation, self.current)
+
+
+class RangeKeyspace:
+    """A keyspace with `placement.by = "range"`. Keys are given without its prefix.
+
+    Writes are applied once, even if a node fails. They raise DefiniteError if they did not happen, and IndefiniteError
+    if that is unknown. Reads before the last `history_s` seconds raise HistoryCollected.
+    """
+
+    def __init__(self, executor: Executor, name: str) -> None:
+        self.name = name
+        self._channel = Channel(executor, name)
+
+    async def get(self, key: Key, *, as_of: Moment | None = None, staleness: float = 0.0) -> bytes | None:
+        """Return the value of a key, or None. Without options, the read is linearizable.
+
+        Args:
+            key: The key.
+            as_of: Read the value that it had at this time.
+            staleness: Accept a value that is up to this many seconds old, so that a follower can answer alone.
+        """
+        return (await self.get_many([key], as_of=as_of, staleness=staleness))[0]
+
+    async def get_many(
+        self, keys: Iterable[Key], *, as_of: Moment | None = None, staleness: float = 0.0
+    ) -> list[bytes | None]:
+        """Return the values that several keys have at one time; see `get`."""
+        names, at = [to_key(key) for key in keys], _to_time(as_of)
+        staleness_us = int(_checked_span(staleness, "staleness") * SECOND_US)
+        if at and staleness_us:
+            raise UsageError("give as_of or staleness, not both")
+        if not names:
+            return []
+        page = await self._channel.ask(Get(sorted(set(names)), at, staleness_us, is_latest=not (at or staleness_us)))
+        found = {key: to_value(key, value) for key, _time, value in page.rows if value is not None}
+        return [found.get(name) for name in names]
+
+    async def put(self, key: Key, value: Key | int) -> int:
+        """Set a key; return the commit time."""
+        return await self._write(lambda tx: tx.put(key, value))
+
+    async def delete(self, key: Key) -> int:
+        """Remove a key, if it exists; return the commit time."""
+        return await self._write(lambda tx: tx.delete(key))
+
+    async def _write(self, write: Callable[[RangeTransaction], None]) -> int:
+        async def body(tx: RangeTransaction) -> RangeTransaction:
+            write(tx)
+            return tx
+
+        return (await self.run(body)).commit_time
+
+    async def scan(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key = b"",
+        end: Key | None = None,
+        limit: int | None = None,
+        as_of: Moment | None = None,
+    ) -> AsyncIterator[tuple[bytes, bytes]]:
+        """Yield keys and values in order, all as of one time (default: `now`); `end` is not included."""
+        yielded_count = 0
+        async for page in self._channel.pages(Scan(*to_span(prefix, start, end), _to_time(as_of), page_size(limit))):
+            for key, _time, value in page.rows:
+                yield key, to_value(key, value or b"")
+                yielded_count += 1
+                if yielded_count == limit:
+                    return
+
+    async def changes(
+        self, since: Moment, until: Moment, prefix: Key = b"", *, start: Key = b"", end: Key | None = None
+    ) -> AsyncIterator[Version]:
+        """Yield all writes with since < time <= until, ordered by key and then by time. No more can appear later."""
+        scan = Scan(*to_span(prefix, start, end), _to_time(until), PAGE_ROW_COUNT, _to_time(since))
+        async for page in self._channel.pages(scan):
+            for key, time, value in page.rows:
+                yield Version(key, time, value and to_value(key, value))
+
+    async def now(self) -> int:
+        """Return a time that includes everything this client has read or written. Any process can use it as `as_of`."""
+        await self._channel.ask(Describe())
+        return self._channel.time
+
+    async def ranges(self) -> list[RangeInfo]:
+        """Return all ranges in order. They cover all keys, but may have split, merged or moved since."""
+        ranges: list[RangeInfo] = (await self._channel.ask(Describe(with_ranges=True))).ranges
+        return ranges
+
+    def transaction(self, *, isolation: Isolation | None = None) -> RangeTransaction:
+        """Return a transaction for `async with`. A block cannot be repeated, so it may raise Conflict; see `run`."""
+        return RangeTransaction(self._channel, isolation)
+
+    def attempts(self, isolation: Isolation | None, retry_for: float) -> Attempts:
+        """Return the state of a retry loop, for wrappers that cannot use `run`."""
+        return Attempts(self._channel, isolation, retry_for)
+
+    async def run(
+        self,
+        body: Callable[[RangeTransaction], Awaitable[T]],
+        *,
+        isolation: Isolation | None = None,
+        retry_for: float = RETRY_FOR_S,
+    ) -> T:
+        """Run a function in a transaction, again after each conflict. At most one attempt commits.
+
+        Args:
+            body: It may run several times, so it should have no other effects.
+            isolation: Default: that of the keyspace.
+            retry_for: Seconds after which a conflict is raised.
+        """
+        attempts = self.attempts(isolation, retry_for)
+        while True:
+            try:
+                async with attempts.current as tx:
+                    return await body(tx)
+            except Conflict as cause:
+                await attempts.retry(cause)
+
+
+def transactional(function: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    """Decorate a function, asynchronous or not, whose first argument is a transaction.
+
+    Called with a keyspace, it runs in a transaction of its own (see `RangeKeyspace.run`). Called with a transaction, it
+    becomes a part of that one.
+    """
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise UsageError(f"{function.__name__} is a generator, which would run after the commit; return a list")
+
+    @functools.wraps(function)
+    def call(target: Any, /, *args: P.args, **options: P.kwargs) -> T:
+        if not hasattr(target, "run"):
+            return function(target, *args, **options)
+        if inspect.iscoroutinefunction(function) != inspect.iscoroutinefunction(target.run):
+            raise UsageError(f"{function.__name__} and its keyspace must both be asynchronous, or both synchronous")
+        result: T = target.run(lambda tx: function(tx, *args, **options))
+        return result
+
+    return call
+
+
+def _to_time(moment: Moment | None) -> int:
+    if moment is None:
+        return 0
+    time = (moment - _EPOCH) // timedelta(microseconds=1) if isinstance(moment, datetime) and moment.tzinfo else moment
+    if not isinstance(time, int) or not 0 < time < 1 << 62:
+        raise UsageError(f"a time must be microseconds since 1970 or a datetime with a time zone, got {moment!r}")
+    return time
+
+
+def _checked_span(span: float, what: str) -> float:
+    if not isinstance(span, int | float) or not 0 <= span <= 86_400:
+        raise UsageError(f"{what} must be from 0 to 86400 seconds, got {span!r}")
+    return span

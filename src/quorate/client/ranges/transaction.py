@@ -1,0 +1,246 @@
+"""A transaction over any keys. It reads at one time, keeps its writes in this process, and commits in one request.
+
+The isolation level only decides which keys the commit compares.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Iterable
+from itertools import count
+from types import TracebackType
+from typing import Final, Literal, Self, TypeAlias, get_args
+
+from quorate.client.keyspace import Key, to_bytes
+from quorate.client.ranges.channel import Channel, page_size, to_key, to_span, to_value
+from quorate.kernel import seconds
+from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, TimedOut, TooLarge, UsageError
+from quorate.protocols.transactions import (
+    DONE,
+    KEY_COUNT_MAX,
+    STRING,
+    Check,
+    Claim,
+    Commit,
+    Describe,
+    Get,
+    Keys,
+    Scan,
+    Span,
+    Vote,
+)
+
+Isolation: TypeAlias = Literal["read-committed", "snapshot", "serializable", "strict-serializable"]
+ISOLATIONS: Final[tuple[Isolation, ...]] = get_args(Isolation)
+
+_SCANNED_COUNT_MAX: Final = 100_000
+_LOCK_WAIT: Final = seconds(10)
+_RENEW_S: Final = 0.5
+
+
+class RangeTransaction:
+    """One attempt of a transaction. Leaving its block commits it; an exception in the block cancels it.
+
+    The commit raises Conflict or another DefiniteError if nothing was written, and IndefiniteError if that is unknown.
+    """
+
+    def __init__(
+        self, channel: Channel, isolation: Isolation | None, previous: "RangeTransaction | None" = None
+    ) -> None:
+        if isolation is not None and isolation not in ISOLATIONS:
+            raise UsageError(f"isolation must be one of {', '.join(ISOLATIONS)}, got {isolation!r}")
+        self.isolation: str = isolation or ""
+        # The time of its reads, and that of its writes: microseconds since 1970; 0 until they are known.
+        self.read_time = self.commit_time = 0
+        # The conflict that ended it, after which another attempt may succeed.
+        self.conflict: Conflict | None = None
+        self.attempt: int = previous.attempt + 1 if previous else 1
+        self._channel = channel
+        self._stage: Literal["new", "open", "ended"] = "new"
+        self._reads: set[bytes] = set()
+        self._spans: list[Span] = []
+        self._scanned_count = 0
+        self._writes: dict[bytes, bytes | None] = {}
+        # Keys that were read with `lock=True`, and all keys with advisory locks.
+        self._guarded: set[bytes] = set()
+        self._claimed: set[bytes] = set()
+        # Later attempts keep the age of the first one, and lock their keys before they read.
+        self._owner: bytes = previous._owner if previous else b""
+        self._contended: set[bytes] = previous._keys_to_lock() if previous else set()
+        self._renewal: asyncio.Task[None] | None = None
+        self._first_read = asyncio.Lock()
+
+    def _keys_to_lock(self) -> set[bytes]:
+        keys = self._guarded if self.attempt == 1 else {*self._compared().points, *self._writes}
+        return keys if len(keys) <= KEY_COUNT_MAX else set()
+
+    async def __aenter__(self) -> Self:
+        if self._stage != "new":
+            raise UsageError("a transaction can be used only once; create a new one")
+        await self._channel.prepare()
+        self.isolation = self.isolation or self._channel.isolation
+        self._owner = self._owner or self._channel.new_id()
+        await self._lock(self._contended)
+        self._stage = "open"
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._stage = "ended"
+        if self._renewal is not None:
+            self._renewal.cancel()
+        try:
+            if kind is None:
+                await self._commit()
+        finally:
+            if self._claimed and kind is not asyncio.CancelledError:
+                with contextlib.suppress(OperationError):  # their lease ends them
+                    await self._channel.ask(Claim(self._owner, sorted(self._claimed), is_release=True))
+
+    def _require_open(self) -> None:
+        if self._stage != "open":
+            raise UsageError("a transaction can be used only inside its `with` block")
+
+    # -- reads and writes --------
+
+    async def get(self, key: Key, *, lock: bool = False) -> bytes | None:
+        """Return the value of a key, or None.
+
+        Args:
+            key: The key.
+            lock: Wait for older transactions that locked it, and keep other writers away. At every isolation level,
+                the commit then fails if the key has changed.
+        """
+        return (await self.get_many([key], lock=lock))[0]
+
+    async def get_many(self, keys: Iterable[Key], *, lock: bool = False) -> list[bytes | None]:
+        """Return the values of several keys with one request; see `get`."""
+        self._require_open()
+        names = [to_key(key) for key in keys]
+        found = {name: self._writes[name] for name in names if name in self._writes}
+        if missing := set(names).difference(found):
+            if lock:
+                await self._lock(missing)
+            found |= await self._read(sorted(missing), is_guarded=lock)
+        return [value and to_value(name, value) for name in names for value in [found[name]]]
+
+    async def _read(self, keys: list[bytes], *, is_guarded: bool) -> dict[bytes, bytes | None]:
+        is_fresh = self.isolation == "read-committed"
+        async with contextlib.nullcontext() if self.read_time else self._first_read:
+            page = await self._channel.ask(Get(keys, 0 if is_fresh else self.read_time))
+            if is_guarded or not is_fresh:
+                self.read_time = min(self.read_time or page.at, page.at)
+        self._reads.update(keys)
+        if is_guarded:
+            self._guarded.update(keys)
+        return {key: value for key, _time, value in page.rows}
+
+    async def scan(
+        self, prefix: Key = b"", *, start: Key = b"", end: Key | None = None, limit: int | None = None
+    ) -> AsyncIterator[tuple[bytes, bytes]]:
+        """Yield keys and values in order, including earlier writes of this transaction; `end` is not included.
+
+        At the serializable levels, the commit fails if a key was added, changed or removed in the part that was read.
+        """
+        self._require_open()
+        first, last = to_span(prefix, start, end)
+        at = 0 if self.isolation == "read-committed" else await self._fix_time()
+        own = {key: value for key, value in self._writes.items() if first <= key < last}
+        place, reached, yielded_count = len(self._spans), first, 0
+        self._spans.append((first, first))
+        async for page in self._channel.pages(Scan(first, last, at, page_size(limit))):
+            self._require_open()
+            values = {key: value for key, _time, value in page.rows}
+            values |= {key: value for key, value in own.items() if reached <= key < page.resume[0]}
+            reached = page.resume[0]
+            self._spans[place] = (first, reached)
+            self._scanned_count += len(page.rows)
+            for key, value in sorted(values.items()):
+                if value is not None:
+                    yield key, to_value(key, value)
+                    yielded_count += 1
+                    if yielded_count == limit:
+                        return
+
+    async def _fix_time(self) -> int:
+        async with self._first_read:
+            if not self.read_time:
+                await self._channel.ask(Describe())
+                self.read_time = self._channel.time
+        return self.read_time
+
+    def put(self, key: Key, value: Key | int) -> None:
+        """Set a key when the transaction commits."""
+        self._require_open()
+        self._writes[to_key(key)] = STRING + to_bytes(value)
+
+    def delete(self, key: Key) -> None:
+        """Remove a key when the transaction commits."""
+        self._require_open()
+        self._writes[to_key(key)] = None
+
+    # -- advisory locks --------
+
+    async def _lock(self, keys: set[bytes]) -> None:
+        if keys <= self._claimed:
+            return
+        executor = self._channel.executor
+        deadline = executor.env.clock.now() + _LOCK_WAIT
+        for number in count(1):
+            vote = await self._channel.ask(Claim(self._owner, sorted(keys)))
+            if vote == DONE:
+                break
+            if executor.env.clock.now() > deadline:
+                self._raise_for(vote)
+            await asyncio.sleep(executor.rng.random() * min(2 * number, 50) / 1_000)
+        self._claimed |= keys
+        if self._renewal is None and self._stage != "ended":
+            self._renewal = asyncio.create_task(self._renew(), name="renew advisory locks")
+
+    async def _renew(self) -> None:
+        with contextlib.suppress(OperationError):
+            while True:
+                await asyncio.sleep(_RENEW_S)
+                await self._channel.ask(Claim(self._owner, sorted(self._claimed)))
+
+    # -- the commit --------
+
+    def _compared(self) -> Keys:
+        if self.isolation.endswith("serializable"):
+            return Keys(sorted(self._reads), [(start, end) for start, end in self._spans if start < end])
+        has_snapshot = self.isolation == "snapshot" and self.read_time
+        return Keys(sorted(self._guarded.union(self._writes if has_snapshot else ())))
+
+    async def _commit(self) -> None:
+        compared = self._compared()
+        if not self._writes and not (compared and self.isolation == "strict-serializable"):
+            return
+        key_count = max(len(compared), len(self._writes))
+        if key_count > KEY_COUNT_MAX or (compared.spans and self._scanned_count > _SCANNED_COUNT_MAX):
+            raise TooLarge(
+                f"a transaction may read and write {KEY_COUNT_MAX:,} keys and scan {_SCANNED_COUNT_MAX:,}, got "
+                f"{key_count:,} and {self._scanned_count:,}; nothing was written. Split it, or read from a snapshot"
+            )
+        if not self._writes:
+            self._raise_for(await self._channel.ask(Check(compared, self.read_time)))
+            return
+        await self._channel.prepare()
+        vote = await self._channel.ask(
+            Commit(self._channel.new_id(), self.read_time, compared, self._writes, self._owner)
+        )
+        self._raise_for(vote)
+        self.commit_time = vote.time
+        self._claimed.difference_update(compared.points, self._writes)  # the ranges have released them
+
+    def _raise_for(self, vote: Vote) -> None:
+        match vote.kind:
+            case "conflict":
+                what = "one of its keys" if vote.key is None else repr(vote.key)
+                self.conflict = Conflict(
+                    f"the transaction did not commit, because another one changed or locked {what}"
+                )
+                raise self.conflict
+            case "collected":
+                raise HistoryCollected("the transaction did not commit, because it took longer than history_s")
+            case "forgotten":
+                raise TimedOut("the outcome is no longer known; the transaction may have committed")

@@ -1,0 +1,259 @@
+"""The state machine of a range: votes, locks, time, splits and merges. It depends only on the log of the range.
+
+Theory. A transaction is cut into one part per range. Each range compares its part, locks its keys and votes. Votes
+never change, so the transaction is committed as soon as all ranges have voted for it, at the highest of their times.
+Any node can find the outcome by asking them (`decide`); there is no coordinator's log.
+
+Invariants  Every later version gets a time above `time`, except those of prepared parts, which get at least the time
+            of their vote. A prepared part contains all keys of its transaction in this range. The epoch of the range
+            that holds a key never decreases.
+Source      Aguilera et al. 2007 (Sinfonia); docs/decisions/0022-ranges-and-transactions.md.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from quorate.kernel import Codec, marks
+from quorate.protocols.transactions.messages import (
+    DONE,
+    END,
+    RETRY_WINDOW_US,
+    SECOND_US,
+    Absorb,
+    Batch,
+    Change,
+    Commit,
+    Forget,
+    Freeze,
+    Keys,
+    Prepare,
+    Query,
+    Resolve,
+    Split,
+    Thaw,
+    Vote,
+    born_at,
+)
+from quorate.protocols.transactions.versions import Versions
+
+
+class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A part that this range has voted for."""
+
+    time: int
+    part: Commit
+    everything: Keys
+
+
+class RangeState(msgspec.Struct, array_like=True):
+    """The replicated state of a range, without its keys."""
+
+    id: int
+    # The start of a range never changes.
+    start: bytes = b""
+    end: bytes = END
+    # Increases with every split and every attempt to merge.
+    epoch: int = 1
+    # The id of the next range; 0 for the last one.
+    right: int = 0
+    # See `Freeze`; 0: not frozen.
+    frozen_for: int = 0
+    time: int = 0
+    # A leader answers reads up to this time without a log entry, and the next leader starts above it.
+    ceiling: int = 0
+    # The history is complete from this time on.
+    floor: int = 0
+    # No version is newer.
+    written_at: int = 0
+    prepared: dict[bytes, Prepared] = {}
+    # Commit time and keys of committed transactions that may still be prepared in other ranges.
+    unsettled: dict[bytes, tuple[int, Keys]] = {}
+    # Second of birth → transaction → commit time, or 0 if it is aborted.
+    outcomes: dict[int, dict[bytes, int]] = {}
+    # The latest second whose outcomes were dropped.
+    forgotten_s: int = -1
+
+
+STATES: Final[Codec[RangeState]] = Codec(RangeState)
+
+
+def decide(votes: Sequence[Vote]) -> Vote:
+    """Return the outcome of a transaction from the votes of all its ranges, or from any that include an outcome.
+
+    If it is `forgotten`, prepared parts may be aborted: a commit is not forgotten while any part is prepared.
+    """
+    others = [vote for vote in votes if vote.kind != "prepared"]
+    if others:
+        return next((vote for vote in others if vote.kind != "forgotten"), others[0])
+    return Vote("committed", max(vote.time for vote in votes))
+
+
+class RangeMachine:
+    """Applies the log of one range."""
+
+    def __init__(self, state: RangeState, versions: Versions) -> None:
+        self.state = state
+        self.versions = versions
+        # The keys that prepared parts write, with the time of the vote.
+        self._locks: dict[bytes, int] = {}
+        self._index_locks()
+
+    def _index_locks(self) -> None:
+        self._locks = {key: one.time for one in self.state.prepared.values() for key in one.part.writes}
+
+    def serves(self, epoch: int) -> bool:
+        """Return whether the range accepts a request that was made for an epoch."""
+        return epoch == self.state.epoch and not self.state.frozen_for
+
+    # -- time --------
+
+    def begin_term(self) -> None:
+        """Handle a new leader. The old one may still answer reads up to the ceiling."""
+        self.state.time = max(self.state.time, self.state.ceiling)
+
+    def advance(self, batch: Batch) -> None:
+        """Apply the times of an entry, before its changes."""
+        state = self.state
+        if state.frozen_for:
+            return
+        state.time = max(state.time, batch.time)
+        state.ceiling = max(state.ceiling, batch.ceiling)
+        state.floor = max(state.floor, batch.floor)
+        while state.outcomes and (second := min(state.outcomes)) < (state.time - RETRY_WINDOW_US) // SECOND_US:
+            del state.outcomes[second]
+            state.forgotten_s = max(state.forgotten_s, second)
+
+    # -- transactions --------
+
+    def apply(self, epoch: int, change: Change) -> Vote | None:
+        """Apply a change other than a split or merge. Return None if it is refused and had no effect."""
+        state = self.state
+        if isinstance(change, Thaw) and change.left_epoch == state.frozen_for:
+            marks.hit("ranges: thawed")
+            state.frozen_for = 0
+        if not self.serves(epoch):
+            return None
+        match change:
+            case Prepare():
+                return self._known(change.part.id) or self._prepare(change)
+            case Query():
+                return self._known(change.id) or self._end(change.id, Vote("conflict"))
+            case Resolve():
+                self._resolve(change)
+            case Forget():
+                for transaction in change.ids:
+                    state.unsettled.pop(transaction, None)
+            case Freeze() if not state.prepared:
+                state.frozen_for = change.left_epoch
+        return DONE
+
+    def _known(self, transaction: bytes) -> Vote | None:
+        state, second = self.state, born_at(transaction) // SECOND_US
+        if transaction in state.prepared:
+            return Vote("prepared", state.prepared[transaction].time)
+        if transaction in state.unsettled:
+            return Vote("committed", state.unsettled[transaction][0])
+        time = state.outcomes.get(second, {}).get(transaction)
+        if time is not None:
+            return Vote("committed" if time else "conflict", time)
+        return Vote("forgotten") if second <= state.forgotten_s else None
+
+    def _end(self, transaction: bytes, outcome: Vote) -> Vote:
+        self.state.outcomes.setdefault(born_at(transaction) // SECOND_US, {})[transaction] = outcome.time
+        return outcome
+
+    def _prepare(self, prepare: Prepare) -> Vote:
+        state, part = self.state, prepare.part
+        key = prepare.claimed if prepare.claimed is not None else self._blocked(part)
+        objection = self.compare(part.compared, part.since) if key is None else Vote("conflict", key=key)
+        if objection is not None:
+            return self._end(part.id, objection)
+        state.time = max(state.time, part.since) + 1
+        if prepare.everything is None:
+            return self._write(part, state.time)
+        state.prepared[part.id] = Prepared(state.time, part, prepare.everything)
+        self._locks.update(dict.fromkeys(part.writes, state.time))
+        return Vote("prepared", state.time)
+
+    def _blocked(self, part: Commit) -> bytes | None:
+        """Return a key that a part writes and that a prepared part writes or has compared."""
+        for key in part.writes:
+            if key in self._locks or any(key in other.part.compared for other in self.state.prepared.values()):
+                return key
+        return None
+
+    def compare(self, keys: Keys, since: int) -> Vote | None:
+        """Return an objection unless the keys are certainly unchanged after a time."""
+        key = self.locked(keys, self.state.time)
+        if key is None and keys and since < self.state.written_at:
+            if since < self.state.floor:
+                return Vote("collected")
+            key = self.versions.changed(keys, since)
+        return None if key is None else Vote("conflict", key=key)
+
+    def locked(self, keys: Keys, at: int) -> bytes | None:
+        """Return one of the keys whose value at a time depends on the outcome of a prepared part."""
+        if keys.spans:
+            return next((key for key, time in self._locks.items() if time <= at and key in keys), None)
+        for key in keys.points:
+            if key in self._locks and self._locks[key] <= at:
+                return key
+        return None
+
+    def _resolve(self, resolve: Resolve) -> None:
+        state = self.state
+        prepared = state.prepared.pop(resolve.id, None)
+        if prepared is None:
+            return
+        for key in prepared.part.writes:
+            del self._locks[key]
+        if resolve.time:
+            state.time = max(state.time, resolve.time)
+            state.unsettled[resolve.id] = (resolve.time, prepared.everything)
+            self._write(prepared.part, resolve.time)
+        else:
+            self._end(resolve.id, Vote("conflict"))
+
+    def _write(self, part: Commit, time: int) -> Vote:
+        for key, value in part.writes.items():
+            self.versions.put(key, time, value)
+        self.state.written_at = max(self.state.written_at, time)
+        return self._end(part.id, Vote("committed", time))
+
+    # -- splits and merges --------
+
+    def split(self, split: Split) -> RangeState:
+        """Give up the keys from a key on, and return the state of their new range."""
+        state = self.state
+        assert state.start < split.key < state.end, "the key of a split was chosen in this epoch"
+        state.epoch += 1
+        child = msgspec.structs.replace(state, id=split.child, start=split.key)
+        child.outcomes = {second: dict(outcomes) for second, outcomes in state.outcomes.items()}
+        state.end, state.right = split.key, split.child
+        for half in (state, child):
+            parts = [(one, one.part.within(half.start, half.end)) for one in half.prepared.values()]
+            half.prepared = {part.id: Prepared(one.time, part, one.everything) for one, part in parts if part.keys}
+            half.unsettled = {id_: one for id_, one in half.unsettled.items() if one[1].within(half.start, half.end)}
+        self._index_locks()
+        marks.hit("ranges: split")
+        return child
+
+    def absorb(self, absorb: Absorb) -> RangeState | None:
+        """Take over the state of the right neighbour and return it; the caller stores its rows. None: given up."""
+        state, right = self.state, STATES.decode(absorb.state)
+        assert (right.id, right.frozen_for) == (state.right, state.epoch), "the neighbour is frozen for this epoch"
+        if absorb.rows is None or state.prepared:  # a prepared part would lack its keys in the neighbour
+            state.epoch += 1
+            return None
+        state.end, state.right, state.epoch = right.end, right.right, max(state.epoch, right.epoch) + 1
+        state.time = max(state.time, right.time, right.ceiling)
+        state.floor = max(state.floor, right.floor)
+        state.written_at = max(state.written_at, right.written_at)
+        state.forgotten_s = max(state.forgotten_s, right.forgotten_s)
+        state.unsettled.update(right.unsettled)
+        for second, outcomes in right.outcomes.items():
+            state.outcomes.setdefault(second, {}).update(outcomes)
+        marks.hit("ranges: merged")
+        return right

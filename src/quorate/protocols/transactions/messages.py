@@ -1,0 +1,263 @@
+"""Requests to a range and to a gateway, and their responses. Times are microseconds since 1970, by a hybrid clock."""
+
+from bisect import bisect_left
+from typing import Annotated, Final, Literal, TypeAlias
+
+import msgspec
+
+from quorate.kernel import Codec
+
+COMMAND: Final = b"QUORATE.RANGES"
+KEY_BYTES_MAX: Final = 480
+KEY_COUNT_MAX: Final = 10_000
+"""Keys and spans of one request, and so of a transaction that writes."""
+READ_BYTES_MAX: Final = 16 << 20
+END: Final = b"\xff" * (KEY_BYTES_MAX + 1)
+"""Sorts after every key."""
+STRING: Final = b"\0"
+"""The first byte of a stored string. Other Redis types start with another byte."""
+SECOND_US: Final = 1_000_000
+RETRY_WINDOW_US: Final = 30 * SECOND_US
+"""A commit that is repeated within this time gets its first outcome."""
+
+Time: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
+Key: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES_MAX)]
+Id: TypeAlias = Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
+Span: TypeAlias = tuple[bytes, bytes]
+"""The keys from the first one up to, but without, the second one."""
+Row: TypeAlias = tuple[bytes, int, bytes | None]
+"""Key, commit time and value of a version; None for a deletion."""
+
+
+def make_id(time: int, random_bits: int) -> bytes:
+    """Return the id of a transaction. Ids sort by age."""
+    return time.to_bytes(8) + random_bits.to_bytes(8)
+
+
+def born_at(transaction: bytes) -> int:
+    """Return the time in an id."""
+    return int.from_bytes(transaction[:8])
+
+
+class Tagged(msgspec.Struct, array_like=True, tag=True, gc=False):
+    """The base of all messages. They are not changed after they were sent."""
+
+
+class Keys(msgspec.Struct, array_like=True, gc=False):
+    """A set of keys: single ones, which are sorted, and spans."""
+
+    points: list[Key] = []
+    spans: list[Span] = []
+
+    def __len__(self) -> int:
+        return len(self.points) + len(self.spans)
+
+    def __contains__(self, key: bytes) -> bool:
+        at = bisect_left(self.points, key)
+        return self.points[at : at + 1] == [key] or any(start <= key < end for start, end in self.spans)
+
+    def within(self, start: bytes, end: bytes) -> "Keys":
+        """Return the keys between two bounds."""
+        points = self.points[bisect_left(self.points, start) : bisect_left(self.points, end)]
+        return Keys(points, [(max(a, start), min(b, end)) for a, b in self.spans if a < end and start < b])
+
+
+# -- from a client to a gateway, which cuts them by range --------
+
+
+class Get(Tagged):
+    """Read keys. Answered by `Rows`, with one row per key."""
+
+    keys: list[Key]
+    # 0: the gateway chooses the time, at most `staleness_us` ago.
+    at: Time = 0
+    staleness_us: Time = 0
+    # Choose a time after all commits of these keys that were acknowledged before.
+    is_latest: bool = False
+
+
+class Scan(Tagged):
+    """Read one page of a span. Answered by `Rows`."""
+
+    start: bytes
+    end: bytes
+    at: Time
+    limit: Annotated[int, msgspec.Meta(ge=1, le=KEY_COUNT_MAX)]
+    # If set, return all versions after this time; for the key `start`, only those after `resume_after`.
+    since: Time | None = None
+    resume_after: Time = 0
+
+
+class Check(Tagged):
+    """Check that keys have not changed after a time. Answered by `Vote`."""
+
+    keys: Keys
+    since: Time
+
+
+class Claim(Tagged):
+    """Take or release advisory locks. Answered by `Vote`."""
+
+    owner: Id
+    keys: list[Key]
+    is_release: bool = False
+
+
+class Commit(Tagged):
+    """Write atomically if the compared keys have not changed after a time. Answered by `Vote`."""
+
+    id: Id
+    since: Time
+    compared: Keys
+    writes: dict[Key, bytes | None]
+    # The owner of advisory locks, which is the same in all attempts.
+    owner: bytes = b""
+
+    @property
+    def keys(self) -> Keys:
+        """All keys that it compares or writes."""
+        return Keys(sorted({*self.compared.points, *self.writes}), self.compared.spans)
+
+    def within(self, start: bytes, end: bytes) -> "Commit":
+        """Return the part between two bounds."""
+        writes = {key: value for key, value in self.writes.items() if start <= key < end}
+        return Commit(self.id, self.since, self.compared.within(start, end), writes, self.owner)
+
+
+class Describe(Tagged):
+    """Ask for the settings of the keyspace. Answered by `Description`."""
+
+    with_ranges: bool = False
+
+
+# -- commands in the log of a range --------
+
+
+class Prepare(Tagged):
+    """Vote on the part of a transaction that is in this range."""
+
+    part: Commit
+    # The keys of all parts, so that any node can finish the transaction. None: this is the only part.
+    everything: Keys | None
+    # A key on which another transaction has an advisory lock; set by the leader.
+    claimed: bytes | None = None
+
+
+class Query(Tagged):
+    """Return the vote on a transaction. If there is none, vote against it."""
+
+    id: bytes
+
+
+class Resolve(Tagged):
+    """Commit a prepared part at a time, or abort it if the time is 0."""
+
+    id: bytes
+    time: int
+
+
+class Forget(Tagged):
+    """Report that all parts of these transactions are resolved."""
+
+    ids: list[bytes]
+
+
+class Split(Tagged):
+    """Give the keys from `key` on to a new range."""
+
+    key: bytes
+    child: int
+
+
+class Freeze(Tagged):
+    """Refuse all requests, so that the left neighbour can absorb this range while it has a given epoch."""
+
+    left_epoch: int
+
+
+class Thaw(Tagged):
+    """Undo a `Freeze`, because the left neighbour has left that epoch without absorbing this range."""
+
+    left_epoch: int
+
+
+class Absorb(Tagged):
+    """Take over the frozen right neighbour, or give up the merge. Both end the epoch."""
+
+    # Its encoded `RangeState`, and its stored rows; None gives up.
+    state: bytes
+    rows: list[tuple[bytes, bytes]] | None
+
+
+Change: TypeAlias = Prepare | Query | Resolve | Forget | Split | Freeze | Thaw | Absorb
+
+
+class Batch(msgspec.Struct, array_like=True, gc=False):
+    """One log entry of a range. See `RangeState` for the times."""
+
+    time: int
+    ceiling: int
+    floor: int
+    # Each with the epoch for which it was made.
+    changes: list[tuple[int, Change]]
+
+
+# -- responses --------
+
+
+class Vote(Tagged):
+    """What a range knows about a transaction.
+
+    `conflict` and `collected` (it read before the start of the history) both mean that it is aborted. `forgotten` means
+    that it is too old to be prepared, and that any earlier outcome is no longer known.
+    """
+
+    kind: Literal["prepared", "committed", "conflict", "collected", "forgotten"]
+    time: int = 0
+    # The key of a conflict, if it is known.
+    key: bytes | None = None
+
+
+DONE: Final = Vote("committed")
+"""The response to a request that succeeded and has no result."""
+
+
+class Rows(Tagged):
+    """The result of a read at a time."""
+
+    at: int
+    rows: list[Row]
+    # `start` and `resume_after` of the next page of a scan.
+    resume: tuple[bytes, int] = (END, 0)
+
+
+class RangeInfo(msgspec.Struct, frozen=True):
+    """A range, as its leader last reported it."""
+
+    start: bytes
+    # The first key after it; None for the last range.
+    end: bytes | None
+    nodes: tuple[int, ...]
+    leader: int | None
+    # Approximate size of its keys and current values.
+    size_bytes: int
+    requests_per_s: int
+    # Nodes that are receiving a copy.
+    moving_to: tuple[int, ...]
+    # A key that gets most requests of an overloaded range, so that a split would not help.
+    hot_key: bytes | None
+
+
+class Description(Tagged):
+    """The default isolation level of a keyspace, and its ranges in order."""
+
+    isolation: str
+    ranges: list[RangeInfo]
+
+
+Request: TypeAlias = Get | Scan | Check | Claim | Commit | Describe
+Response: TypeAlias = Rows | Vote | Description
+# Both start with the latest time that the sender has seen.
+REQUESTS: Final[Codec[tuple[int, Request]]] = Codec(tuple[Time, Request])
+RESPONSES: Final[Codec[tuple[int, Response]]] = Codec(tuple[int, Response])
+BATCHES: Final[Codec[Batch]] = Codec(Batch)

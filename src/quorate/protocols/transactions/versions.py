@@ -1,0 +1,154 @@
+"""Versions: the values of keys and their history, as rows of a table.
+
+    prefix "k" key                            → commit time, value      the newest version
+    prefix "h" escaped key, time of the next  → commit time, value      an older version
+
+A deletion has no value; stored values are never empty. Both halves of a split keep the prefix, so no row moves. A
+snapshot arrives under a new prefix. Each replica collects old versions on its own: this changes no response, because
+requests before the floor of the history are refused.
+"""
+
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+from typing import Final, Protocol
+
+from quorate.protocols.transactions.messages import READ_BYTES_MAX, Keys, Row, Rows, Scan, Span
+
+_PAGE_BYTES: Final = 1 << 20
+_PAGE_KEY_COUNT: Final = 5_000
+_SWEEP_ROW_COUNT: Final = 500
+
+
+Pair = tuple[bytes, bytes]
+
+
+class Table(Protocol):
+    """An ordered map, such as `storage.Table`."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key."""
+
+    def put(self, key: bytes, value: bytes | None) -> None:
+        """Set a key, or remove it."""
+
+    def scan(self, start: bytes, end: bytes) -> Iterator[Pair]:
+        """Yield the pairs of a span in order."""
+
+    def view(self, start: bytes, end: bytes) -> Iterator[Pair]:
+        """Like `scan`, but later changes are allowed and not seen."""
+
+
+class Versions:
+    """The keys under one prefix of a table."""
+
+    def __init__(self, table: Table, prefix: bytes) -> None:
+        self.table = table
+        self.prefix = prefix
+        self._newest = prefix + b"k"
+
+    def _older(self, key: bytes) -> bytes:
+        return self.prefix + b"h" + key.replace(b"\0", b"\0\1") + b"\0\0"
+
+    def put(self, key: bytes, time: int, value: bytes | None) -> None:
+        """Add the newest version of a key."""
+        stamp, old = time.to_bytes(8), self.table.get(self._newest + key)
+        if old is not None:
+            assert old[:8] < stamp, "the times of the versions of a key increase"
+            self.table.put(self._older(key) + stamp, old)
+        self.table.put(self._newest + key, stamp + (value or b""))
+
+    def lookup(self, keys: list[bytes], at: int, floor: int) -> Rows:
+        """Return the versions of keys at a time, until they exceed `READ_BYTES_MAX`.
+
+        A key without a version gets the floor as its time, because it may have been deleted until then.
+        """
+        rows, size_bytes = [], 0
+        for key in keys:
+            newest = self.table.get(self._newest + key)
+            rows.append((self._at(_row(key, newest), at) if newest else None) or (key, floor, None))
+            size_bytes += len(rows[-1][2] or b"")
+            if size_bytes > READ_BYTES_MAX:
+                break
+        return Rows(at, rows)
+
+    def _at(self, newest: Row, at: int) -> Row | None:
+        row = newest if newest[1] <= at else next(self._history(newest, at))
+        return row if row[1] <= at else None
+
+    def _history(self, newest: Row, since: int) -> Iterator[Row]:
+        """Yield the versions of a key that were not yet replaced at a time, oldest first."""
+        older = self._older(newest[0])
+        for _name, data in self.table.scan(older + (since + 1).to_bytes(8), older + b"\xff"):
+            yield _row(newest[0], data)
+        yield newest
+
+    def _rows(self, start: bytes, end: bytes) -> Iterator[Row]:
+        skip = len(self._newest)
+        return (_row(name[skip:], data) for name, data in self.table.scan(self._newest + start, self._newest + end))
+
+    def page(self, scan: Scan) -> Rows:
+        """Return the first rows of a scan."""
+        rows: list[Row] = []
+        size_bytes = 0
+        for count, newest in enumerate(self._rows(scan.start, scan.end)):
+            if count == _PAGE_KEY_COUNT:
+                return Rows(scan.at, rows, (newest[0], 0))
+            for row in self._selected(newest, scan):
+                rows.append(row)
+                size_bytes += len(row[0]) + len(row[2] or b"")
+                if len(rows) == scan.limit or size_bytes > _PAGE_BYTES:
+                    return Rows(scan.at, rows, (row[0] + b"\0", 0) if scan.since is None else row[:2])
+        return Rows(scan.at, rows, (scan.end, 0))
+
+    def _selected(self, newest: Row, scan: Scan) -> Iterable[Row]:
+        if scan.since is None:
+            row = self._at(newest, scan.at)
+            return () if row is None or row[2] is None else (row,)
+        since = max(scan.since, scan.resume_after) if newest[0] == scan.start else scan.since
+        return (row for row in self._history(newest, since) if since < row[1] <= scan.at) if newest[1] > since else ()
+
+    def changed(self, keys: Keys, since: int) -> bytes | None:
+        """Return one of the keys that was written or deleted after a time. Complexity: O(keys in the spans)."""
+        stamp = since.to_bytes(8)
+        for key in keys.points:
+            if (self.table.get(self._newest + key) or b"")[:8] > stamp:
+                return key
+        return next((key for span in keys.spans for key, time, _value in self._rows(*span) if time > since), None)
+
+    # -- whole ranges --------
+
+    def extents(self, start: bytes, end: bytes) -> list[Span]:
+        """Return the spans of the table that hold the keys between two bounds: older versions, then the newest."""
+        return [(self._older(start), self._older(end)), (self._newest + start, self._newest + end)]
+
+    def export(self, start: bytes, end: bytes) -> Iterator[Pair]:
+        """Return the stored rows between two bounds as they are now, for `load`."""
+        views = [self.table.view(*extent) for extent in self.extents(start, end)]
+        return ((name[len(self.prefix) :], data) for name, data in chain(*views))
+
+    def load(self, rows: Iterable[Pair]) -> None:
+        """Store exported rows."""
+        for name, data in rows:
+            self.table.put(self.prefix + name, data)
+
+    def sweep(self, start: bytes, end: bytes, floor: int) -> Iterator[list[tuple[bytes, int]]]:
+        """Remove the versions that no read from `floor` on needs, in steps between which the table may change.
+
+        Each step yields the existing keys that it passed, with their sizes in bytes.
+        """
+        stamp = floor.to_bytes(8)
+        for is_newest, (first, last) in enumerate(self.extents(start, end)):
+            cursor = first
+            while pairs := list(islice(self.table.scan(cursor, last), _SWEEP_ROW_COUNT)):
+                cursor = pairs[-1][0] + b"\0"
+                sizes = []
+                for name, data in pairs:
+                    if is_newest and len(data) > len(stamp):
+                        sizes.append((name[len(self._newest) :], len(name) + len(data)))
+                    elif (data if is_newest else name[-8:]) <= stamp:
+                        self.table.put(name, None)
+                yield sizes
+
+
+def _row(key: bytes, data: bytes) -> Row:
+    return key, int.from_bytes(data[:8]), data[8:] or None

@@ -1,0 +1,52 @@
+"""Claims: advisory locks in the memory of a leader. Losing them causes retries, never a wrong result.
+
+An older transaction takes a key from a younger one, and a younger one waits, so there are no deadlocks.
+
+Source      Rosenkrantz, Stearns & Lewis 1978 (wound-wait).
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from quorate.kernel import seconds
+from quorate.protocols.transactions import DONE, Claim, Vote
+
+_LEASE: Final = seconds(2)
+_KEY_COUNT_MAX: Final = 100_000
+
+
+class Claims:
+    """The advisory locks of one range."""
+
+    def __init__(self) -> None:
+        # Key → owner, and the end of its lease.
+        self._held: dict[bytes, tuple[bytes, int]] = {}
+
+    def take(self, claim: Claim, now: int) -> Vote:
+        """Take, renew or release all keys of a claim, or return the key that it must wait for."""
+        if claim.is_release:
+            self.release(claim.owner, claim.keys)
+            return DONE
+        for key in claim.keys:
+            if key in self._held and self._held[key][0] < claim.owner:
+                return Vote("conflict", key=key)
+        if len(self._held) < _KEY_COUNT_MAX:
+            self._held.update(dict.fromkeys(claim.keys, (claim.owner, now + _LEASE)))
+        return DONE
+
+    def release(self, owner: bytes, keys: Iterable[bytes]) -> None:
+        """Release those of the keys that an owner holds."""
+        for key in keys:
+            if key in self._held and self._held[key][0] == owner:
+                del self._held[key]
+
+    def against(self, owner: bytes, keys: Iterable[bytes]) -> bytes | None:
+        """Return one of the keys that another owner holds."""
+        return next((key for key in keys if key in self._held and self._held[key][0] != owner), None)
+
+    def expire(self, now: int) -> None:
+        """Release the keys whose lease has ended."""
+        self._held = {key: held for key, held in self._held.items() if now < held[1]}
+
+    def __bool__(self) -> bool:
+        return bool(self._held)

@@ -1,0 +1,187 @@
+"""Clients: validates the requests of Python and Redis clients, and runs them on the gateway.
+
+The Redis commands of one connection run in order. Those that arrive together form one transaction.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Hashable, Sequence
+from itertools import count
+from typing import Final
+
+from quorate.kernel import Malformed
+from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Refused, TimedOut, TooLarge
+from quorate.protocols.transactions import (
+    COMMAND,
+    DONE,
+    END,
+    KEY_COUNT_MAX,
+    REQUESTS,
+    RESPONSES,
+    SECOND_US,
+    STRING,
+    Check,
+    Claim,
+    Commit,
+    Get,
+    Keys,
+    Request,
+    Rows,
+    Scan,
+    born_at,
+    make_id,
+)
+from quorate.server.ranges.gateway import Gateway
+from quorate.server.ranges.host import Shared
+from quorate.store import ARGUMENT_BYTES_MAX, Caller, Reply, ReplyError, range_calls
+
+_DRIFT_US_MAX: Final = 60 * SECOND_US
+"""A client cannot advance the clock of a node by more."""
+_BATCH_KEY_COUNT: Final = 256
+_STOPPED: Final = ReplyError("STOPPED", "the node stopped while the request was in flight; it may have been executed")
+
+
+class Clients:
+    """The requests of clients to one keyspace on this node. Each has a caller of its own; see `Sequencer`."""
+
+    def __init__(self, shared: Shared, gateway: Gateway, name: str) -> None:
+        self._shared = shared
+        self._gateway = gateway
+        self._name = name
+        self._prefix = shared.keyspace.prefix.encode()
+        self._pending: dict[Caller, None] = {}
+        self._answered: list[Caller] = []
+        self._queues: dict[Hashable, deque[tuple[range_calls.Call, Caller]]] = {}
+        self._is_stopped = False
+
+    def execute(self, args: list[bytes], caller: Caller, connection: Hashable) -> None:
+        """Begin a request."""
+        self._pending[caller] = None
+        if self._is_stopped:
+            self._answer(caller, ReplyError("UNREACHABLE", "the node has stopped; the request was not executed"))
+        elif len(self._pending) > self._shared.keyspace.replication.pending_count_max:
+            self._answer(caller, ReplyError("OVERLOADED", "too many requests are pending; this one was not executed"))
+        elif args[0] == COMMAND:
+            self._shared.spawn(self._run_request(args[2], caller))
+        elif isinstance(call := range_calls.parse_call(args, self._name, self._prefix), ReplyError):
+            self._answer(caller, call)
+        elif connection in self._queues:
+            self._queues[connection].append((call, caller))
+        else:
+            self._queues[connection] = deque([(call, caller)])
+            self._shared.spawn(self._run_queue(connection))
+
+    def _answer(self, caller: Caller, reply: Reply) -> None:
+        del self._pending[caller]
+        caller.complete(reply)
+        self._answered.append(caller)
+        self._shared.context.turn.ask()
+
+    def flush(self) -> None:
+        """Send the replies of this turn."""
+        answered, self._answered = self._answered, []
+        for caller in answered:
+            caller.flush()
+
+    def stop(self) -> None:
+        """Fail all pending requests, whose tasks are cancelled."""
+        self._is_stopped = True
+        for caller in list(self._pending):
+            self._answer(caller, _STOPPED)
+        self.flush()
+
+    # -- Python clients --------
+
+    async def _run_request(self, body: bytes, caller: Caller) -> None:
+        clock = self._gateway.clock
+        try:
+            seen, request = REQUESTS.decode(body)
+            now = clock.now()
+            if now < seen < now + _DRIFT_US_MAX:
+                clock.observe(now := seen)
+            _validate(request, now)
+            response = await self._gateway.run(request)
+        except (OperationError, Malformed) as cause:
+            self._answer(caller, ReplyError(cause.code, str(cause)))
+        else:
+            self._answer(caller, RESPONSES.encode((clock.now(), response)))
+
+    # -- Redis clients --------
+
+    async def _run_queue(self, connection: Hashable) -> None:
+        queue = self._queues[connection]
+        while queue:
+            batch = [queue.popleft()]
+            key_count = len(batch[0][0].keys)
+            while queue and (key_count := key_count + len(queue[0][0].keys)) <= _BATCH_KEY_COUNT:
+                if queue[0][0].is_watch:  # it needs the commit time of the earlier commands
+                    break
+                batch.append(queue.popleft())
+            for (_call, caller), reply in zip(batch, await self._replies([call for call, _ in batch]), strict=True):
+                self._answer(caller, reply)
+        del self._queues[connection]
+
+    async def _replies(self, calls: Sequence[range_calls.Call]) -> list[Reply]:
+        try:
+            return await self._transact(calls)
+        except OperationError as cause:
+            if isinstance(cause, (TooLarge, HistoryCollected)) and len(calls) > 1:
+                return [reply for call in calls for reply in await self._replies([call])]
+            return [ReplyError(cause.code, str(cause)) for _call in calls]
+
+    async def _transact(self, calls: Sequence[range_calls.Call]) -> list[Reply]:
+        """Run calls as one strictly serializable transaction, again after each conflict."""
+        gateway, rng = self._gateway, self._shared.context.env.rng
+        keys = sorted({key for call in calls for key in call.keys})
+        owner = make_id(gateway.clock.now(), rng.getrandbits(64))
+        deadline = self._shared.now() + self._shared.context.config.request_timeout
+        for attempt in count():
+            if not attempt or await gateway.claim(Claim(owner, keys)) == DONE:
+                read = await gateway.get(Get(keys, is_latest=True)) if keys else Rows(0, [])
+                replies, writes = range_calls.run_calls(calls, read, self._prefix, 1 + rng.getrandbits(60))
+                if not writes and attempt:
+                    await gateway.claim(Claim(owner, keys, is_release=True))
+                if not writes or await self._maybe_commit(Keys(keys), read.at, writes, owner):
+                    return replies
+            if self._shared.now() > deadline:
+                break
+            await asyncio.sleep(rng.random() * min(1 + attempt, 16) / 1_000)
+        raise Conflict("other clients kept changing the keys of this request; it was not executed")
+
+    async def _maybe_commit(self, keys: Keys, since: int, writes: dict[bytes, bytes | None], owner: bytes) -> bool:
+        size_bytes = sum(len(value or b"") for value in writes.values())
+        if size_bytes > ARGUMENT_BYTES_MAX:
+            raise TooLarge(
+                f"the values that a request changes may have {ARGUMENT_BYTES_MAX:,} bytes, got {size_bytes:,}"
+            )
+        transaction = make_id(self._gateway.clock.now(), self._shared.context.env.rng.getrandbits(64))
+        outcome = await self._gateway.commit(Commit(transaction, since, keys, writes, owner))
+        if outcome.kind == "forgotten":
+            raise TimedOut("the outcome of the request is no longer known; it may have been executed")
+        return outcome.kind == "committed"
+
+
+def _validate(request: Request, now: int) -> None:
+    """Raise Refused for a request that could break an invariant of a range."""
+    match request:
+        case Get():
+            keys, time = Keys(request.keys), request.at
+        case Scan():
+            keys, time = Keys(spans=[(request.start, request.end)]), request.at
+        case Check(keys, time):
+            pass
+        case Claim():
+            keys, time = Keys(request.keys), 0
+        case Commit():
+            keys, time = request.compared, max(request.since, born_at(request.id) - _DRIFT_US_MAX)
+            values = request.writes.values()
+            if not 0 < len(values) <= KEY_COUNT_MAX or any(one is not None and one[:1] != STRING for one in values):
+                raise Refused(f"a transaction must write 1 to {KEY_COUNT_MAX:,} strings")
+        case _:
+            return
+    is_ordered = keys.points == sorted(keys.points) and all(start < end <= END for start, end in keys.spans)
+    is_short = all(len(bound) <= len(END) for span in keys.spans for bound in span)
+    if not (is_ordered and is_short) or len(keys) > KEY_COUNT_MAX or not (keys or isinstance(request, Commit)):
+        raise Refused(f"a request must have 1 to {KEY_COUNT_MAX:,} sorted keys or spans")
+    if time > now + SECOND_US:
+        raise Refused(f"the time of the request is {(time - now) / SECOND_US:,.1f} s in the future; nothing was done")

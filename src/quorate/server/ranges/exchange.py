@@ -1,0 +1,185 @@
+"""Exchange: the messages of all ranges of a keyspace between nodes, in one frame per peer and turn, and their clock."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+import msgspec
+
+from quorate.env import Clock
+from quorate.kernel import Codec, GroupId, NodeId
+from quorate.protocols.ordering import SnapshotMarker
+from quorate.protocols.raft import RaftMessage
+from quorate.protocols.transactions import Change, Check, Claim, Get, Rows, Scan, Tagged, Vote
+from quorate.replication import Kind
+from quorate.server.part import PartContext
+from quorate.server.ranges.directory import Report
+
+_FRAME_BYTES: Final = 1 << 20
+
+
+class Piece(Tagged):
+    """A part of a snapshot. The last one has the encoded `RangeState`."""
+
+    transfer: bytes
+    ordinal: int
+    marker: SnapshotMarker
+    rows: list[tuple[bytes, bytes]]
+    state: bytes | None
+
+
+Question: TypeAlias = Get | Scan | Check | Claim | Change | Piece
+Result: TypeAlias = Rows | Vote | Report | None
+"""A report or None means: ask again, perhaps another node. The request may have had its effect."""
+Respond: TypeAlias = Callable[[Result], None]
+
+
+class Ask(Tagged):
+    """A request for an epoch of a range. All requests are idempotent."""
+
+    # 0: no answer is needed.
+    token: int
+    epoch: int
+    question: Question
+
+
+class Answer(Tagged):
+    """The response to `Ask`."""
+
+    token: int
+    result: Result
+
+
+class Sleep(Tagged):
+    """The leader stops its heartbeats, because all entries up to its last one are committed."""
+
+    term: int
+    index: int
+
+
+class Missing(Tagged):
+    """The sender got a Raft message, but has no copy of the range."""
+
+
+class Move(Tagged):
+    """The balancer asks the leader to change the voters if they are still `before`, or to transfer leadership."""
+
+    before: tuple[NodeId, ...]
+    voters: tuple[NodeId, ...]
+    leader: NodeId | None = None
+
+
+Note: TypeAlias = RaftMessage | Ask | Answer | Report | Sleep | Missing | Move
+# The time of the sender, and notes with the ids of their ranges.
+_FRAMES: Final[Codec[tuple[int, list[tuple[int, Note]]]]] = Codec(tuple[int, list[tuple[int, Note]]])
+
+
+class RangeClock:
+    """A hybrid clock in microseconds: never behind the wall clock, or any time that it has seen.
+
+    While it is ahead of the wall clock it runs at 7/8 of the normal rate. So it returns to the wall clock, and history
+    is still collected after a clock has jumped far ahead. Safety does not depend on it surviving a restart.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._latest = 0
+        self._offset = -self._elapsed()
+
+    def _elapsed(self) -> int:
+        return self._clock.now() * 7 // 8_000
+
+    def wall(self) -> int:
+        """Return the time of the wall clock."""
+        return self._clock.wall_ns() // 1_000
+
+    def now(self) -> int:
+        """Return the time; it never decreases."""
+        self.observe(self.wall())
+        self._latest = self._offset + self._elapsed()
+        return self._latest
+
+    def observe(self, time: int) -> None:
+        """Advance the clock to at least a time."""
+        if time > self._latest:
+            self._offset = max(self._offset, time - self._elapsed())
+
+
+class Exchange:
+    """Sends notes to nodes, including this one, best effort; matches answers to requests."""
+
+    def __init__(self, context: PartContext, group: GroupId, deliver: Callable[[NodeId, int, Note], None]) -> None:
+        self.clock = RangeClock(context.env.clock)
+        self._context = context
+        self._node = context.env.node
+        self._prefix = group.to_bytes(4)
+        self._deliver = deliver
+        self._outgoing: dict[NodeId, list[msgspec.Raw]] = {}
+        self._outgoing_bytes = 0
+        # Random, so that answers from before a restart do not match.
+        self._token = context.env.rng.getrandbits(62)
+        # Token → node, deadline and result of the requests in flight.
+        self._asked: dict[int, tuple[NodeId, int, asyncio.Future[Result]]] = {}
+
+    def is_up(self, node: NodeId) -> bool:
+        """Return whether a node is reachable."""
+        return node == self._node or self._context.links.is_up(node)
+
+    def send(self, to: NodeId, range_id: int, note: Note) -> None:
+        """Send a note at the end of the turn; to this node, at once."""
+        if to == self._node:
+            self._take(to, range_id, note)
+            return
+        data = _FRAMES.encode((range_id, note))
+        self._outgoing.setdefault(to, []).append(msgspec.Raw(data))
+        self._outgoing_bytes += len(data)
+        if self._outgoing_bytes > _FRAME_BYTES:
+            self.flush()
+        self._context.turn.ask()
+
+    def broadcast(self, report: Report) -> None:
+        """Send a report to all reachable nodes."""
+        for node in (*self._context.links.peer_directories(), self._node):
+            self.send(node, report.id, report)
+
+    def ask(self, to: NodeId, range_id: int, epoch: int, question: Question, timeout: int) -> asyncio.Future[Result]:
+        """Send a request. Its result is None after the timeout (ns), or if the link breaks."""
+        future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        if self.is_up(to):
+            self._token += 1
+            self._asked[self._token] = (to, self._context.env.clock.now() + timeout, future)
+            self.send(to, range_id, Ask(self._token, epoch, question))
+        else:
+            future.set_result(None)
+        return future
+
+    def answer(self, to: NodeId, token: int, result: Result) -> None:
+        """Respond to a request."""
+        if token:
+            self.send(to, 0, Answer(token, result))
+
+    def flush(self) -> None:
+        """Pass the notes of this turn to the links."""
+        for node, notes in self._outgoing.items():
+            self._context.links.send(node, Kind.MESSAGE, self._prefix + _FRAMES.encode((self.clock.now(), notes)))
+        self._outgoing, self._outgoing_bytes = {}, 0
+
+    def receive(self, sender: NodeId, payload: bytes) -> None:
+        """Handle a frame. Raise Malformed, which closes the link."""
+        time, notes = _FRAMES.decode(payload)
+        self.clock.observe(time)
+        for range_id, note in notes:
+            self._take(sender, range_id, note)
+
+    def _take(self, sender: NodeId, range_id: int, note: Note) -> None:
+        if not isinstance(note, Answer):
+            self._deliver(sender, range_id, note)
+        elif (asked := self._asked.pop(note.token, None)) and not asked[2].done():
+            asked[2].set_result(note.result)
+
+    def expire(self, lost: NodeId | None = None) -> None:
+        """End the requests whose time is over, and those to a node whose link broke."""
+        now = self._context.env.clock.now()
+        for token, (node, deadline, _future) in list(self._asked.items()):
+            if node == lost or now > deadline:
+                self._take(node, 0, Answer(token, None))

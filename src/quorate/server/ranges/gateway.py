@@ -1,0 +1,222 @@
+"""Gateway: cuts the requests of clients by range, and coordinates commits. Every node is one, and stores nothing."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.kernel import NodeId, marks
+from quorate.kernel.errors import DiskFull, HistoryCollected, TimedOut, TooLarge, Unreachable
+from quorate.protocols.transactions import (
+    DONE,
+    READ_BYTES_MAX,
+    Check,
+    Claim,
+    Commit,
+    Description,
+    Forget,
+    Get,
+    Keys,
+    Prepare,
+    Query,
+    Request,
+    Resolve,
+    Response,
+    Rows,
+    Scan,
+    Vote,
+    decide,
+)
+from quorate.server.ranges.directory import Report
+from quorate.server.ranges.exchange import Ask, Question, Result
+from quorate.server.ranges.host import Shared
+from quorate.server.ranges.replica import RangeReplica
+from quorate.server.space import MAJORITY_SHORT
+
+_DELAY_S_MIN: Final = 0.002
+_DELAY_S_MAX: Final = 0.1
+
+
+class Gateway:
+    """Runs requests over any ranges. Only `commit` raises indefinite errors."""
+
+    def __init__(self, shared: Shared, replicas: Mapping[int, RangeReplica]) -> None:
+        self.clock = shared.exchange.clock
+        self.counts = {"commits": 0, "aborts": 0, "recoveries": 0}
+        self._shared = shared
+        self._replicas = replicas
+        self._recovering: dict[bytes, None] = {}
+        # Transactions that are resolved everywhere, by the start of a range that does not know it yet.
+        self._settled: dict[bytes, list[bytes]] = {}
+
+    async def run(self, request: Request) -> Response:
+        """Run a valid request."""
+        match request:
+            case Get():
+                return await self.get(request)
+            case Commit():
+                return await self.commit(request)
+            case Scan():
+                return await self.scan(request)
+            case Check(keys, since):
+                return await self._agree(keys, lambda to: Check(keys.within(to.start, to.end), since))
+            case Claim():
+                return await self.claim(request)
+        directory = self._shared.directory
+        if request.with_ranges:
+            await self._shared.context.until(lambda: bool(directory.complete()), "some ranges have no reachable node")
+        ranges = [report.to_info() for report in directory.reports] if request.with_ranges else []
+        return Description(self._shared.keyspace.isolation or "serializable", ranges)
+
+    # -- routing --------
+
+    async def _scatter(self, keys: Keys, make: Callable[[Report], Question]) -> list[Any]:
+        """Ask all ranges of some keys in parallel until each has answered, or one reports a conflict."""
+        shared, delay_s = self._shared, _DELAY_S_MIN
+        deadline = shared.now() + shared.context.config.request_timeout
+        results: dict[tuple[int, int], Rows | Vote] = {}
+        while True:
+            reports = shared.directory.cover(keys)
+            asked = [(to, self._ask(to, make(to))) for to in reports or () if (to.id, to.epoch) not in results]
+            is_complete = reports is not None
+            for to, future in asked:
+                result = await future
+                if result is None or isinstance(result, Report):
+                    is_complete = False
+                    self._redirect(to, result)
+                elif isinstance(result, Vote) and result.kind == "conflict":
+                    return [result]
+                else:
+                    results[to.id, to.epoch] = result
+            if is_complete:
+                return [results[to.id, to.epoch] for to in reports or ()]
+            if shared.now() > deadline:
+                raise Unreachable("a range has no reachable leader, or a key stayed locked; nothing was changed")
+            await asyncio.sleep(delay_s)
+            delay_s = min(1.5 * delay_s, _DELAY_S_MAX)
+
+    def _ask(self, to: Report, question: Question) -> asyncio.Future[Result]:
+        shared, local = self._shared, self._replicas.get(to.id)
+        is_local = (
+            local and isinstance(question, (Get, Scan)) and local.machine.serves(to.epoch) and local.can_read(question)
+        )
+        node = shared.context.env.node if is_local else self._leader(to)
+        return shared.exchange.ask(node, to.id, to.epoch, question, 3 * shared.election_timeout)
+
+    def _leader(self, report: Report) -> NodeId:
+        return report.leader or self._shared.context.env.rng.choice(report.applied.configuration.members)
+
+    def _redirect(self, asked: Report, answer: Report | None) -> None:
+        asked.leader = None if answer is None else answer.leader
+        if answer is not None:
+            self._shared.directory.learn(answer)
+
+    def tell(self, to: Report, question: Question) -> None:
+        """Send a request once, and ignore its result."""
+        self._shared.exchange.send(self._leader(to), to.id, Ask(0, to.epoch, question))
+
+    async def _agree(self, keys: Keys, make: Callable[[Report], Question]) -> Vote:
+        return next((vote for vote in await self._scatter(keys, make) if vote != DONE), DONE)
+
+    # -- reads --------
+
+    async def get(self, get: Get) -> Rows:
+        """Read sorted keys at one time."""
+        keys = Keys(get.keys)
+        at = 0 if get.is_latest else get.at or self._recent(keys, get.staleness_us)
+        pages = await self._read(keys, lambda to: Get(keys.within(to.start, to.end).points, at))
+        if not at and len(pages) > 1:
+            return await self.get(Get(get.keys, max(page.at for page in pages)))
+        rows = [row for page in pages for row in page.rows]
+        if sum([len(row[2] or b"") for row in rows]) > READ_BYTES_MAX:
+            raise TooLarge(f"the values of one read may have at most {READ_BYTES_MAX:,} bytes; read fewer keys at once")
+        return Rows(pages[0].at, rows)
+
+    def _recent(self, keys: Keys, staleness_us: int) -> int:
+        """Return the latest time at which the copies on this node can be read if it is recent enough, or else now."""
+        now = self.clock.now()
+        if not staleness_us:
+            return now
+        local = [self._replicas[to.id] for to in self._shared.directory.cover(keys) or () if to.id in self._replicas]
+        times = [one.state.time for one in local] + [p.time - 1 for one in local for p in one.state.prepared.values()]
+        time = min(times, default=now)
+        return time if time > max(0, now - staleness_us) else now
+
+    async def scan(self, scan: Scan) -> Rows:
+        """Read one page, from the range of the first key."""
+        at = scan.at or self.clock.now()
+        return (await self._read(Keys([scan.start]), lambda to: replace(scan, end=min(scan.end, to.end), at=at)))[0]
+
+    async def _read(self, keys: Keys, make: Callable[[Report], Question]) -> list[Rows]:
+        pages = await self._scatter(keys, make)
+        if Vote in map(type, pages):
+            raise HistoryCollected(
+                f"the time of this read is more than history_s = {self._shared.keyspace.history_s} seconds ago; "
+                "read at a later time, use shorter transactions, or raise history_s"
+            )
+        return pages
+
+    # -- transactions --------
+
+    async def claim(self, claim: Claim) -> Vote:
+        """Take or release advisory locks, without waiting for their owners."""
+        keys = Keys(claim.keys)
+        return await self._agree(keys, lambda to: replace(claim, keys=keys.within(to.start, to.end).points))
+
+    async def commit(self, commit: Commit) -> Vote:
+        """Return the outcome of a transaction after one round of consensus. It may be repeated on any node."""
+        keys = commit.keys
+        self._check_space(commit, keys)
+        is_cut = False
+
+        def prepare(to: Report) -> Prepare:
+            nonlocal is_cut
+            if keys.within(to.start, to.end) == keys:
+                return Prepare(commit, None)
+            is_cut = True
+            return Prepare(commit.within(to.start, to.end), keys)
+
+        try:
+            outcome = decide(await self._scatter(keys, prepare))
+        except Unreachable:
+            raise TimedOut("a range did not vote in time; the transaction may have committed") from None
+        self.counts["commits" if outcome.time else "aborts"] += 1
+        self.clock.observe(outcome.time)
+        if is_cut and not self._shared.context.env.buggify("ranges: the gateway does not resolve"):
+            self._shared.spawn(self._resolve(commit.id, keys, outcome))
+        return outcome
+
+    def _check_space(self, commit: Commit, keys: Keys) -> None:
+        context = self._shared.context
+        if context.space.is_any_short and any(commit.writes.values()):
+            for report in self._shared.directory.cover(keys) or ():
+                if 2 * sum(map(context.space.is_short_at, report.voters)) >= len(report.voters):
+                    raise DiskFull(MAJORITY_SHORT.format(context.config.storage.free_bytes_min))
+
+    async def _resolve(self, transaction: bytes, keys: Keys, outcome: Vote) -> None:
+        with contextlib.suppress(Unreachable):  # the leaders of the ranges call `recover`
+            await self._scatter(keys, lambda _to: Resolve(transaction, outcome.time))
+            if outcome.time:
+                for report in self._shared.directory.cover(keys) or ():
+                    self._settled.setdefault(report.start, []).append(transaction)
+
+    async def recover(self, transaction: bytes, keys: Keys) -> None:
+        """Finish a transaction whose gateway may have failed. This is safe even if it has not."""
+        if transaction not in self._recovering:
+            self._recovering[transaction] = None
+            self.counts["recoveries"] += 1
+            marks.hit("ranges: recovered a transaction")
+            with contextlib.suppress(Unreachable):
+                await self._resolve(
+                    transaction, keys, decide(await self._scatter(keys, lambda _to: Query(transaction)))
+                )
+            del self._recovering[transaction]
+
+    def look(self) -> None:
+        """Tell the ranges which transactions are resolved everywhere."""
+        settled, self._settled = self._settled, {}
+        for start, ids in settled.items():
+            if report := self._shared.directory.find(start):
+                self.tell(report, Forget(ids))

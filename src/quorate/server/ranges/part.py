@@ -1,0 +1,343 @@
+"""RangesPart: one keyspace of ranges on one node. It passes events to the replicas that they concern.
+
+The cost of a turn depends on the ranges that it touches, and the periodic work on those that are awake.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Coroutine, Hashable, Iterator
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+
+from quorate.kernel import NodeId, seconds
+from quorate.kernel.errors import DiskFull, OperationError, Refused, StorageError, TimedOut
+from quorate.protocols.ordering import PeerLost, Read
+from quorate.protocols.raft import AppendEntries, RequestVote
+from quorate.server.config import Keyspace
+from quorate.server.part import KeyspacePart, PartContext
+from quorate.server.ranges.balancer import plan
+from quorate.server.ranges.clients import Clients
+from quorate.server.ranges.copies import FIRST_RANGE, Copies
+from quorate.server.ranges.directory import Report
+from quorate.server.ranges.exchange import Answer, Ask, Exchange, Missing, Move, Note, Piece
+from quorate.server.ranges.gateway import Gateway
+from quorate.server.ranges.host import Shared
+from quorate.server.ranges.replica import RangeReplica
+from quorate.server.ranges.transfers import Transfers
+from quorate.server.ranges.upkeep import Upkeep
+from quorate.storage import Base
+from quorate.store import Caller, Reply, leaderless
+
+# Per look: sleeping ranges that are visited, and ranges that are woken because a link broke or returned.
+_VISIT_COUNT: Final = 16
+_WAKE_COUNT: Final = 50
+_BALANCE_INTERVAL_S: Final = 1.0
+_SWEEP_PAUSE_S: Final = 0.002
+_RELEASE_TIMEOUT: Final = seconds(60)
+
+
+class RangesPart(KeyspacePart):
+    """The replicas, the gateway and the balancer of one keyspace."""
+
+    def __init__(self, context: PartContext, name: str, keyspace: Keyspace, base: Base) -> None:
+        super().__init__(context, name, keyspace, base)
+        self.copies = Copies(base, context.wal, self.group_id)
+        self.exchange = Exchange(context, self.group_id, self._deliver)
+        self.shared = Shared(context, keyspace, self.copies, self.exchange, self._spawn)
+        self.replicas: dict[int, RangeReplica] = {}
+        self.upkeeps: dict[int, Upkeep] = {}
+        self.gateway = Gateway(self.shared, self.replicas)
+        self._clients = Clients(self.shared, self.gateway, name)
+        self._transfers = Transfers(self.shared, lambda range_id: self._spawn(self._start_when_durable(range_id)))
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._lock = asyncio.Lock()
+        self._is_running = self._is_sweeping = False
+        # Ranges to visit, to wake and to sweep, in this order each.
+        self._to_visit: Iterator[int] = iter(())
+        self._to_wake: dict[int, None] = {}
+        self._to_sweep: dict[Upkeep, None] = {}
+
+    # -- life --------
+
+    def start(self) -> None:
+        """Start all recovered replicas asleep; they wake a few at a time, or when they are needed."""
+        self._is_running = True
+        self.copies.on_split, self.copies.on_removed = self._on_split, self._on_removed
+        for range_id in self.copies.held:
+            self._start_replica(range_id)
+        self._spawn(self._balance())
+
+    def _start_replica(self, range_id: int) -> RangeReplica:
+        replica = self.replicas[range_id] = RangeReplica(self.shared, range_id, self._transfers.send)
+        self.upkeeps[range_id] = Upkeep(self.shared, replica, self.gateway, self._transfers)
+        self.exchange.clock.observe(replica.state.time)
+        self.shared.directory.learn(replica.report())
+        self._to_wake[range_id] = None
+        replica.host.start()
+        return replica
+
+    def _on_split(self, parent_id: int, child_id: int) -> None:
+        parent, child = self.replicas[parent_id], self._start_replica(child_id)
+        parent.size_bytes = child.size_bytes = parent.size_bytes // 2
+        self.shared.directory.learn(parent.report())
+        if parent.is_leader:
+            parent.host.call(Read(0))  # its heartbeats tell the followers that the split is committed
+            self.context.env.clock.call_soon(child.campaign)
+
+    def _on_removed(self, range_id: int) -> None:
+        if self.upkeeps.pop(range_id, None):
+            self.replicas.pop(range_id).stop()
+
+    async def _start_when_durable(self, range_id: int) -> None:
+        while range_id not in self.replicas:
+            try:
+                await self.checkpoint()
+            except DiskFull:
+                await asyncio.sleep(_BALANCE_INTERVAL_S)
+            else:
+                self._start_replica(range_id)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        if not self._is_running:
+            work.close()
+            return
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks[task] = None
+        task.add_done_callback(self._on_done)
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        del self._tasks[task]
+        try:
+            if not task.cancelled():
+                task.result()
+        except StorageError as cause:
+            self.context.fail(cause)
+
+    def halt(self) -> None:
+        """Accept no more events."""
+        self._is_running = False
+        for replica in self.replicas.values():
+            replica.stop()
+        for task in self._tasks:
+            task.cancel()
+
+    def stop(self) -> None:
+        """Answer pending requests, and accept no more events."""
+        self.halt()
+        self._clients.stop()
+
+    async def close(self) -> None:
+        """Wait for running work, and close the state."""
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await super().close()
+
+    # -- events --------
+
+    def execute(
+        self, args: list[bytes], options: leaderless.Options, caller: Caller, owner: Hashable | None = None
+    ) -> None:
+        """Begin a command of a client."""
+        del options  # `Chooser` refuses them
+        self._clients.execute(args, caller, owner)
+
+    def receive(self, sender: NodeId, payload: bytes) -> None:
+        """Handle a frame of a peer."""
+        self.exchange.receive(sender, payload)
+
+    def _deliver(self, sender: NodeId, range_id: int, note: Note) -> None:
+        if not self._is_running:
+            return
+        replica = self.replicas.get(range_id)
+        if isinstance(note, Ask):
+            try:
+                self._on_ask(sender, range_id, note)
+            except StorageError as cause:
+                self.context.fail(cause)
+        elif isinstance(note, Report):
+            self.shared.directory.learn(note)
+        elif replica is None:
+            if isinstance(note, (AppendEntries, RequestVote)) and range_id not in self.copies.held:
+                self.exchange.send(sender, range_id, Missing())
+        elif isinstance(note, Missing):
+            self.upkeeps[range_id].on_missing(sender)
+        elif isinstance(note, Move):
+            self.upkeeps[range_id].order(note)
+        elif not isinstance(note, Answer):
+            replica.receive(sender, note)
+
+    def _on_ask(self, sender: NodeId, range_id: int, ask: Ask) -> None:
+        replica, respond = self.replicas.get(range_id), partial(self.exchange.answer, sender, ask.token)
+        if isinstance(ask.question, Piece):
+            is_installing = replica is None and range_id in self.copies.held
+            respond(None if is_installing else self._transfers.receive(range_id, ask.question))
+        elif replica is None:
+            respond(None)
+        else:
+            replica.ask(ask.epoch, ask.question, respond)
+
+    def stable(self, ordinal: int) -> None:
+        """Inform the replicas whose writes are durable now."""
+        writes = self.shared.writes
+        while writes and writes[0][0] <= ordinal:
+            writes.popleft()[1].stable(ordinal)
+
+    def end_turn(self) -> None:
+        """Propose the changes of this turn, and send its messages."""
+        touched, self.shared.touched = self.shared.touched, {}
+        for range_id in touched:
+            if range_id in self.replicas:
+                self.replicas[range_id].end_turn()
+        self.exchange.flush()
+
+    def flush_callers(self) -> None:
+        """Flush every caller that has new replies."""
+        self._clients.flush()
+
+    def peer_lost(self, peer: NodeId) -> None:
+        """End the requests to a peer, and wake the ranges that it led."""
+        self.exchange.expire(peer)
+        for replica in self.replicas.values():
+            replica.host.call(PeerLost(peer))
+            if replica.raft.leader == peer:
+                self._to_wake[replica.id] = None
+
+    def peer_found(self, peer: NodeId) -> None:
+        """Report all local ranges to a peer, and wake those in which it follows this node."""
+        for replica in self.replicas.values():
+            self.exchange.send(peer, replica.id, replica.report())
+            if replica.is_leader and peer in replica.raft.configuration.members:
+                self._to_wake[replica.id] = None
+
+    # -- periodic work --------
+
+    def look(self) -> None:
+        """Maintain the ranges that are awake, and a few others."""
+        self.exchange.expire()
+        self.gateway.look()
+        self._transfers.look()
+        for range_id in list(islice(self._to_wake, _WAKE_COUNT)):
+            del self._to_wake[range_id]
+            if range_id in self.replicas:
+                self.replicas[range_id].host.wake()
+        visited = dict.fromkeys(islice(self._to_visit, _VISIT_COUNT))
+        if len(visited) < _VISIT_COUNT:
+            self._to_visit = iter(list(self.replicas))
+        try:
+            for range_id in visited | self.shared.awake:
+                if upkeep := self.upkeeps.get(range_id):
+                    upkeep.look()
+                    if upkeep.needs_sweep:
+                        self._to_sweep[upkeep] = None
+        except StorageError as cause:
+            self.context.fail(cause)
+        if not self._is_sweeping:
+            self._is_sweeping = True
+            self._spawn(self._sweep())
+
+    async def _sweep(self) -> None:
+        while self.copies.maybe_erase():  # noqa: ASYNC110  (pauses between steps)
+            await asyncio.sleep(_SWEEP_PAUSE_S)
+        for upkeep in list(self._to_sweep):
+            for _ in upkeep.sweep():
+                await asyncio.sleep(_SWEEP_PAUSE_S)
+            del self._to_sweep[upkeep]
+        self._is_sweeping = False
+
+    def adapt_to_space(self) -> None:
+        """Transfer leadership to nodes with enough disk space, if this one is short of it."""
+        if self.context.space.hands_over:
+            for upkeep in self.upkeeps.values():
+                voters = upkeep.replica.raft.configuration.voters
+                if successors := self._usable(voters):
+                    upkeep.order(Move(voters, voters, successors[0]))
+
+    def _usable(self, nodes: tuple[NodeId, ...]) -> list[NodeId]:
+        return [node for node in nodes if self.exchange.is_up(node) and not self.context.space.is_short_at(node)]
+
+    @property
+    def growth(self) -> tuple[int, int]:
+        """The number of log records or changed rows since the last checkpoint, and the size of the records."""
+        return max(self.copies.record_count, self.copies.table.change_count), self.copies.log_bytes
+
+    async def checkpoint(self) -> None:
+        """Make all copies durable, and release the log."""
+        async with self._lock:
+            if self._is_running:  # a failed node may have applied half of an entry
+                await self.copies.checkpoint()
+                self.copies.log(0, [])  # so that a start notices if the state files are lost or old
+                self.checkpointed_at = self.shared.now()
+                self.checkpoint_count += 1
+
+    # -- members --------
+
+    def _replica_count(self, node_count: int) -> int:
+        declared = self.keyspace.replication.replicas
+        return declared if isinstance(declared, int) else min(3, node_count)
+
+    async def _found(self) -> None:
+        """Agree on the nodes of the first range in the settings of the cluster, and create it on them."""
+        cluster, key = self.context.cluster, b"ranges:" + self.name.encode()
+        while not isinstance(agreed := cluster.query([b"GET", key]), bytes):
+            if cluster.is_leader and (voters := cluster.voters()):
+                chosen = sorted(voters, key=self.exchange.is_up, reverse=True)[: self._replica_count(len(voters))]
+                with contextlib.suppress(OperationError):
+                    await cluster.run([b"SETNX", key, b" ".join(b"%d" % node for node in sorted(chosen))])
+            await asyncio.sleep(0.05)
+        founders = tuple(NodeId(int(word)) for word in agreed.split())
+        if self.context.env.node in founders and not self.copies.has_seen(FIRST_RANGE):
+            self.copies.found(founders)
+            self._start_replica(FIRST_RANGE).host.wake()
+
+    async def _balance(self) -> None:
+        await self._found()
+        cluster = self.context.cluster
+        while True:
+            await asyncio.sleep(_BALANCE_INTERVAL_S)
+            if cluster.is_leader and (members := cluster.voters()):
+                reports = [
+                    one for one in self.shared.directory.reports if one.leader and self.exchange.is_up(one.leader)
+                ]
+                for report, move in plan(reports, members, self._usable(members), self._replica_count(len(members))):
+                    assert report.leader is not None, "only ranges with a leader are planned"
+                    self.exchange.send(report.leader, report.id, move)
+
+    def check_removal(self, node: NodeId) -> None:
+        """Raise Refused if fewer nodes than copies would remain."""
+        count = sum(voter != node for voter in self.context.cluster.voters())
+        if count < self._replica_count(count):
+            raise Refused(f"keyspace {self.name} needs {self._replica_count(count)} nodes, but {count} would remain")
+
+    async def release(self, node: NodeId) -> None:
+        """Wait until the balancer has moved all ranges away from a node; give up if it makes no progress."""
+        fewest, deadline = None, self.shared.now() + _RELEASE_TIMEOUT
+        directory = self.shared.directory
+        while (
+            count := sum(node in one.applied.configuration.members for one in directory.reports)
+        ) or not directory.complete():
+            if fewest is None or count < fewest:
+                fewest, deadline = count, self.shared.now() + _RELEASE_TIMEOUT
+            if self.shared.now() > deadline:
+                raise TimedOut(
+                    f"node {node} still holds {count} ranges of keyspace {self.name} and stays a member; try again"
+                )
+            await asyncio.sleep(0.2)
+
+    # -- status --------
+
+    def counters(self) -> dict[str, int]:
+        """Return metrics by name."""
+        return self.gateway.counts | {
+            "ranges": len(self.shared.directory.reports),
+            "ranges_held": len(self.replicas),
+            "ranges_led": sum(replica.is_leader for replica in self.replicas.values()),
+            "ranges_awake": len(self.shared.awake),
+            "checkpoints": self.checkpoint_count,
+        }
+
+    async def administer(self, command: bytes, args: list[bytes]) -> Reply:
+        """Refuse the commands of leaderless keyspaces."""
+        del args
+        raise Refused(
+            f"keyspace {self.name} is on Raft; {command.decode().lower()} applies only to leaderless keyspaces"
+        )

@@ -1,0 +1,314 @@
+"""RangeReplica: the requests of one range on one node. It batches changes into entries, and decides when to read.
+
+A read at time S is correct once no version at or before S can appear. Any replica knows this if S is not after the
+time of its state. The leader also knows it up to the applied ceiling: it stamps all later entries above S, and its
+successor starts above the ceiling. So a deposed leader still answers correctly, without a lease.
+"""
+
+from collections import deque
+from collections.abc import Callable, Generator, Iterator
+from typing import Final
+
+import msgspec
+
+from quorate.kernel import NodeId, Output, Received
+from quorate.kernel.errors import StorageError
+from quorate.protocols.ordering import (
+    Campaign,
+    Committed,
+    Entry,
+    Propose,
+    Read,
+    ReadFailed,
+    ReadReady,
+    RoleChanged,
+    SendSnapshot,
+)
+from quorate.protocols.raft import AppendResult, Leader, RaftMessage
+from quorate.protocols.transactions import (
+    BATCHES,
+    DONE,
+    SECOND_US,
+    Change,
+    Check,
+    Claim,
+    Get,
+    Keys,
+    Prepare,
+    Rows,
+    Scan,
+    Vote,
+)
+from quorate.server.ranges.claims import Claims
+from quorate.server.ranges.directory import Report
+from quorate.server.ranges.exchange import Respond, Sleep
+from quorate.server.ranges.host import RangeHost, Shared
+
+# How far the ceiling is ahead of the wall clock, and at least ahead of the entry. Greater: fewer entries for a range
+# that is only read, but its time jumps further when its leader changes.
+_LEAD_US: Final = 250_000
+_LEAD_US_MIN: Final = 10_000
+_BATCH_BYTES: Final = 1 << 20
+_PENDING_COUNT_MAX: Final = 10_000
+SAMPLE_COUNT: Final = 64
+
+
+class RangeReplica:
+    """One range on one node. `send_snapshot` is called with this replica and a peer that needs one."""
+
+    def __init__(self, shared: Shared, range_id: int, send_snapshot: Callable[["RangeReplica", NodeId], None]) -> None:
+        self.id = range_id
+        self.copy = shared.copies.held[range_id]
+        self.state = self.copy.state
+        self.machine = shared.copies.machines[range_id]
+        self.host = RangeHost(shared, self.copy, self._on_output)
+        self.raft = self.host.machine
+        self.claims = Claims()
+        # Counted here, and turned into the estimates of a `Report` by `Upkeep`.
+        self.request_count = self.applied_bytes = self.size_bytes = self.requests_per_s = 0
+        self.samples: deque[bytes] = deque(maxlen=SAMPLE_COUNT)
+        self.hot_key: bytes | None = None
+        self._shared = shared
+        self._clock = shared.exchange.clock
+        self._send_snapshot = send_snapshot
+        self._queued: deque[tuple[int, Change, Respond]] = deque()
+        # The entries of this leadership in flight, by index; and the last of them that writes a key.
+        self._proposed: dict[int, list[tuple[int, Change, Respond]]] = {}
+        self._writing: dict[bytes, int] = {}
+        # Waiting reads: epoch, deadline, remaining steps, receiver.
+        self._reads: list[tuple[int, int, Iterator[Rows | Vote | None], Respond]] = []
+        self._needs_entry = False
+        # The numbers of the latest confirmation of leadership that is needed, was started, and has succeeded.
+        self._round_needed = self._round_started = self._round_confirmed = 0
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node leads the range and has applied all entries of earlier leaders."""
+        return isinstance(self.raft.role, Leader) and self.copy.applied.epoch == self.raft.term
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no request, entry or transaction is in progress."""
+        state = self.state
+        has_requests = self._queued or self._reads or self.claims or self.copy.entries
+        return not (has_requests or state.prepared or state.unsettled or state.frozen_for)
+
+    def report(self) -> Report:
+        """Describe the range for directories."""
+        state, estimates = self.state, (self.size_bytes, self.requests_per_s, self.hot_key)
+        return Report(
+            self.id, state.start, state.end, state.epoch, state.right, self.copy.applied, self.raft.leader, *estimates
+        )
+
+    def stop(self) -> None:
+        """Stop the machine, and send waiting requests elsewhere."""
+        self.host.sleep()
+        self.host.stop()
+        self._redirect_all()
+
+    def _redirect_all(self) -> None:
+        changes = [change for batch in (*self._proposed.values(), self._queued) for change in batch]
+        responders = [change[-1] for change in changes] + [read[-1] for read in self._reads]
+        self._queued, self._proposed, self._writing, self._reads, self.claims = deque(), {}, {}, [], Claims()
+        for respond in responders:
+            respond(self.report())
+
+    def _touch(self) -> None:
+        self.host.wake()
+        self._shared.touched[self.id] = None
+        self._shared.context.turn.ask()
+
+    # -- requests --------
+
+    def ask(self, epoch: int, question: Get | Scan | Check | Claim | Change, respond: Respond) -> None:
+        """Handle a request for an epoch."""
+        is_past = isinstance(question, (Get, Scan)) and self.can_read(question)
+        is_full = len(self._queued) + len(self._reads) >= _PENDING_COUNT_MAX
+        if is_full or not self.machine.serves(epoch) or not (is_past or self.is_leader):
+            if self.raft.leader is None or not self._shared.exchange.is_up(self.raft.leader):
+                self.host.wake()
+            respond(self.report())
+        elif isinstance(question, (Get, Scan, Check)):
+            self._count(question.keys if isinstance(question, Get) else [])
+            self._step(
+                epoch, self._shared.now() + self._shared.context.config.request_timeout, self._read(question), respond
+            )
+        elif isinstance(question, Claim):
+            self.host.wake()
+            respond(self.claims.take(question, self._shared.now()))
+        else:
+            if isinstance(question, Prepare):
+                part = question.part
+                self._count(list(part.writes))
+                if self.claims:
+                    question = Prepare(part, question.everything, self.claims.against(part.owner, part.writes))
+            self.propose(question, respond)
+
+    def _count(self, keys: list[bytes]) -> None:
+        self.request_count += 1
+        if keys:
+            self.samples.append(keys[self.request_count % len(keys)])
+
+    def propose(self, change: Change, respond: Respond = lambda _result: None) -> None:
+        """Add a change for the current epoch to the next entry."""
+        self._queued.append((self.state.epoch, change, respond))
+        self._touch()
+
+    def tick(self) -> None:
+        """Advance the times of the range with an entry, even if there are no changes."""
+        self._needs_entry = True
+        self._touch()
+
+    def end_turn(self) -> None:
+        """Propose the changes of this turn, and confirm leadership for its reads."""
+        if not self.is_leader:
+            return
+        if self._round_needed > self._round_started:
+            self._round_started = self._round_needed
+            self.host.call(Read(self._round_started))
+        if (self._queued or self._needs_entry) and not self._proposed:
+            self._propose_batch()
+
+    def _propose_batch(self) -> None:
+        index, size_bytes = self.raft.log.last_index + 1, 0
+        taken = self._proposed[index] = []
+        encoded = []
+        while self._queued and size_bytes < _BATCH_BYTES:
+            epoch, change, _respond = queued = self._queued.popleft()
+            taken.append(queued)
+            encoded.append(msgspec.Raw(BATCHES.encode((epoch, change))))
+            size_bytes += len(encoded[-1])
+            if isinstance(change, Prepare):
+                self._writing.update(dict.fromkeys(change.part.writes, index))
+        self._needs_entry = False
+        time = self._clock.now()
+        ceiling = max(self._clock.wall() + _LEAD_US, time + _LEAD_US_MIN)
+        floor = time - self._shared.keyspace.history_s * SECOND_US
+        self.host.call(Propose((BATCHES.encode((time, ceiling, floor, encoded)),), 0))  # a `Batch`
+        if self.raft.log.last_index != index:  # refused, during a transfer of leadership
+            self._redirect_all()
+
+    # -- reads --------
+
+    def can_read(self, read: Get | Scan) -> bool:
+        """Return whether the applied state can answer a read at once, even on a follower."""
+        return 0 < read.at <= self.state.time and self.machine.locked(_keys_of(read), read.at) is None
+
+    def _step(self, epoch: int, deadline: int, steps: Iterator[Rows | Vote | None], respond: Respond) -> None:
+        result = next(steps) if self.machine.serves(epoch) else self.report()
+        if result is None and self._shared.now() < deadline:
+            self._reads.append((epoch, deadline, steps, respond))
+        else:
+            respond(result)
+
+    def serve_reads(self) -> None:
+        """Continue the waiting reads."""
+        reads, self._reads = self._reads, []
+        for read in reads:
+            self._step(*read)
+
+    def _read(self, read: Get | Scan | Check) -> Iterator[Rows | Vote | None]:
+        """Yield None while a read must wait, then its result. It is abandoned if the epoch or the leader changes."""
+        keys, state, versions = _keys_of(read), self.state, self.machine.versions
+        if isinstance(read, Check):
+            yield from self._latest(keys)
+            yield self.machine.compare(keys, read.since) or DONE
+            return
+        at = read.at or (yield from self._latest(keys))
+        if at > state.time:
+            yield from self._close(keys, at)
+        yield from self._unlocked(keys, at)
+        oldest = read.since if isinstance(read, Scan) and read.since is not None else at
+        if oldest < state.floor:
+            yield Vote("collected")
+        elif isinstance(read, Scan) and read.since is not None and read.since >= state.written_at:
+            yield Rows(at, [], (read.end, 0))
+        elif isinstance(read, Scan):
+            yield versions.page(read)
+        else:
+            yield versions.lookup(read.keys, at, state.floor)
+
+    def _latest(self, keys: Keys) -> Generator[None, None, int]:
+        """Return a time that includes every acknowledged commit of some keys."""
+        needed = self._round_needed = self._round_started + 1
+        index = self.raft.commit_index
+        self._touch()
+        while self._round_confirmed < needed or self.copy.applied.index < index:
+            yield None
+        # A prepared part may be acknowledged already, with a time that this range learns when it is resolved.
+        yield from self._unlocked(keys, self.state.time)
+        return self.state.time
+
+    def _close(self, keys: Keys, at: int) -> Iterator[None]:
+        """Wait until no new part with these keys can get a time up to `at`."""
+        self._clock.observe(at)
+        last = self.raft.log.last_index
+        index = last if keys.spans else max([self._writing.get(key, 0) for key in keys.points])
+        while self.copy.applied.index < index or self.state.ceiling < at:
+            if not self._proposed:
+                self.tick()
+            yield None
+
+    def _unlocked(self, keys: Keys, at: int) -> Iterator[None]:
+        while self.machine.locked(keys, at) is not None:
+            yield None
+
+    # -- Raft --------
+
+    def receive(self, sender: NodeId, message: RaftMessage | Sleep) -> None:
+        """Handle a message from another replica."""
+        if isinstance(message, Sleep):
+            if (sender, message.term, message.index) == (self.raft.leader, self.raft.term, self.copy.applied.index):
+                self.host.sleep()
+            return
+        if not isinstance(message, AppendResult):
+            self.host.wake()
+        self.host.take(Received(sender, message))
+
+    def campaign(self) -> None:
+        """Start an election without waiting for the timeout."""
+        self.host.wake()
+        self.host.call(Campaign())
+
+    def _on_output(self, output: Output) -> None:
+        try:
+            match output:
+                case Committed(entries):
+                    self._apply(entries)
+                case ReadReady(token):
+                    self._round_confirmed = max(self._round_confirmed, token)
+                    self.serve_reads()
+                case RoleChanged() | ReadFailed():
+                    self.host.wake()
+                    self._redirect_all()
+                case SendSnapshot(to):
+                    self._send_snapshot(self, to)
+        except StorageError as cause:
+            self._shared.context.fail(cause)
+
+    def _apply(self, entries: tuple[Entry, ...]) -> None:
+        if not isinstance(self.raft.role, Leader) and (self._proposed or self._reads):
+            self._redirect_all()  # `RoleChanged` follows, but these may already be the entries of another leader
+        copy = self.copy
+        before = (self.state.epoch, copy.applied.epoch, copy.applied.configuration)
+        for entry in entries:
+            votes = self._shared.copies.apply(copy)
+            self.applied_bytes += len(entry.payload)
+            self._clock.observe(self.state.time)
+            for (_epoch, change, respond), vote in zip(self._proposed.pop(entry.index, ()), votes, strict=False):
+                if self.claims and isinstance(change, Prepare) and vote is not None and vote.time:
+                    self.claims.release(change.part.owner, change.part.keys.points)
+                respond(vote or self.report())
+        if not self._proposed:
+            self._writing.clear()
+        if self.is_leader and before != (self.state.epoch, copy.applied.epoch, copy.applied.configuration):
+            self._shared.exchange.broadcast(self.report())
+        if self._queued:
+            self._touch()
+        self.serve_reads()
+
+
+def _keys_of(read: Get | Scan | Check) -> Keys:
+    if isinstance(read, Get):
+        return Keys(read.keys)
+    return Keys(spans=[(read.start, read.end)]) if isinstance(read, Scan) else read.keys

@@ -1,0 +1,90 @@
+"""Table: an ordered map whose recent changes are in memory, over a base. All ranges of a keyspace share one."""
+
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+
+from sortedcontainers import SortedDict
+
+from quorate.storage.base import Base
+
+Pair = tuple[bytes, bytes]
+
+
+class Table:
+    """An ordered map from bytes to bytes; durable up to its last checkpoint."""
+
+    def __init__(self, base: Base) -> None:
+        self.base = base
+        # Changes since the last checkpoint began, and those that it is writing. None removes a key.
+        self._fresh: SortedDict[bytes, bytes | None] = SortedDict()
+        self._frozen: SortedDict[bytes, bytes | None] = SortedDict()
+
+    @property
+    def change_count(self) -> int:
+        """The number of keys that the next checkpoint writes."""
+        return len(self._fresh)
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key."""
+        if key in self._fresh:
+            return self._fresh[key]
+        return self._frozen[key] if key in self._frozen else self.base.get(key)
+
+    def put(self, key: bytes, value: bytes | None) -> None:
+        """Set a key, or remove it."""
+        self._fresh[key] = value
+
+    def scan(self, start: bytes, end: bytes) -> Iterator[Pair]:
+        """Yield the pairs of a span in order. The table must not change meanwhile."""
+        pairs = self.base.scan(start, end)
+        for layer in (self._frozen, self._fresh):
+            if layer:
+                pairs = _overlay(pairs, _changes(layer, start, end))
+        return pairs
+
+    def view(self, start: bytes, end: bytes) -> Iterator[Pair]:
+        """Like `scan`, but later changes are allowed and not seen. Complexity: O(changes in the span) at once."""
+        stored = self.base.scan(start, end)
+        pairs: Iterator[Pair] = chain(list(islice(stored, 1)), stored)  # the first step fixes the view of the base
+        for layer in (self._frozen, self._fresh):
+            pairs = _overlay(pairs, list(_changes(layer, start, end)))
+        return pairs
+
+    def erase(self, start: bytes, end: bytes, count_max: int | None = None) -> bytes | None:
+        """Remove the first keys of a span; return where to continue, or None if it is empty now."""
+        keys = [key for key, _value in islice(self.scan(start, end), count_max)]
+        self._fresh.update(dict.fromkeys(keys))
+        return keys[-1] if len(keys) == count_max else None
+
+    async def checkpoint(self, meta: bytes) -> None:
+        """Make all changes before the call durable. One at a time; if it fails, the next one writes them."""
+        self._frozen, self._fresh = self._fresh, SortedDict()
+        try:
+            await self.base.checkpoint(self._frozen, meta)
+        except Exception:
+            self._frozen.update(self._fresh)
+            self._fresh = self._frozen
+            raise
+        finally:
+            self._frozen = SortedDict()
+
+
+def _changes(
+    layer: "SortedDict[bytes, bytes | None]", start: bytes, end: bytes
+) -> Iterator[tuple[bytes, bytes | None]]:
+    return ((key, layer[key]) for key in layer.irange(start, end, inclusive=(True, False)))
+
+
+def _overlay(pairs: Iterator[Pair], changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[Pair]:
+    """Yield sorted pairs with sorted changes applied."""
+    pair = next(pairs, None)
+    for key, value in changes:
+        while pair is not None and pair[0] <= key:
+            if pair[0] < key:
+                yield pair
+            pair = next(pairs, None)
+        if value is not None:
+            yield key, value
+    if pair is not None:
+        yield pair
+        yield from pairs
