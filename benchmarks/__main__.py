@@ -85,6 +85,15 @@ def dns(rounds: int = 5, seconds: float = 1.0) -> None:
 
 
 @app.command()
+def transfers(rounds: int = 5, seconds: float = 1.0) -> None:
+    """Benchmark transactions over two ranges against PostgreSQL, and single keys against the default keyspace."""
+    from benchmarks.transfers import compare_transfers
+    from quorate.runtime import run
+
+    typer.echo("\n".join(run(compare_transfers(rounds, seconds)) or []))
+
+
+@app.command()
 def parts(names: Annotated[list[str] | None, typer.Argument(help=f"{', '.join(PARTS)}; none: all.")] = None) -> None:
     """Benchmark clocks, replicated types, sketches, placements and replicas, compared with installed alternatives."""
     for name in names or PARTS:

@@ -9,7 +9,7 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
-from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin
+from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin, for_clients
 from quorate.kernel.errors import QuorateError
 
 if TYPE_CHECKING:
