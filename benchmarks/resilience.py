@@ -1,16 +1,19 @@
-"""The overhead of a policy on a call that succeeds at once, compared with libraries that do one part of it."""
+"""The overhead of a policy on a call that succeeds, compared with libraries that do one part of it."""
 
 import asyncio
-import importlib
 import statistics
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, Final
+
+import pybreaker
+import stamina
+import tenacity
 
 from benchmarks.timing import BenchRow
 from quorate.resilience import Breaker, Concurrency, Policy
 
-ROUND_COUNT: Final = 500
+ROUND_COUNT: Final = 100
 CALLS_PER_ROUND: Final = 100
 
 
@@ -22,56 +25,47 @@ def _answer_sync() -> int:
     return 1
 
 
-async def _time(call: Callable[[], Awaitable[object]]) -> list[float]:
-    rounds = []
-    for _ in range(ROUND_COUNT):
-        begin = time.perf_counter_ns()
-        for _ in range(CALLS_PER_ROUND):
-            await call()
-        rounds.append((time.perf_counter_ns() - begin) / CALLS_PER_ROUND)
-        await asyncio.sleep(0)  # the loop removes cancelled timers
-    return rounds
+async def _suspend() -> None:
+    await asyncio.sleep(0)
 
 
-def _time_sync(call: Callable[[], object]) -> list[float]:
-    rounds = []
-    for _ in range(ROUND_COUNT):
-        begin = time.perf_counter_ns()
-        for _ in range(CALLS_PER_ROUND):
-            call()
-        rounds.append((time.perf_counter_ns() - begin) / CALLS_PER_ROUND)
-    return rounds
-
-
-def _rival(name: str) -> Any:
-    try:
-        return importlib.import_module(name)
-    except ImportError:
-        return None
-
-
-async def _bounded() -> int:
+async def _bounded() -> None:
     async with asyncio.timeout(1):
-        return await _answer()
+        await _suspend()
+
+
+async def _time(call: Callable[[], Any], *, is_async: bool) -> float:
+    await asyncio.sleep(0)  # the loop removes cancelled timers
+    begin = time.process_time_ns()
+    for _ in range(CALLS_PER_ROUND):
+        result = call()
+        if is_async:
+            await result
+    return (time.process_time_ns() - begin) / CALLS_PER_ROUND
+
+
+async def _compare(case: str, function: Callable[[], Any], others: dict[str, Callable[[], Any]]) -> list[BenchRow]:
+    calls = {
+        "ours": Policy(timeout=1.0, attempts=3, breaker=Breaker(), limit=Concurrency(10))(function),
+        "bare": function,
+        "stamina": stamina.retry(on=OSError)(function),
+        "tenacity": tenacity.retry(function),
+        **others,
+    }
+    rounds: dict[str, list[float]] = {name: [] for name in calls}
+    for _ in range(ROUND_COUNT):
+        for name, call in calls.items():
+            rounds[name].append(await _time(call, is_async=function is not _answer_sync))
+    bare = statistics.median(rounds.pop("bare"))
+    costs = {name: statistics.median(times) - bare for name, times in rounds.items()}
+    ours = costs.pop("ours")
+    return [BenchRow(case, ours, name, cost, "median CPU time above the bare call") for name, cost in costs.items()]
 
 
 def run() -> list[BenchRow]:
-    """Time a policy with time-out, retries, breaker and limit; rivals only if they are installed."""
-    policy = Policy(timeout=1.0, attempts=3, breaker=Breaker(), limit=Concurrency(10))
-    ours = asyncio.run(_time(policy(_answer)))
-    ours_sync = _time_sync(policy(_answer_sync))
-    rivals = {"asyncio.timeout": asyncio.run(_time(_bounded))}
-    rivals_sync = {}
-    if stamina := _rival("stamina"):
-        rivals["stamina"] = asyncio.run(_time(stamina.retry(on=OSError)(_answer)))
-        rivals_sync["stamina"] = _time_sync(stamina.retry(on=OSError)(_answer_sync))
-    if tenacity := _rival("tenacity"):
-        rivals["tenacity"] = asyncio.run(_time(tenacity.retry(_answer)))
-        rivals_sync["tenacity"] = _time_sync(tenacity.retry(_answer_sync))
-    if pybreaker := _rival("pybreaker"):
-        rivals_sync["pybreaker"] = _time_sync(pybreaker.CircuitBreaker()(_answer_sync))
+    """Time a policy with time-out, retries, breaker and limit, in turns with its rivals."""
     return [
-        BenchRow(case, statistics.median(own), name, statistics.median(other), f"medians; best {min(own):.0f} ns")
-        for case, own, others in (("async policy", ours, rivals), ("sync policy", ours_sync, rivals_sync))
-        for name, other in (others or {"": own}).items()
+        *asyncio.run(_compare("async policy", _answer, {})),
+        *asyncio.run(_compare("async policy, call suspends", _suspend, {"asyncio.timeout": _bounded})),
+        *asyncio.run(_compare("sync policy", _answer_sync, {"pybreaker": pybreaker.CircuitBreaker()(_answer_sync)})),
     ]

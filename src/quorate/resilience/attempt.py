@@ -38,10 +38,10 @@ class Attempt:
             if circuit is not None:
                 epoch = circuit.enter(now)
             if policy.rate is not None:
-                delay = policy.rate.take(now, left)
+                delay = await execution.result(policy.rate.take(now, left))
                 if delay > 0:
                     await execution.sleep(delay)
-                    now, left = clock.now(), time_left()
+                now, left = clock.now(), time_left()
             if policy.limit is not None:
                 place = policy.limit.enter()
                 if place is not None:
@@ -54,7 +54,7 @@ class Attempt:
                 policy.emit("rejected", error)
             raise
         self._epoch, self._began = epoch, now
-        self._seconds = seconds = min(policy.timeout, left)
+        self._seconds = seconds = left if left < policy.timeout else policy.timeout  # noqa: FURB136 - `min` is slow
         # Calls made inside inherit the time-out, and pass it on.
         self._token = current.set((now + seconds, clock))
         return seconds
@@ -67,7 +67,7 @@ class Attempt:
         elapsed = now - self._began
         failed, change = None, None
         # A caller that had less time than the policy allows says nothing about the target.
-        is_impatient = isinstance(error, TimeoutError) and self._seconds < policy.timeout
+        is_impatient = self._seconds < policy.timeout and isinstance(error, TimeoutError)
         try:
             if error is None:
                 failed = elapsed > self._seconds  # a blocking function that could not be interrupted

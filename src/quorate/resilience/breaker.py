@@ -90,6 +90,10 @@ class Circuit:
 
     def leave(self, epoch: int, now: float, *, failed: bool | None) -> Change | None:
         """End a call; return how the circuit changed. None for `failed`: cancelled, which says nothing."""
+        window = self._window
+        if failed is False and epoch == self._epoch and self._trials_from is None and now < window.slice_end:
+            window.total += 1
+            return None
         with self._lock:
             if epoch != self._epoch:
                 return None

@@ -29,6 +29,9 @@ class Budget:
 
     def count_call(self, now: float) -> None:
         """Count the first attempt of a call. Retries must not be counted here: they would refill the budget."""
+        if now < self._window.slice_end:
+            self._window.total += 1
+            return
         with self._lock:
             self._window.count(now)
 

@@ -73,7 +73,8 @@ class Window:
     def __init__(self, seconds: float) -> None:
         self._slice_s = seconds / SLICE_COUNT
         self._current = 0
-        self._current_until = 0.0
+        # Before this time, `total += 1` counts a call without a lock. At worst, a race loses that one count.
+        self.slice_end = 0.0
         self._totals = [0] * SLICE_COUNT
         self._marks = [0] * SLICE_COUNT
         self.total = 0
@@ -81,8 +82,9 @@ class Window:
 
     def advance(self, now: float) -> None:
         """Forget the slices that have left the window. A time before the last one changes nothing."""
-        if now < self._current_until:
+        if now < self.slice_end:
             return
+        self._totals[self._current % SLICE_COUNT] += self.total - sum(self._totals)
         number = int(now / self._slice_s)
         for old in range(max(self._current + 1, number - SLICE_COUNT + 1), number + 1):
             place = old % SLICE_COUNT
@@ -90,12 +92,11 @@ class Window:
             self.marked -= self._marks[place]
             self._totals[place] = self._marks[place] = 0
         self._current = max(self._current, number)
-        self._current_until = (self._current + 1) * self._slice_s
+        self.slice_end = (self._current + 1) * self._slice_s
 
     def count(self, now: float) -> None:
         """Count a call."""
         self.advance(now)
-        self._totals[self._current % SLICE_COUNT] += 1
         self.total += 1
 
     def mark(self, now: float) -> None:

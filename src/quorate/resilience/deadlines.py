@@ -6,7 +6,7 @@ A deadline is kept in a context variable and travels between processes as the ti
 import math
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar, Token
 from typing import Final
 
@@ -24,8 +24,10 @@ current: Final[ContextVar[tuple[float, Clock] | None]] = ContextVar("quorate_dea
 
 def restore(token: Token[tuple[float, Clock] | None]) -> None:
     """End a scope. A generator may be closed in another context, which never had the deadline."""
-    with suppress(ValueError):
+    try:
         current.reset(token)
+    except ValueError:  # `suppress` would be a tenth of the cost of a call
+        return
 
 
 def time_left() -> float:

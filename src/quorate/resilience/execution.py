@@ -29,10 +29,14 @@ class Suspending:
         async with asyncio.timeout(seconds):
             await asyncio.wrap_future(place)
 
+    async def result(self, value: Any) -> Any:
+        """Return the result of a part that may be async."""
+        return await value if inspect.iscoroutine(value) else value
+
     def call(self, function: Callable[..., Any], args: Any, kwargs: Any, seconds: float) -> Awaitable[Any]:
         """Call an async function; interrupt it when the time is over."""
         result = function(*args, **kwargs)
-        if not inspect.isawaitable(result):
+        if type(result) is not types.CoroutineType and not inspect.isawaitable(result):
             raise UsageError(f"{function!r} is not async: use `Policy.call_sync`")
         return call_within(result, seconds)
 
@@ -51,10 +55,17 @@ class Blocking:
         """Wait until another thread frees a place; raise TimeoutError."""
         place.result(seconds)
 
+    async def result(self, value: Any) -> Any:
+        """Return the result of a part, which must not be async."""
+        if inspect.iscoroutine(value):
+            value.close()
+            raise UsageError(f"{value.__qualname__} is async, so this policy can protect only async functions")
+        return value
+
     async def call(self, function: Callable[..., Any], args: Any, kwargs: Any, seconds: float) -> Any:
         """Call a function, which cannot be interrupted; it can read the time left with `remaining()`."""
         result = function(*args, **kwargs)
-        if inspect.iscoroutine(result):
+        if type(result) is types.CoroutineType:
             result.close()
             raise UsageError(f"{function!r} is async: await `Policy.call`")
         return result
@@ -84,17 +95,15 @@ def call_within(awaitable: Awaitable[T], seconds: float) -> Generator[Any, Any, 
         signal = next(steps)
     except StopIteration as end:
         return end.value  # type: ignore[no-any-return]
-    return (yield from _finish_within(steps, signal, seconds).__await__())
+    # What `asyncio.timeout` does, without its three coroutines.
+    task, is_late = asyncio.current_task(), False
+    assert task is not None, "a call that suspends runs in a task"
 
+    def interrupt() -> None:
+        nonlocal is_late
+        is_late = task.cancel()
 
-async def _finish_within(steps: Generator[Any, Any, T], signal: Any, seconds: float) -> T:
-    async with asyncio.timeout(seconds):
-        return await _finish(steps, signal)
-
-
-@types.coroutine
-def _finish(steps: Generator[Any, Any, T], signal: Any) -> Generator[Any, Any, T]:
-    """Continue a coroutine that has suspended with a signal to the event loop."""
+    cancel_count, timer = task.cancelling(), task.get_loop().call_later(seconds, interrupt)
     try:
         while True:
             try:
@@ -105,3 +114,11 @@ def _finish(steps: Generator[Any, Any, T], signal: Any) -> Generator[Any, Any, T
                 signal = steps.send(value)
     except StopIteration as end:
         return end.value  # type: ignore[no-any-return]
+    except asyncio.CancelledError as cause:
+        if is_late and task.cancelling() <= cancel_count + 1:
+            raise TimeoutError from cause
+        raise
+    finally:
+        timer.cancel()
+        if is_late:
+            task.uncancel()

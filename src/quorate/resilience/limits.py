@@ -2,6 +2,7 @@
 
 import threading
 from collections import deque
+from collections.abc import Awaitable
 from concurrent.futures import Future
 from typing import Final, Protocol, runtime_checkable
 
@@ -120,9 +121,9 @@ class Adaptive(Concurrency):
 
 @runtime_checkable
 class RateLimit(Protocol):
-    """What a policy needs of a rate limit. One for a whole cluster can reserve tokens ahead and answer from them."""
+    """What a policy needs of a rate limit. `Rate` is local; `db.rate_limit` is for a whole cluster."""
 
-    def take(self, now: float, patience: float) -> float:
+    def take(self, now: float, patience: float) -> float | Awaitable[float]:
         """Reserve a call; return the seconds after which it may begin, at most `patience`. Raise Rejected."""
 
 

@@ -1,6 +1,6 @@
 """Policies: everything that protects a call to another system, in one object and one order.
 
-    fallback( retries( hedge( breaker( rate( limit( timeout( call ) ) ) ) ) ) )
+    fallback( defer( retries( hedge( breaker( rate( limit( timeout( call ) ) ) ) ) ) ) )
 
 Every attempt passes the parts from the breaker inwards: the breaker sees each attempt, and a call that waits for its
 next attempt occupies no place in the limit. Deadlines bound all parts.
@@ -9,7 +9,6 @@ next attempt occupies no place in the limit. Deadlines bound all parts.
 import functools
 import inspect
 import random
-import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Literal, NamedTuple, ParamSpec, TypeVar, get_args
 
@@ -61,6 +60,8 @@ class Policy:
         breaker: stops calling a target that fails.
         rate: limits calls per second.
         limit: limits calls in progress.
+        defer: receives the arguments of a call that failed or was refused, to process it later, such as `queue.put`.
+            The caller then gets the fallback. Like a retry, it needs a call that is idempotent or had no effect.
         fallback: what to return instead of raising; a function receives the error.
         on_event: called with each event, in the thread of the call; must not raise.
         clock: replaces the system's clock.
@@ -84,6 +85,7 @@ class Policy:
         breaker: Breaker | None = None,
         rate: RateLimit | None = None,
         limit: Concurrency | None = None,
+        defer: Callable[..., object] | None = None,
         fallback: object = _RAISE,
         on_event: Callable[[Event], object] | None = None,
         clock: Clock = SYSTEM_CLOCK,
@@ -102,16 +104,17 @@ class Policy:
             raise ConfigError(f"retry_on must be an exception type, a tuple of them or a function, got {retry_on!r}")
         if hedge is not None and not idempotent:
             raise ConfigError("hedge sends calls twice, so it needs idempotent=True")
+        if defer is not None and fallback is _RAISE:
+            raise ConfigError("defer needs a fallback: the result that tells the caller that the call was deferred")
         self.timeout, self.breaker, self.rate, self.limit, self.clock = timeout, breaker, rate, limit, clock
         self.latencies = None if hedge is None else Latencies(hedge)
         self.counts: dict[EventKind, int] = dict.fromkeys(get_args(EventKind), 0)
         self._attempts, self._idempotent, self._retry_on = attempts, idempotent, retry_on
         self._wait_min, self._wait_max = wait_min, wait_max
         self._budget = budget or Budget()
-        self._fallback, self._on_event = fallback, on_event
+        self._defer, self._fallback, self._on_event = defer, fallback, on_event
         self._rng = rng or random.Random()
         self._blocking = Blocking(clock)
-        self._lock = threading.Lock()
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
         """Protect every call of a function, async or sync."""
@@ -128,7 +131,7 @@ class Policy:
 
         @functools.wraps(function)
         def call_sync(*args: P.args, **kwargs: P.kwargs) -> R:
-            return self.call_sync(function, *args, **kwargs)
+            return run_blocking(self._run(self._blocking, function, args, kwargs))  # type: ignore[no-any-return]
 
         return call_sync
 
@@ -155,8 +158,7 @@ class Policy:
 
     def emit(self, kind: EventKind, error: BaseException | None = None, pause: float = 0.0) -> None:
         """Count an event and report it."""
-        with self._lock:
-            self.counts[kind] += 1
+        self.counts[kind] += 1
         if self._on_event is not None:
             self._on_event(Event(kind, error, pause))
 
@@ -177,7 +179,7 @@ class Policy:
                     doubt = error
                 pause = self._pause_after(error, attempt_count)
                 if pause is None:
-                    return self._fall_back(doubt or error)
+                    return await self._fall_back(execution, doubt or error, args, kwargs)
             await execution.sleep(pause)
 
     async def _try(self, execution: Execution, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
@@ -210,11 +212,20 @@ class Policy:
         self.emit("retry", error, pause)
         return pause
 
-    def _fall_back(self, error: Exception) -> Any:
+    async def _fall_back(self, execution: Execution, error: Exception, args: Any, kwargs: Any) -> Any:
         if self._fallback is _RAISE or not (isinstance(error, Rejected) or self.is_failure(error)):
             raise error
+        if self._defer is not None:
+            if not self._idempotent and not had_no_effect(error):
+                raise error
+            try:
+                await execution.result(self._defer(*args, **kwargs))
+            except Exception as cause:
+                if had_no_effect(cause):  # which says nothing about the call
+                    raise error from cause
+                raise
         self.emit("fallback", error)
-        return self._fallback(error) if callable(self._fallback) else self._fallback
+        return await execution.result(self._fallback(error)) if callable(self._fallback) else self._fallback
 
     def _may_hedge(self) -> bool:
         is_allowed = self._budget.take_retry(self.clock.now())
