@@ -5,11 +5,16 @@ Every service owns its work through a tenure (`client/locks.py`), so a process t
 
 from quorate.services import workflows
 from quorate.services.cache import Cached
+from quorate.services.cells import Cells, CustomerTransaction
 from quorate.services.client import Client
+from quorate.services.config import Config
+from quorate.services.fencing import FencedObject, FencingMiddleware, fence_sql
+from quorate.services.flags import FlagRule, Flags
 from quorate.services.idempotency import IdempotencyMiddleware
 from quorate.services.once import InDoubt
 from quorate.services.queues.queue import Counts, FailedJob, Queue
 from quorate.services.queues.worker import Drop, Job, Worker
+from quorate.services.rates import ClusterRate
 from quorate.services.registry.catalog import Catalog
 from quorate.services.registry.health import health_check
 from quorate.services.registry.instance import Instance, check_label
@@ -26,12 +31,20 @@ from quorate.services.workflows import Run, Undo, Workflow, step, workflow
 __all__ = [
     "Cached",
     "Catalog",
+    "Cells",
     "Client",
+    "ClusterRate",
+    "Config",
     "Consumer",
     "Counts",
+    "CustomerTransaction",
     "Drop",
     "Event",
     "FailedJob",
+    "FencedObject",
+    "FencingMiddleware",
+    "FlagRule",
+    "Flags",
     "GroupCounts",
     "IdempotencyMiddleware",
     "InDoubt",
@@ -49,6 +62,7 @@ __all__ = [
     "Worker",
     "Workflow",
     "check_label",
+    "fence_sql",
     "health_check",
     "run_function",
     "step",

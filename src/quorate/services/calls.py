@@ -30,6 +30,7 @@ class Signature:
 
     def keys(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
         """Fill in the templates with the arguments of a call."""
+        _ = self._result_type  # an annotation that cannot be evaluated must fail before the function has any effect
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
         keys = [template.format_map(bound.arguments) for template in self._templates]

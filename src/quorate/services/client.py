@@ -6,11 +6,15 @@ from typing import Any, TypeVar, TypeVarTuple, overload
 
 from quorate.client import Database, Lock
 from quorate.services.cache import cached, invalidate
+from quorate.services.cells import cells
+from quorate.services.config import config
+from quorate.services.flags import flags
 from quorate.services.leadership import Leadership, leader_key
 from quorate.services.once import once, once_transaction
 from quorate.services.queues.queue import Queue
 from quorate.services.queues.schedules import Plan, Schedule, TickHandler, remove_schedule
 from quorate.services.queues.worker import Worker
+from quorate.services.rates import ClusterRate
 from quorate.services.registry.registration import expose, serve
 from quorate.services.registry.service import Service
 from quorate.services.streams.stream import Stream
@@ -30,6 +34,15 @@ class Client(Database):
     once_transaction = once_transaction
     cached = cached
     invalidate = invalidate
+    config = config
+    flags = flags
+    cells = cells
+
+    def rate_limit(
+        self, name: str, count: int, *, per: Span = 1, burst: int | None = None, wait: Span = 0, fail_open: bool = False
+    ) -> ClusterRate:
+        """Return a limit of `count` calls in the span `per`, for all clients together; see `ClusterRate`."""
+        return ClusterRate(self, name, count, per, burst, wait, fail_open=fail_open)
 
     def queue(
         self,

@@ -9,10 +9,10 @@ from typing import Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 
 from quorate.api.asynchronous import connect, join, open_
 from quorate.api.blocking.bridge import Loop, blocking, iterated, spawning, wrapped
-from quorate.api.blocking.decorators import SyncDecorators
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.ranges import SyncRangeKeyspace
 from quorate.api.blocking.registry import SyncRegistration, SyncService
+from quorate.api.blocking.state import SyncStateServices
 from quorate.api.blocking.store import SyncKeyspace, SyncLock, SyncTransaction, SyncWatch
 from quorate.api.blocking.streams import SyncStream
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
@@ -27,7 +27,7 @@ T = TypeVar("T")
 Args = TypeVarTuple("Args")
 
 
-class SyncDatabase(SyncDecorators):
+class SyncDatabase(SyncStateServices):
     """See `Client`."""
 
     def __init__(self, context: AbstractAsyncContextManager[Client]) -> None:

@@ -32,9 +32,10 @@ class SimCluster:
         lease_reads: bool = False,
         keyspaces: Mapping[str, Keyspace] | None = None,
         founder_count: int | None = None,
+        name: str = "node",
     ) -> None:
         self.world = world
-        self.hosts: list[Host] = [world.host(f"node-{number}") for number in range(1, node_count + 1)]
+        self.hosts: list[Host] = [world.host(f"{name}-{number}", node=number) for number in range(1, node_count + 1)]
         # The running server of each node; absent while it is down.
         self.servers: dict[NodeId, Server] = {}
         # Why nodes stopped; the latest cause for each node.
