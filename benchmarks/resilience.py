@@ -45,7 +45,7 @@ async def _time(call: Callable[[], Any], *, is_async: bool) -> float:
 
 
 async def _compare(case: str, function: Callable[[], Any], others: dict[str, Callable[[], Any]]) -> list[BenchRow]:
-    calls = {
+    calls: dict[str, Callable[[], Any]] = {
         "ours": Policy(timeout=1.0, attempts=3, breaker=Breaker(), limit=Concurrency(10))(function),
         "bare": function,
         "stamina": stamina.retry(on=OSError)(function),

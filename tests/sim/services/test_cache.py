@@ -111,3 +111,26 @@ def test_one_load_serves_all_callers_until_it_is_invalidated_or_expires(monkeypa
     with World(1) as world:
         fleet = Fleet(world)
         fleet.run(main)
+
+
+def test_entries_share_a_tag_and_a_late_reply_does_not_extend_the_bound() -> None:
+    loads = itertools.count(1)
+
+    async def load() -> int:
+        return next(loads)
+
+    async def main(db: Client) -> None:
+        async def late_get(key: str, get=db.get) -> bytes | None:
+            return await asyncio.sleep(0.8, await get(key))
+
+        await db.put("ready", 1)
+        short, long, third = (db.cached(str(ttl), ttl=ttl, tags=["t"])(load) for ttl in (1, 99, 2))
+        assert [await short(), await long(), await third()] == [1, 2, 3]
+        await asyncio.sleep(35)
+        db.get = late_get
+        assert await long() == 2
+        await asyncio.sleep(0.3)
+        assert (await long(), long.counts["local"]) == (2, 0)
+
+    with World(1) as world:
+        Fleet(world).run(main)

@@ -47,7 +47,7 @@ def test_costs_waits_clock_jumps_and_outages() -> None:
     async def main(db: Client) -> None:
         await db.put("ready", 1)
         limit, now = db.rate_limit("api", 60, per="1m", burst=4), asyncio.get_running_loop().time
-        assert [await count_grants(limit), await count_grants(limit, "ann", 2)] == [4, 2]
+        assert [await count_grants(limit), await count_grants(limit, "ann", 3)] == [4, 1]
         with pytest.raises(Rejected) as refusal:
             await limit.acquire()
         await asyncio.sleep(refusal.value.retry_after)
@@ -63,6 +63,8 @@ def test_costs_waits_clock_jumps_and_outages() -> None:
         assert await count_grants(limit) == 4
         began = now()
         assert (await count_grants(db.rate_limit("slow", 1, wait=2.5)), round(now() - began)) == (3, 2)
+        with deadline(0.5):
+            assert await count_grants(db.rate_limit("hurried", 1, wait=5)) == 1
         lenient = db.rate_limit("slow", 1, fail_open=True)
         with deadline(1e-6):
             assert await count_grants(lenient) == 0
