@@ -563,14 +563,18 @@ def long_streams(rng: random.Random, one: Choose) -> list[bytes]:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_streams_are_the_same_after_a_restart_at_any_time(seed: int) -> None:
-    """A command that does not record its change would leave the restarted store behind."""
+    """A checkpoint has every change before its start, and no change that was made while it ran."""
 
     async def compare() -> None:
         rng, steady, restarted = random.Random(seed), KeyValueStore(MemoryBase()), KeyValueStore(MemoryBase())
         for index in range(1, 500):
-            commands = [Command(0, b"XINFO STREAM a FULL COUNT 0".split()), Command(0, streams(rng, rng.choice))]
-            assert steady.apply(LogIndex(index), index, commands) == restarted.apply(LogIndex(index), index, commands)
-            await restarted.checkpoint()
+            commands = [Command(1, streams(rng, rng.choice)), Command(1, b"XINFO STREAM a FULL COUNT 0".split())]
+            commands.append(Command(0, [b"INCR", b"n"]))  # the checkpoint yields after this database
+            checkpoint = asyncio.create_task(restarted.checkpoint())
+            await asyncio.sleep(0)
+            restarted.apply(LogIndex(index), index, commands)
+            await checkpoint
             restarted.reload()
+            assert steady.apply(LogIndex(index), index, commands) == restarted.apply(LogIndex(index), index, commands)
 
     asyncio.run(compare())

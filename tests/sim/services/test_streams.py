@@ -111,6 +111,7 @@ async def test_partitions_are_spread_and_handed_over_without_repeating_an_event(
     start("second")
     await asyncio.sleep(2)
     assert Counter(owners.values()) == {"first": 2, "second": 2}
+    assert (await stream.counts("g")).handled >= len(started) - 4 * 4, "positions are saved every second"
     await first.stop()
     await asyncio.sleep(5)
     assert set(owners.values()) == {"second"}

@@ -141,6 +141,13 @@ def test_a_consumer_stops_waiting_when_its_group_is_gone_and_a_plain_reader_does
     assert reader[1].take() == b"*-1\r\n"
 
 
+def test_plain_readers_do_not_wait_for_each_other(desk):
+    waiting(desk, *["XREAD BLOCK 0 STREAMS s $"] * 3)
+    desk.ask(desk.connect(), "XADD s 1 f v")
+    desk.clock.advance(0)
+    assert len(desk.backend.pending) == 3
+
+
 def test_a_read_of_a_stream_does_not_wait_in_a_transaction_or_for_existing_entries(desk):
     client = desk.connect()
     assert desk.ask(client, "MULTI", "XREAD BLOCK 0 STREAMS s $", "EXEC").endswith(b"*1\r\n*-1\r\n")
