@@ -127,8 +127,9 @@ async def measure_delayed(job_count: int) -> list[str]:
         queue, lines = db.queue("jobs"), []
 
         def report(what: str, started_at: float) -> None:
-            length_s, size_bytes = time.monotonic() - started_at, redis.info("memory")["used_memory_rss"]
-            lines.append(f"{what}: {length_s:.1f} s; then node 1 has {size_bytes >> 20} MiB resident")
+            length_s, info = time.monotonic() - started_at, redis.info("all")
+            cpu_s, size_mib = info["used_cpu_user"] + info["used_cpu_sys"], info["used_memory_rss"] >> 20
+            lines.append(f"{what}: {length_s:.1f} s; node 1 has used {cpu_s:.1f} s of CPU and has {size_mib} MiB")
             redis.close()
 
         started_at = time.monotonic()

@@ -9,7 +9,7 @@ from rich.console import Console
 from rich.table import Table
 
 from quorate.cli.access import Access, for_clients
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import Refused, UsageError
 
 if TYPE_CHECKING:
     from quorate.services import Client
@@ -41,7 +41,10 @@ async def _show_counts(db: "Client") -> None:
     table = Table("queue", *Counts._fields, box=None)
     table.columns[0].overflow = "fold"
     for name in await db.queue_names():
-        table.add_row(name, *(f"{count:,}" for count in await db.queue(name).counts()))
+        try:
+            table.add_row(name, *(f"{count:,}" for count in await db.queue(name).counts()))
+        except Refused as error:  # it is damaged or being deleted
+            typer.echo(f"{name}: {error}", err=True)
     Console(markup=False).print(table)
 
 

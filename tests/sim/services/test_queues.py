@@ -146,6 +146,8 @@ def test_a_job_can_put_its_successor_into_a_full_queue(fleet: Fleet) -> None:
 
         await asyncio.sleep(1)
         assert (await queue.counts()).done == 4
+        await queue.delete()
+        assert await db.queue_names() == []
 
     fleet.run(main)
 

@@ -94,4 +94,5 @@ class SyncQueue(Twin[Queue]):
     failed = iterated(Queue.failed)
     retry = blocking(Queue.retry)
     discard = blocking(Queue.discard)
+    delete = blocking(Queue.delete)
     worker = threaded(Queue.worker)

@@ -181,6 +181,12 @@ class Queue:
         """Remove a dead letter. Return whether it existed."""
         return bool(await self.db.execute("QUORATE.QDISCARD", self.key, "ID", job_id))
 
+    async def delete(self) -> None:
+        """Remove the queue with all its jobs. After an error, call it again: the queue is unusable until then."""
+        cursor = b""
+        while cursor := await self.db.execute("QUORATE.QDELETE", self.key, cursor):
+            pass
+
     def worker(self, *, concurrency: int = 20, lease: Span = 15) -> Callable[[Handler], Worker]:
         """Return a decorator that runs `async def handle(job: Job[T])` for jobs, until it is stopped.
 
@@ -190,3 +196,8 @@ class Queue:
         """
         check_integer(concurrency, "concurrency", 1, messages.BATCH_COUNT_MAX)
         return lambda handler: Worker(self, handler, concurrency, to_seconds(lease, "lease"))
+
+
+async def queue_names(db: Database) -> list[str]:
+    """Return the names of all queues that have been used."""
+    return [messages.name_of(item.key) async for item in db.scan(messages.HEADER_PREFIX)]

@@ -87,8 +87,8 @@ async def _read_plan(source: Database | Transaction, queue: Queue) -> Plan | Non
     return decode(data, Plan, "the stored schedule") if data else None
 
 
-async def remove_schedule(db: Database, name: str) -> bool:
-    """Remove a schedule; return whether it existed."""
+async def unschedule(db: Database, name: str) -> bool:
+    """End a schedule in all processes, until one declares it again. Return whether it existed."""
     queue = _queue_of(db, name)
     async with db.transaction() as tx:
         tx.delete(_plan_key(queue))
@@ -155,3 +155,19 @@ class Schedule(Worker):
                 return
         job.rollback()
         log.error("%r skips its tick of %s, which failed or was dropped", self.queue.name, job.payload)
+
+
+def every(
+    db: Database, when: Span, *, name: str | None = None, timezone: str = "UTC", attempts: int = 5, lease: Span = 15
+) -> Callable[[TickHandler], Worker]:
+    """Return a decorator that runs a function once per tick in the whole cluster. It may take a `Job[datetime]`.
+
+    Args:
+        db: The cluster.
+        when: A cron expression such as "0 3 * * *", or an interval such as "30s".
+        name: Identifies the schedule in the cluster; by default the module and name of the function.
+        timezone: The time zone of a cron expression, such as "Europe/Paris".
+        attempts: A tick is skipped after this many failures or crashes.
+        lease: After this time another process repeats the tick if this one is gone.
+    """
+    return lambda handler: Schedule(db, handler, Plan.parse(when, timezone), name, attempts, lease)

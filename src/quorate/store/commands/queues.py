@@ -12,8 +12,17 @@ from quorate.store.command import COMMANDS, Command, command
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.queues.dispatch import Dispatch
-from quorate.store.queues.jobs import JOB_COST, Jobs, unpack
-from quorate.store.queues.messages import BATCH_BYTES_MAX, BATCH_COUNT_MAX, HEADER_PREFIX, Outcome, Put, Step, name_of
+from quorate.store.queues.jobs import DELETING, JOB_COST, Jobs, check_queue, unpack
+from quorate.store.queues.messages import (
+    BATCH_BYTES_MAX,
+    BATCH_COUNT_MAX,
+    HEADER_PREFIX,
+    Outcome,
+    Put,
+    Step,
+    name_of,
+    parts_prefix,
+)
 from quorate.store.reply import OK, CommandError, Reply, printable
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end
 from quorate.store.state.space import Space
@@ -116,6 +125,29 @@ def _change(space: Space, args: list[bytes], *, action: str) -> Reply:
         queue.remove(job)
     queue.save()
     return 1
+
+
+@command("QUORATE.QDELETE queue cursor: removes some keys of a queue; returns the next cursor", 3, "write", ONE)
+def _delete(space: Space, args: list[bytes]) -> Reply:
+    _, queue, cursor = args
+    check_queue(queue)
+    if cursor and space.value(queue, bytes) != DELETING:
+        return b""  # another client has completed the deletion
+    prefix = parts_prefix(queue)
+    space.put(queue, DELETING)
+    size_bytes = 0
+    for key in list(islice(keys_in_order(space, max(prefix, cursor), prefix_end(prefix)), BATCH_COUNT_MAX)):
+        entry = space.find(key)
+        size_bytes += len(entry.value) if entry else 0
+        space.delete(key)
+        space.store.element_count += JOB_COST
+        cursor = key + b"\0"
+        if size_bytes >= BATCH_BYTES_MAX:
+            break
+    if cursor != args[2]:
+        return cursor
+    space.delete(queue)
+    return b""
 
 
 @command("QUORATE.QFAILED queue cursor: returns next cursor, id, payload, attempts and error", 3, "readonly", ONE)

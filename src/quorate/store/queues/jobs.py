@@ -23,6 +23,8 @@ State: TypeAlias = Literal["delayed", "blocked", "ready", "suspect", "running", 
 
 FREE_LOSS_COUNT: Final = 2
 """A job may lose this many workers without blame. Then it is a suspect, and further losses are failed attempts."""
+DELETING: Final = b"deleting"
+"""Replaces the header while the other keys of a queue are removed."""
 JOB_COST: Final = 25
 """Cost of one change of a job's state; see `KeyValueStore.spend`."""
 # Longer payloads have a key of their own, so that a change of state does not copy them.
@@ -107,16 +109,23 @@ def unpack(decoder: "msgspec.msgpack.Decoder[T]", data: bytes, what: str) -> T:
         raise CommandError("ERR", f"{what} is missing or invalid") from cause
 
 
+def check_queue(key: bytes) -> None:
+    """Raise CommandError unless a key names a queue."""
+    if not key.startswith(HEADER_PREFIX + b"{") or not key.endswith(b"}") or len(key) > _QUEUE_BYTES_MAX:
+        raise CommandError("ERR", f"a queue must be named like 'quorate:queues:{{mail}}', got {printable(key)!r}")
+
+
 class Jobs:
     """A queue during one command. A command that changes it begins with `advance` and ends with `save`."""
 
     def __init__(self, space: Space, key: bytes) -> None:
-        if not key.startswith(HEADER_PREFIX + b"{") or not key.endswith(b"}") or len(key) > _QUEUE_BYTES_MAX:
-            raise CommandError("ERR", f"a queue must be named like 'quorate:queues:{{mail}}', got {printable(key)!r}")
+        check_queue(key)
         self.space = space
         self.key = key
         self.prefix = parts_prefix(key)
         data = space.value(key, bytes)
+        if data == DELETING:
+            raise CommandError("ERR", f"{printable(key)!r} is being deleted; if that was interrupted, delete it again")
         self.header = unpack(_HEADERS, data, "the stored queue") if data else Header(dict.fromkeys(_STATES, 0))
         self._lists = Edits(space, self.prefix, List)
         self.indexes = {
@@ -163,7 +172,7 @@ class Jobs:
         """Return the job of an item of an index."""
         job = self.find(int.from_bytes(item[-8:]))
         if job is None:
-            raise CommandError("ERR", f"a client has deleted keys of the queue {printable(self.key)!r}")
+            raise CommandError("ERR", f"a client has deleted keys of {printable(self.key)!r}; delete the queue")
         return job
 
     def id_of(self, key: bytes) -> int:
