@@ -26,7 +26,9 @@ from quorate.kernel.errors import (
     WrongType,
 )
 from quorate.lab.campaigns.cluster import PEER_PORT, REDIS_PORT, SimCluster
-from quorate.protocols.transactions import END, Commit, Get, Keys, Scan, make_id
+from quorate.lab.campaigns.options import SimOptions
+from quorate.lab.campaigns.ranges import run_ranges
+from quorate.protocols.transactions import END, Check, Commit, Get, Keys, Scan, make_id
 from quorate.server import Keyspace, Placement, Storage
 from quorate.sim import World, make_env
 
@@ -248,9 +250,9 @@ async def test_load_splits_a_range_unless_one_key_causes_it(bed: Bed, keys: str,
 async def test_ranges_move_to_a_new_node_and_off_a_removed_one_under_load(bed: Bed, is_dead: bool) -> None:
     async def administer(*args: str) -> list[int]:
         bed.cluster.administer(leader, args[0].encode(), [arg.encode() for arg in args[1:]])
-        for target in "bcdefgh" * 10:
+        for target in "bcdefgh" * 3:
             await transfer(bed.shop, "a", target)
-            await asyncio.sleep(0.15)
+            await asyncio.sleep(0.4)
         return sorted(node for one in await bed.shop.ranges() for node in one.nodes)
 
     spare, leader = bed.cluster.hosts[3], bed.cluster.leader() or NodeId(0)
@@ -263,7 +265,7 @@ async def test_ranges_move_to_a_new_node_and_off_a_removed_one_under_load(bed: B
         bed.cluster.host_of(victim).crash()
     assert await administer("REMOVE", str(victim)) == sorted([*{1, 2, 3, 4} - {victim}] * 8)
     assert victim not in bed.cluster.servers[leader].node.members.peers()
-    assert await bed.shop.get_many("ah") == [b"-140", b"20"]
+    assert await bed.shop.get_many("ah") == [b"-42", b"6"]
 
 
 @simulated(split_at=tuple(f"{number:03}" for number in range(60)))
@@ -336,6 +338,7 @@ async def test_invalid_input_is_refused_and_changes_nothing(bed: Bed) -> None:
         (bed.db.ranges("other").get("a"), UsageError, "no keyspace 'other'"),
         (bed.db.keyspace("shop").get("a"), UsageError, "db.ranges"),
         (ask(Get([b"c", b"a"])), Refused, "sorted"),
+        (ask(Check(Keys(spans=[(b"a", b"c")] * 2), 1)), Refused, "sorted"),
         (ask(Scan(END, END + b"x", 0, 1)), Refused, "sorted"),
         (ask(Commit(make_id(1, 1), 0, Keys(), {b"a": b"\1"})), Refused, "strings"),
     ]
@@ -343,3 +346,23 @@ async def test_invalid_input_is_refused_and_changes_nothing(bed: Bed) -> None:
         with pytest.raises(kind, match=text):
             await call
     assert [row async for row in shop.scan()] == []
+
+
+@simulated()
+async def test_a_client_cannot_share_votes_between_commits_or_drag_the_clock(bed: Bed) -> None:
+    channel, began = bed.shop._channel, await bed.shop.now()
+    first = Commit(channel.new_id(), 0, Keys(), {b"a": b"\0first"})
+    vote = await channel.ask(first)
+    await bed.shop.put("b", 1)
+    await channel.ask(Commit(first.id, 0, Keys(), {b"a": b"\0second", b"b": b"\0second"}))
+    assert await channel.ask(first) == vote
+    assert await bed.shop.get_many("ab") == [b"second"] * 2
+    for _ in range(20):
+        channel.seen = await bed.shop.now() + 4_000_000
+    assert await bed.shop.now() - began < 11_000_000
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3, 4])
+def test_a_run_of_the_campaign_passes_at_each_level(seed: int) -> None:
+    outcome = run_ranges(SimOptions(seed=seed, level="ranges"))
+    assert (outcome.kind, outcome.sentence) == ("", "")

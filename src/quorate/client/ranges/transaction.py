@@ -17,6 +17,7 @@ from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Ti
 from quorate.protocols.transactions import (
     DONE,
     KEY_COUNT_MAX,
+    SCANNED_COUNT_MAX,
     STRING,
     Check,
     Claim,
@@ -32,7 +33,6 @@ from quorate.protocols.transactions import (
 Isolation: TypeAlias = Literal["read-committed", "snapshot", "serializable", "strict-serializable"]
 ISOLATIONS: Final[tuple[Isolation, ...]] = get_args(Isolation)
 
-_SCANNED_COUNT_MAX: Final = 100_000
 _LOCK_WAIT: Final = seconds(10)
 _RENEW_S: Final = 0.5
 
@@ -109,7 +109,7 @@ class RangeTransaction:
         Args:
             key: The key.
             lock: Wait for older transactions that locked it, and keep other writers away. At every isolation level,
-                the commit then fails if the key has changed.
+                a commit with writes then fails if the key has changed.
         """
         return (await self.get_many([key], lock=lock))[0]
 
@@ -207,7 +207,7 @@ class RangeTransaction:
 
     def _compared(self) -> Keys:
         if self.isolation.endswith("serializable"):
-            return Keys(sorted(self._reads), [(start, end) for start, end in self._spans if start < end])
+            return Keys(sorted(self._reads), _joined(self._spans))
         has_snapshot = self.isolation == "snapshot" and self.read_time
         return Keys(sorted(self._guarded.union(self._writes if has_snapshot else ())))
 
@@ -216,9 +216,9 @@ class RangeTransaction:
         if not self._writes and not (compared and self.isolation == "strict-serializable"):
             return
         key_count = max(len(compared), len(self._writes))
-        if key_count > KEY_COUNT_MAX or (compared.spans and self._scanned_count > _SCANNED_COUNT_MAX):
+        if key_count > KEY_COUNT_MAX or (compared.spans and self._scanned_count > SCANNED_COUNT_MAX):
             raise TooLarge(
-                f"a transaction may read and write {KEY_COUNT_MAX:,} keys and scan {_SCANNED_COUNT_MAX:,}, got "
+                f"a transaction may read and write {KEY_COUNT_MAX:,} keys and scan {SCANNED_COUNT_MAX:,}, got "
                 f"{key_count:,} and {self._scanned_count:,}; nothing was written. Split it, or read from a snapshot"
             )
         if not self._writes:
@@ -244,3 +244,14 @@ class RangeTransaction:
                 raise HistoryCollected("the transaction did not commit, because it took longer than history_s")
             case "forgotten":
                 raise TimedOut("the outcome is no longer known; the transaction may have committed")
+
+
+def _joined(spans: list[Span]) -> list[Span]:
+    """Return the same keys as sorted spans that do not overlap."""
+    joined: list[Span] = []
+    for start, end in sorted(spans):
+        if joined and start <= joined[-1][1]:
+            joined[-1] = (joined[-1][0], max(joined[-1][1], end))
+        elif start < end:
+            joined.append((start, end))
+    return joined

@@ -190,7 +190,7 @@ class RangeMachine:
         if key is None and keys and since < self.state.written_at:
             if since < self.state.floor:
                 return Vote("collected")
-            key = self.versions.changed(keys, since)
+            key = self.versions.changed(keys, since, self.state.floor)
         return None if key is None else Vote("conflict", key=key)
 
     def locked(self, keys: Keys, at: int) -> bytes | None:
@@ -210,9 +210,10 @@ class RangeMachine:
         for key in prepared.part.writes:
             del self._locks[key]
         if resolve.time:
-            state.time = max(state.time, resolve.time)
-            state.unsettled[resolve.id] = (resolve.time, prepared.everything)
-            self._write(prepared.part, resolve.time)
+            time = max(resolve.time, prepared.time)  # it is lower only if the ids of two transactions collide
+            state.time = max(state.time, time)
+            state.unsettled[resolve.id] = (time, prepared.everything)
+            self._write(prepared.part, time)
         else:
             self._end(resolve.id, Vote("conflict"))
 

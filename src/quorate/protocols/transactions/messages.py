@@ -1,6 +1,6 @@
 """Requests to a range and to a gateway, and their responses. Times are microseconds since 1970, by a hybrid clock."""
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
@@ -12,6 +12,8 @@ KEY_BYTES_MAX: Final = 480
 KEY_COUNT_MAX: Final = 10_000
 """Keys and spans of one request, and so of a transaction that writes."""
 READ_BYTES_MAX: Final = 16 << 20
+SCANNED_COUNT_MAX: Final = 100_000
+"""Keys in the spans that a transaction compares."""
 END: Final = b"\xff" * (KEY_BYTES_MAX + 1)
 """Sorts after every key."""
 STRING: Final = b"\0"
@@ -44,7 +46,7 @@ class Tagged(msgspec.Struct, array_like=True, tag=True, gc=False):
 
 
 class Keys(msgspec.Struct, array_like=True, gc=False):
-    """A set of keys: single ones, which are sorted, and spans."""
+    """A set of keys: single ones, and spans that do not overlap. Both are sorted."""
 
     points: list[Key] = []
     spans: list[Span] = []
@@ -54,7 +56,10 @@ class Keys(msgspec.Struct, array_like=True, gc=False):
 
     def __contains__(self, key: bytes) -> bool:
         at = bisect_left(self.points, key)
-        return self.points[at : at + 1] == [key] or any(start <= key < end for start, end in self.spans)
+        if self.points[at : at + 1] == [key]:
+            return True
+        at = bisect_right(self.spans, (key, END)) if self.spans else 0
+        return at > 0 and key < self.spans[at - 1][1]
 
     def within(self, start: bytes, end: bytes) -> "Keys":
         """Return the keys between two bounds."""

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Final, Protocol
 
-from quorate.protocols.transactions.messages import READ_BYTES_MAX, Keys, Row, Rows, Scan, Span
+from quorate.protocols.transactions.messages import READ_BYTES_MAX, SCANNED_COUNT_MAX, Keys, Row, Rows, Scan, Span
 
 _PAGE_BYTES: Final = 1 << 20
 _PAGE_KEY_COUNT: Final = 5_000
@@ -107,13 +107,15 @@ class Versions:
         since = max(scan.since, scan.resume_after) if newest[0] == scan.start else scan.since
         return (row for row in self._history(newest, since) if since < row[1] <= scan.at) if newest[1] > since else ()
 
-    def changed(self, keys: Keys, since: int) -> bytes | None:
-        """Return one of the keys that was written or deleted after a time. Complexity: O(keys in the spans)."""
+    def changed(self, keys: Keys, since: int, floor: int) -> bytes | None:
+        """Return one of the keys that was written or deleted after a time, or at which the spans are too large."""
         stamp = since.to_bytes(8)
         for key in keys.points:
             if (self.table.get(self._newest + key) or b"")[:8] > stamp:
                 return key
-        return next((key for span in keys.spans for key, time, _value in self._rows(*span) if time > since), None)
+        # Deletions up to the floor do not count, because some replicas have already collected them.
+        rows = (row for span in keys.spans for row in self._rows(*span) if row[2] or row[1] > floor)
+        return next((row[0] for count, row in enumerate(rows) if row[1] > since or count > 2 * SCANNED_COUNT_MAX), None)
 
     # -- whole ranges --------
 

@@ -4,13 +4,15 @@ The Redis commands of one connection run in order. Those that arrive together fo
 """
 
 import asyncio
+import hashlib
+import logging
 from collections import deque
 from collections.abc import Hashable, Sequence
-from itertools import count
+from itertools import count, pairwise
 from typing import Final
 
-from quorate.kernel import Malformed
-from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Refused, TimedOut, TooLarge
+from quorate.kernel import Malformed, marks
+from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Refused, StorageError, TimedOut, TooLarge
 from quorate.protocols.transactions import (
     COMMAND,
     DONE,
@@ -33,10 +35,12 @@ from quorate.protocols.transactions import (
 )
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
-from quorate.store import ARGUMENT_BYTES_MAX, Caller, Reply, ReplyError, range_calls
+from quorate.store import ARGUMENT_BYTES_MAX, DEFECT, Caller, Reply, ReplyError, range_calls
 
-_DRIFT_US_MAX: Final = 60 * SECOND_US
-"""A client cannot advance the clock of a node by more."""
+log = logging.getLogger("quorate.ranges")
+
+_DRIFT_US_MAX: Final = 10 * SECOND_US
+"""A client cannot advance the clock of a node further ahead of its wall clock."""
 _BATCH_KEY_COUNT: Final = 256
 _STOPPED: Final = ReplyError("STOPPED", "the node stopped while the request was in flight; it may have been executed")
 
@@ -96,15 +100,31 @@ class Clients:
         clock = self._gateway.clock
         try:
             seen, request = REQUESTS.decode(body)
-            now = clock.now()
-            if now < seen < now + _DRIFT_US_MAX:
-                clock.observe(now := seen)
-            _validate(request, now)
+            await self._reach(seen, _validate(request))
+            if isinstance(request, Commit):  # so that different commits cannot share an id, and with it their votes
+                digest = hashlib.blake2b(REQUESTS.encode(request), digest_size=8).digest()
+                request.id = make_id(born_at(request.id), int.from_bytes(digest))
             response = await self._gateway.run(request)
-        except (OperationError, Malformed) as cause:
-            self._answer(caller, ReplyError(cause.code, str(cause)))
+        except Exception as cause:  # noqa: BLE001  (the caller must get a reply)
+            self._answer(caller, _to_reply(cause))
         else:
             self._answer(caller, RESPONSES.encode((clock.now(), response)))
+
+    async def _reach(self, seen: int, time: int) -> None:
+        """Advance the clock to what a client has seen and to the time of its request, or wait for that."""
+        clock = self._gateway.clock
+        limit = clock.wall() + _DRIFT_US_MAX
+        if seen < limit:
+            clock.observe(seen)
+        soon = clock.now() + SECOND_US
+        if time > soon:
+            raise Refused(
+                f"the time of the request is {1 + (time - soon) / SECOND_US:,.1f} s in the future; nothing was done"
+            )
+        time = max(time, seen if seen <= soon else 0)
+        while time > limit and (early_us := time - clock.now()) > 0:  # noqa: ASYNC110  (waits for the clock)
+            await asyncio.sleep(max(early_us / SECOND_US, 0.001))
+        clock.observe(time)
 
     # -- Redis clients --------
 
@@ -124,10 +144,10 @@ class Clients:
     async def _replies(self, calls: Sequence[range_calls.Call]) -> list[Reply]:
         try:
             return await self._transact(calls)
-        except OperationError as cause:
+        except Exception as cause:  # noqa: BLE001  (the callers must get replies)
             if isinstance(cause, (TooLarge, HistoryCollected)) and len(calls) > 1:
                 return [reply for call in calls for reply in await self._replies([call])]
-            return [ReplyError(cause.code, str(cause)) for _call in calls]
+            return [_to_reply(cause)] * len(calls)
 
     async def _transact(self, calls: Sequence[range_calls.Call]) -> list[Reply]:
         """Run calls as one strictly serializable transaction, again after each conflict."""
@@ -161,8 +181,18 @@ class Clients:
         return outcome.kind == "committed"
 
 
-def _validate(request: Request, now: int) -> None:
-    """Raise Refused for a request that could break an invariant of a range."""
+def _to_reply(cause: Exception) -> Reply:
+    if isinstance(cause, StorageError):
+        raise cause  # it stops the node
+    if isinstance(cause, (OperationError, Malformed)):
+        return ReplyError(cause.code, str(cause))
+    marks.hit(DEFECT)
+    log.error("internal error in a request", exc_info=cause)
+    return ReplyError("UNKNOWN", f"internal error: {type(cause).__name__}; the request may have been executed")
+
+
+def _validate(request: Request) -> int:
+    """Return the latest time that a request needs. Raise Refused if it could break an invariant of a range."""
     match request:
         case Get():
             keys, time = Keys(request.keys), request.at
@@ -178,10 +208,10 @@ def _validate(request: Request, now: int) -> None:
             if not 0 < len(values) <= KEY_COUNT_MAX or any(one is not None and one[:1] != STRING for one in values):
                 raise Refused(f"a transaction must write 1 to {KEY_COUNT_MAX:,} strings")
         case _:
-            return
+            return 0
     is_ordered = keys.points == sorted(keys.points) and all(start < end <= END for start, end in keys.spans)
+    is_ordered = is_ordered and all(one[1] <= other[0] for one, other in pairwise(keys.spans))
     is_short = all(len(bound) <= len(END) for span in keys.spans for bound in span)
     if not (is_ordered and is_short) or len(keys) > KEY_COUNT_MAX or not (keys or isinstance(request, Commit)):
         raise Refused(f"a request must have 1 to {KEY_COUNT_MAX:,} sorted keys or spans")
-    if time > now + SECOND_US:
-        raise Refused(f"the time of the request is {(time - now) / SECOND_US:,.1f} s in the future; nothing was done")
+    return time

@@ -68,6 +68,8 @@ class RangeReplica:
         self.request_count = self.applied_bytes = self.size_bytes = self.requests_per_s = 0
         self.samples: deque[bytes] = deque(maxlen=SAMPLE_COUNT)
         self.hot_key: bytes | None = None
+        # Until then, the receiver of a snapshot may need the entries that follow it.
+        self.keeps_log_until: int = shared.now()
         self._shared = shared
         self._clock = shared.exchange.clock
         self._send_snapshot = send_snapshot

@@ -83,6 +83,7 @@ class Transfers:
             piece = Piece(transfer, ordinal, marker, taken, None if taken else state)
             if await self._shared.exchange.ask(to, replica.id, 0, piece, context.config.request_timeout) != DONE:
                 return False
+            replica.keeps_log_until = self._shared.now() + context.config.request_timeout
             if not taken:
                 break
         return True

@@ -7,7 +7,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.kernel import NodeId, marks, seconds
+from quorate.kernel import LogIndex, NodeId, marks, seconds
 from quorate.protocols.ordering import Compact, Reconfigure, TransferLeadership
 from quorate.protocols.raft import Leader
 from quorate.protocols.transactions import SECOND_US, STATES, Absorb, Freeze, Split, Thaw
@@ -55,8 +55,8 @@ class Upkeep:
             replica.samples.clear()
         if self._activity != (activity := (replica.copy.applied.index, replica.request_count)):
             self._activity, self._active_at = activity, now
-        if replica.raft.snapshot.index < replica.copy.applied.index and not replica.raft.configuration.learners:
-            replica.host.call(Compact(replica.copy.applied.index))
+        if now >= replica.keeps_log_until:
+            self._compact()
         role = replica.raft.role
         if not replica.is_leader or not isinstance(role, Leader):
             self._move = None
@@ -76,6 +76,17 @@ class Upkeep:
             self._continue_move(role)
         elif not (self._maybe_split() or self._maybe_merge()):
             self._sleep_if_idle(role)
+
+    def _compact(self) -> None:
+        """Drop applied entries from memory; all of them if the range sleeps and no member can have missed any."""
+        replica, shared = self.replica, self._shared
+        is_whole = replica.id not in shared.awake and all(
+            map(shared.exchange.is_up, replica.raft.configuration.members)
+        )
+        # Raft compacts only once per index, so the last one is saved for that.
+        index = LogIndex(replica.copy.applied.index - (not is_whole))
+        if replica.raft.snapshot.index < index:
+            replica.host.call(Compact(index, is_whole))
 
     def _floor(self) -> int:
         return self._gateway.clock.now() - self._shared.keyspace.history_s * SECOND_US
