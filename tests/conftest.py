@@ -23,6 +23,10 @@ BUNDLED = {
 }
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--rewrite", action="store_true", help="rewrite golden transcripts and the cards in docs/prove.md")
+
+
 def pytest_configure() -> None:
     """Append the bundled programs to the PATH, which the processes that tests start inherit."""
     directory = Path(sys.prefix, "servers")

@@ -18,6 +18,7 @@ from quorate.cli import (
     keyspaces,
     laboratory,
     maelstrom,
+    prove,
     queues,
     simulation,
     workflows,
@@ -51,6 +52,7 @@ _COMMANDS: dict[str, Callable[..., None]] = {
     "maelstrom-run": maelstrom.run,
     "doctor": data.doctor,
     "certs": data.certs,
+    "prove": prove.prove,
     "sim": simulation.sim,
 }
 _GROUPS = {
@@ -63,7 +65,7 @@ _GROUPS = {
     "compare": compare.app,
 }
 for name, command in _COMMANDS.items():
-    app.command(name, cls=check.Judging if command in (check.check, check.explore) else None)(command)
+    app.command(name, cls=check.Judging if command in (check.check, check.explore, prove.prove) else None)(command)
 for name, group in _GROUPS.items():
     app.add_typer(group, name=name)
 

@@ -225,3 +225,17 @@ def pbs(
     if plot is not None:
         plot.write_text(pbs_svg(rows), encoding="utf-8")
     raise typer.Exit(0 if all(all(row.verdicts.values()) for row in rows) else 3)
+
+
+@app.command()
+def locks() -> None:
+    """Compare Quorate's lock with models of ZooKeeper, Consul, a database row and Redlock, under the same faults."""
+    from rich.table import Table
+
+    from quorate.lab.locks import LEASE_S, compare_locks
+
+    header, *rows = compare_locks()
+    table = Table(*header, caption=f"Seconds: no failure, and the next client's wait. Leases last {LEASE_S} s.")
+    for row in rows:
+        table.add_row(*row)
+    Console().print(table)

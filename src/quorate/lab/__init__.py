@@ -9,7 +9,8 @@ histories   `quorate check`: files of histories, and all checkers by name
 campaigns   `quorate sim`: many seeds of a simulated cluster
 museum      planted bugs; hunts searches for them (`quorate museum`)
 compare     `quorate compare`: replication designs under the same faults
-elections, membership   experiments on leaders and on failure detection
+elections, membership, locks   experiments on leaders, on failure detection and on locks
+prove       `quorate prove`: a user's own code with a fault at every await
 explore     `quorate explore`: every state of a small scope
 maelstrom   nodes and tests that speak Maelstrom's protocol
 jobs        runs any of this on other processes and machines

@@ -4,6 +4,7 @@ Every service owns its work through a tenure (`client/locks.py`), so a process t
 """
 
 from quorate.services import workflows
+from quorate.services.actors.actor import Actor, CallCycle
 from quorate.services.cache import Cached
 from quorate.services.cells import Cells, CustomerTransaction
 from quorate.services.client import Client
@@ -29,7 +30,9 @@ from quorate.services.values import Span
 from quorate.services.workflows import Run, Undo, Workflow, step, workflow
 
 __all__ = [
+    "Actor",
     "Cached",
+    "CallCycle",
     "Catalog",
     "Cells",
     "Client",

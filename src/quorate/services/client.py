@@ -1,10 +1,14 @@
 """The object that `quorate.open`, `join` and `connect` return."""
 
 import functools
+import ssl
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, overload
 
 from quorate.client import Database, Lock
+from quorate.services.actors.actor import Actor
+from quorate.services.actors.caller import Caller
+from quorate.services.actors.host import host_actors
 from quorate.services.cache import cached, invalidate
 from quorate.services.cells import cells
 from quorate.services.config import config
@@ -23,6 +27,7 @@ from quorate.services.workflows.runs import Run, list_runs, start_run
 
 P = ParamSpec("P")
 T = TypeVar("T")
+A = TypeVar("A", bound=Actor)
 Args = TypeVarTuple("Args")
 
 
@@ -108,3 +113,14 @@ class Client(Database):
         """Return the candidate that leads an election, or None."""
         candidate = await self.get(leader_key(name))
         return None if candidate is None else candidate.decode(errors="replace")
+
+    host_actors = host_actors
+
+    def actor(self, kind: type[A], actor_id: str, *, timeout: Span = 30, tls: ssl.SSLContext | None = None) -> A:
+        """Return an object whose methods call an actor. `timeout` includes the wait for a host and all retries."""
+        proxy: A = self._actor_caller(kind, tls).proxy(actor_id, timeout)
+        return proxy
+
+    @functools.cached_property
+    def _actor_caller(self) -> Callable[[type[Actor], ssl.SSLContext | None], Caller]:
+        return functools.cache(functools.partial(Caller, self))

@@ -34,7 +34,8 @@ from quorate.sim.faults import (
     Wipe,
     kind_of,
 )
-from quorate.sim.foreign import serial_hashes
+from quorate.sim.foreign import patched, serial_hashes
+from quorate.sim.graveyard import bury, burying
 from quorate.sim.host import Host, Incarnation
 from quorate.sim.links import LinkPolicy, Links, TCPPolicy
 from quorate.sim.loop import SimLoop
@@ -103,6 +104,8 @@ __all__ = [
     "Wipe",
     "World",
     "audit",
+    "bury",
+    "burying",
     "campaign",
     "choose_quorum",
     "demand_progress",
@@ -110,6 +113,7 @@ __all__ = [
     "kind_of",
     "make_env",
     "minimal",
+    "patched",
     "run_trial",
     "serial_hashes",
     "settings",

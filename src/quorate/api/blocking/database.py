@@ -2,6 +2,7 @@
 
 import functools
 import inspect
+import ssl
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
@@ -11,7 +12,7 @@ from quorate.api.asynchronous import connect, join, open_
 from quorate.api.blocking.bridge import Loop, blocking, iterated, spawning, wrapped
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.ranges import SyncRangeKeyspace
-from quorate.api.blocking.registry import SyncRegistration, SyncService
+from quorate.api.blocking.registry import SyncRegistration, SyncService, blocking_proxy
 from quorate.api.blocking.state import SyncStateServices
 from quorate.api.blocking.store import SyncKeyspace, SyncLock, SyncTransaction, SyncWatch
 from quorate.api.blocking.streams import SyncStream
@@ -20,10 +21,11 @@ from quorate.client import (
     back_off,
 )
 from quorate.kernel.errors import Conflict
-from quorate.services import Client, Workflow
+from quorate.services import Actor, Client, Span, Workflow
 
 P = ParamSpec("P")
 T = TypeVar("T")
+A = TypeVar("A", bound=Actor)
 Args = TypeVarTuple("Args")
 
 
@@ -61,6 +63,7 @@ class SyncDatabase(SyncStateServices):
     unschedule = blocking(Client.unschedule)
     serve = wrapped(Client.serve, SyncRegistration)
     expose = wrapped(Client.expose, SyncRegistration)
+    host_actors = wrapped(Client.host_actors, SyncRegistration)
     semaphore = wrapped(Client.semaphore, SyncLock)
     transaction = wrapped(Client.transaction, SyncTransaction)
 
@@ -81,6 +84,14 @@ class SyncDatabase(SyncStateServices):
         return SyncRun(self._loop, self._inner.workflow_run(workflow, run_id))
 
     workflow_worker = spawning(Client.workflow_worker, SyncWorkflowWorker)
+
+    def actor(self, kind: type[A], actor_id: str, *, timeout: Span = 30, tls: ssl.SSLContext | None = None) -> A:
+        """Return an object whose methods call an actor, and block."""
+
+        async def find() -> A:
+            return self._inner.actor(kind, actor_id, timeout=timeout, tls=tls)
+
+        return blocking_proxy(self._loop, self._loop.run(find()))
 
     def run(self, body: Callable[[SyncTransaction], T], *, attempt_count_max: int = 20) -> T:
         """Run a transaction body until it commits without a conflict."""

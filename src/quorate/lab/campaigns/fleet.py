@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 from quorate.env import Env
 from quorate.kernel import NodeId, seconds
 from quorate.lab.campaigns.cluster import SimCluster
+from quorate.server import Timing
 from quorate.services import Client
 from quorate.sim import Host, World, make_env
 
@@ -20,9 +21,9 @@ _DRIFT_PPB: Final = 5_000_000
 class Fleet:
     """Three nodes, and processes that use them from hosts of their own."""
 
-    def __init__(self, world: World, *, group_count: int = 1) -> None:
+    def __init__(self, world: World, *, group_count: int = 1, timing: Timing | None = None) -> None:
         self.world = world
-        self.cluster = SimCluster(world, node_count=3, group_count=group_count)
+        self.cluster = SimCluster(world, node_count=3, group_count=group_count, timing=timing)
         self.cluster.start()
         self.hosts: list[Host] = []
 

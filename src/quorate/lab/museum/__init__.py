@@ -13,6 +13,7 @@ from quorate.lab.museum import (
     state_machines,
 )
 from quorate.lab.museum.bug import BUGS, Bug, bug_named, planted
+from quorate.lab.museum.epochs import WITHOUT_EPOCHS
 
 WINGS = (elections, replication, reads, membership, durability, state_machines, answers, leaderless, deletes, derived)
 """The modules that hold the bugs, in the order of the list."""
@@ -20,6 +21,7 @@ WINGS = (elections, replication, reads, membership, durability, state_machines, 
 __all__ = [
     "BUGS",
     "WINGS",
+    "WITHOUT_EPOCHS",
     "Bug",
     "bug_named",
     "planted",

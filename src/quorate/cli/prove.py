@@ -1,0 +1,26 @@
+"""The command that runs a user's own code under faults."""
+
+from typing import Annotated
+
+import typer
+
+
+def prove(
+    target: Annotated[str, typer.Argument(help="File and name, such as shop.py:book.")],
+    schedule: Annotated[str | None, typer.Option(help="Replay these faults, as a card prints them.")] = None,
+    pairs: Annotated[int, typer.Option(help="Number of sampled schedules with two faults.", min=0)] = 20,
+    without_epochs: Annotated[
+        bool, typer.Option("--without-epochs", help="Show what happens if the store accepts writes of former owners.")
+    ] = False,
+) -> None:
+    """Run your lock block, handler, workflow, cached function, actor or policy with a fault at every await.
+
+    Inputs and stand-ins come from prove_shop.py next to shop.py. Exit status: 0 held, 1 refuted, 2 unknown, 3 error.
+    """
+    from quorate.lab import museum
+    from quorate.lab.prove import prove as run
+
+    with museum.planted(museum.WITHOUT_EPOCHS if without_epochs else None):
+        card = run(target, schedule=schedule, pairs=pairs)
+    typer.echo(card)
+    raise typer.Exit(("held", "refuted", "unknown").index(card.verdict))

@@ -1,0 +1,90 @@
+"""The result of a proof, and its text."""
+
+import textwrap
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Final, Literal, NamedTuple
+
+_STORY_LINE_COUNT_MAX: Final = 30
+
+
+class Refutation(NamedTuple):
+    """A run that violates a property."""
+
+    violation: str
+    schedule: str
+    # Seconds, process, place and event.
+    story: list[tuple[float, str, str, str]]
+
+
+@dataclass
+class Card:
+    """What a proof tried and found. "Held" means that these runs did not refute a property, not that no run can."""
+
+    target: str
+    kind: str
+    # Property → number of runs that put it to the test.
+    tested: dict[str, int]
+    has_own_scenario: bool = False
+    # Property → its shortest failing run.
+    refuted: dict[str, Refutation] = field(default_factory=dict)
+    # Why there is no verdict, or "".
+    obstacle: str = ""
+    run_count: int = 0
+    simulated_s: float = 0.0
+    faults: Counter[str] = field(default_factory=Counter)
+    # Awaits that no run reached, in functions that ran.
+    unreached: list[str] = field(default_factory=list)
+
+    @property
+    def verdict(self) -> Literal["held", "refuted", "unknown"]:
+        """The verdict about all properties."""
+        return "refuted" if self.refuted else "unknown" if self.obstacle else "held"
+
+    def check(self) -> None:
+        """Raise AssertionError with the card unless the verdict is "held"."""
+        __tracebackhide__ = True
+        if self.verdict != "held":
+            raise AssertionError(str(self))
+
+    def summary(self) -> str:
+        """Return the card without the failing run."""
+        faults = ", ".join(f"{count} {name}" for name, count in sorted(self.faults.items())) or "no"
+        rows = [("tried", f"{_runs(self.run_count)}, {self.simulated_s:,.0f} simulated seconds; faults: {faults}")]
+        for claim, count in self.tested.items():
+            if claim in self.refuted:
+                rows += [("REFUTED", claim), ("", self.refuted[claim].violation)]
+            else:
+                rows.append(("held", f"{claim} ({_runs(count)})") if count else ("untested", claim))
+        rows += [("unreached", ", ".join(self.unreached)), ("UNKNOWN", self.obstacle)]
+        lines = [f"  {label:<10}{text}" for label, text in rows if text]
+        return "\n".join([f"{self.target} ({self.kind}): {self.verdict}", *lines])
+
+    def __str__(self) -> str:
+        if not self.refuted:
+            return self.summary()
+        _, schedule, story = next(iter(self.refuted.values()))
+        width = max((len(place) for _, _, place, _ in story), default=0)
+        lines = [
+            f"  {at:7.2f} s  {process:<10} {place:<{width}}  {textwrap.shorten(event, 100, placeholder=' …')}"
+            for at, process, place, event in story
+        ]
+        if len(lines) > _STORY_LINE_COUNT_MAX:
+            half = _STORY_LINE_COUNT_MAX // 2
+            lines[half:-half] = ["  …", *(f"{line}\n  …" for line in lines[half:-half] if "FAULT" in line)]
+        scenario = ", scenario" if self.has_own_scenario else ""
+        return "\n".join(
+            [
+                self.summary(),
+                f"\nShortest failing schedule: {schedule or 'no fault is needed'}",
+                *lines,
+                "\nThis test replays it:",
+                "  from quorate.lab.prove import prove\n",
+                f"  def test_{self.target.rpartition(':')[2].lower()}():",
+                f"      prove({self.target!r}{scenario}, schedule={schedule!r}).check()",
+            ]
+        )
+
+
+def _runs(count: int) -> str:
+    return "1 run" if count == 1 else f"{count} runs"

@@ -1,0 +1,240 @@
+"""Carries the requests of the user's code to stand-ins and to the store, and records what each of them changes.
+
+A request that was sent arrives, even if its sender is cancelled or killed. Each system handles one request at a time,
+so the difference between its states before and after is the effect of that request.
+"""
+
+import asyncio
+import contextlib
+import copy
+import functools
+import inspect
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+import msgspec
+
+from quorate.client import RemoteExecutor
+from quorate.env import Env
+from quorate.kernel import SECOND
+from quorate.kernel.errors import TimedOut, Unreachable
+from quorate.services import Client
+from quorate.store import Command, named_keys
+
+if TYPE_CHECKING:
+    from quorate.lab.prove.trial import Process, Trial
+
+# Values by cell. A cell is a key of the store, an attribute of a stand-in, or an item if the attribute is a dict.
+State: TypeAlias = dict[str, Any]
+
+SERVICE_S: Final = 0.02
+_READS: Final = {
+    "string": [b"GET"],
+    "hash": [b"HGETALL"],
+    "set": [b"SMEMBERS"],
+    "list": [b"LRANGE", b"0", b"-1"],
+    "zset": [b"ZRANGE", b"0", b"-1", b"WITHSCORES"],
+    "stream": [b"XLEN"],
+}
+
+
+@dataclass
+class Effect:
+    """A request, and what it changed."""
+
+    process: str
+    place: str
+    unit: str
+    # Such as "bank.charge" or "write".
+    action: str
+    # Name and epoch of the locks that the sender believed to hold.
+    locks: dict[bytes, int]
+    cells: list[str] = field(default_factory=list)
+
+
+class Outside:
+    """The stand-ins of one run, and the keys of the user in the store."""
+
+    def __init__(self, trial: "Trial", db: Client) -> None:
+        self._trial, self._db = trial, db
+        self.systems = {name: make() for name, make in trial.scenario.outside.items()}
+        self.turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self.effects: list[Effect] = []
+        # The last value of every cell that was changed.
+        self.state: State = {}
+        # Requests whose senders got the reply, and requests whose senders stopped waiting.
+        self.answered_count = self.abandoned_count = 0
+
+    def _begin(self, process: "Process", action: str, *faults: str) -> tuple[Effect, str]:
+        self._trial.on_progress(process)
+        locks = {name: epoch for (name, _), epoch in process.tap.epochs.items()}
+        effect = Effect(process.host.name, process.place(), self._trial.current_unit(), action, locks)
+        return effect, process.reach("crash", "drop", "refuse", *faults)
+
+    def _record(self, effect: Effect, before: State, after: State, outcome: object) -> None:
+        if not self._trial.is_recording:
+            return
+        effect.cells = [cell for cell in before | after if before.get(cell, ...) != after.get(cell, ...)]
+        self.state |= {cell: after.get(cell, ...) for cell in effect.cells}
+        text = ", ".join(f"{cell} = {after[cell]!r}" if cell in after else f"{cell} removed" for cell in effect.cells)
+        text = text or (type(outcome).__name__ if isinstance(outcome, Exception) else "no change")
+        self._trial.note(effect.process, effect.place, f"{effect.action}: {text}")
+        self._trial.on_effect(effect)
+        self.effects.append(effect)
+
+    def _read_system(self, name: str) -> State:
+        state: State = {}
+        for attribute, value in _fields(self.systems[name]).items() if self._trial.is_recording else ():
+            items = {f"[{key!r}]": item for key, item in value.items()} if isinstance(value, dict) else {"": value}
+            for key, item in items.items():
+                if item or not isinstance(value, defaultdict):  # reading a defaultdict creates empty items
+                    state[f"{name}.{attribute}{key}"] = msgspec.to_builtins(
+                        item, builtin_types=[bytes], enc_hook=_plain
+                    )
+        return state
+
+    async def _read_keys(self, keys: list[bytes]) -> State:
+        state: State = {}
+        for key in keys:
+            kind = await self._db.executor.read([b"TYPE", key], "linearizable")
+            if read := _READS.get(kind.decode() if isinstance(kind, bytes) else kind):
+                value = await self._db.executor.read([read[0], key, *read[1:]], "linearizable")
+                state[key.decode(errors="backslashreplace")] = value
+        return state
+
+    async def send(
+        self, process: "Process", action: str, apply: Callable[[], Awaitable[Any]], keys: list[bytes]
+    ) -> Any:
+        """Send a request to the store if it has keys, otherwise to the stand-in that `action` begins with."""
+        if not process.incarnation.is_alive:
+            await asyncio.Future()
+        effect, fault = self._begin(process, action, "pause")
+        if fault == "refuse":
+            raise (Unreachable if keys else ConnectionRefusedError)("the request was refused")
+        name, delay_ns = action.partition(".")[0], process.host.departs_at() - self._trial.world.now
+        reply = asyncio.get_running_loop().create_future()
+
+        async def read() -> State:
+            return await self._read_keys(keys) if keys else self._read_system(name)
+
+        async def arrive() -> None:
+            await asyncio.sleep(delay_ns / SECOND)
+            async with self.turns[name]:
+                await asyncio.sleep(0 if keys else SERVICE_S)
+                before = await read()
+                try:
+                    outcome = _copy(await apply())
+                except Exception as error:  # noqa: BLE001  (raised in the sender)
+                    outcome = error
+                self._record(effect, before, await read(), outcome)
+            if not reply.done():
+                reply.set_result(outcome)
+
+        self._trial.spawn(arrive())
+        if fault == "crash":
+            process.crash()
+        try:
+            outcome = await reply
+        except asyncio.CancelledError:
+            self.abandoned_count += 1
+            raise
+        self.answered_count += 1
+        return _result((TimedOut if keys else TimeoutError)("the reply was lost") if fault == "drop" else outcome)
+
+    def call(self, process: "Process", action: str, apply: Callable[[], Any]) -> Any:
+        """Like `send`, for a blocking method. It takes effect at once, so a pause cannot delay it."""
+        if not process.incarnation.is_alive:
+            raise ConnectionRefusedError("the process has crashed")
+        effect, fault = self._begin(process, action)
+        if fault == "refuse":
+            raise ConnectionRefusedError("the request was refused")
+        name = action.partition(".")[0]
+        before = self._read_system(name)
+        try:
+            outcome = _copy(apply())
+        except Exception as error:  # noqa: BLE001  (raised below)
+            outcome = error
+        self._record(effect, before, self._read_system(name), outcome)
+        if effect.cells and any(not lock.startswith(b"quorate:") for lock in effect.locks):
+            self._trial.obstacle = f"{action} writes under a lock, but cannot be delayed; make it an `async def`"
+        if fault == "crash":
+            process.crash()
+        return _result(TimeoutError("the reply was lost") if fault == "drop" else outcome)
+
+
+def _result(outcome: Any) -> Any:
+    if isinstance(outcome, Exception):
+        raise outcome
+    return outcome
+
+
+def _copy(value: Any) -> Any:
+    """Return a copy if possible, because systems that communicate over a network share no objects."""
+    with contextlib.suppress(TypeError):
+        return copy.deepcopy(value)
+    return value
+
+
+def _fields(value: object) -> dict[str, Any]:
+    members = ((name, getattr(value, name, None)) for name in dir(value) if not name.startswith("_"))
+    return {name: member for name, member in members if not callable(member)}
+
+
+def _plain(value: Any) -> Any:
+    return _fields(value) if type(value).__repr__ is object.__repr__ else repr(value)
+
+
+class StandIn:
+    """What the user's code sees in place of an outside system."""
+
+    def __init__(self, process: "Process", name: str) -> None:
+        self._process, self._name = process, name
+
+    def __call__(self, *args: Any, **options: Any) -> Any:
+        """Call a stand-in that replaces a function."""
+        return self.__getattr__("__call__")(*args, **options)
+
+    def __getattr__(self, attribute: str) -> Any:
+        process, outside = self._process, self._process.trial.outside
+        member = getattr(outside.systems[self._name], attribute)
+        action = f"{self._name}.{attribute}".removesuffix(".__call__")
+
+        async def send(*args: Any, **options: Any) -> Any:
+            return await outside.send(process, action, functools.partial(member, *_copy(args), **_copy(options)), [])
+
+        def call(*args: Any, **options: Any) -> Any:
+            return outside.call(process, action, functools.partial(member, *_copy(args), **_copy(options)))
+
+        return send if inspect.iscoroutinefunction(member) else call if inspect.ismethod(member) else member
+
+
+class Tap(RemoteExecutor):
+    """The connection of a process. It notes its locks, and passes writes of the user's own keys to `Outside`."""
+
+    def __init__(self, process: "Process", env: Env) -> None:
+        cluster = process.trial.fleet.cluster
+        super().__init__(env, [cluster.address_of(place) for place in range(len(cluster.hosts))])
+        self._process = process
+        # Name and holder → epoch, from the grant of a lock to its release.
+        self.epochs: dict[tuple[bytes, bytes], int] = {}
+
+    async def write(self, args: list[bytes]) -> Any:
+        """Run a command through the log."""
+        trial = self._process.trial
+        if not self._process.incarnation.is_alive:
+            await asyncio.Future()
+        if args[0] == b"QUORATE.TAKE":
+            trial.lease_s = max(trial.lease_s, int(args[3]) / 1000)
+            epoch = await super().write(args)
+            if epoch and args[4:5] == [b"1"]:
+                self.epochs.setdefault((args[1], args[2]), epoch)
+            return epoch
+        if args[0] == b"QUORATE.RELEASE":
+            self.epochs.pop((args[1], args[2]), None)
+            return await super().write(args)
+        keys = [key for key in dict.fromkeys(named_keys(Command(0, args))) if not key.startswith(b"quorate:")]
+        if not keys or args[0] == b"QUORATE.ATEND":
+            return await super().write(args)
+        return await trial.outside.send(self._process, "write", lambda: trial.db.executor.write(args), keys)

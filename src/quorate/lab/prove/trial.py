@@ -1,0 +1,324 @@
+"""One run of the user's code. The code reports points; a schedule says which fault happens at which of them."""
+
+import asyncio
+import contextlib
+import inspect
+import re
+import traceback
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from contextvars import Context, ContextVar
+from typing import Any, ClassVar, Final, NamedTuple, TypeVar
+
+from quorate.kernel import SECOND, seconds
+from quorate.kernel.errors import ConnectionLost, UsageError
+from quorate.lab.campaigns import Fleet
+from quorate.lab.prove.outside import Effect, Outside, StandIn, Tap
+from quorate.lab.prove.source import Scenario, Source, call_with
+from quorate.server import Timing
+from quorate.services import Client
+from quorate.sim import World, make_env
+
+T = TypeVar("T")
+
+FAULTS: Final = {
+    "crash": "the process is killed",
+    "pause": "the process is paused until its leases have ended",
+    "drop": "the request is applied, but its reply is lost",
+    "refuse": "the request is refused",
+    "repeat": "the job is delivered again",
+    "fail": "the step fails permanently",
+    "failover": "the leader of the cluster is killed",
+    "overload": "the outside systems stall while calls continue to arrive",
+}
+INVARIANT: Final = "your invariant and assertions"
+# Idle heartbeats are most of the cost of a run.
+_TIMING: Final = Timing(election_timeout_ms=900, heartbeat_interval_ms=300, request_timeout_ms=1_500)
+_TAKEOVER_S: Final = 6.0
+
+# The job, call or step for which the current task works.
+unit: Final = ContextVar("unit", default="")
+
+
+class Fault(NamedTuple):
+    """One of `FAULTS` at a place, when it is possible there for the n-th time."""
+
+    name: str
+    place: str
+    visit: int
+
+    def __str__(self) -> str:
+        return f"{self.name}@{self.place}#{self.visit}"
+
+    @classmethod
+    def from_text(cls, text: str) -> "Fault":
+        """Return the fault that prints as this text."""
+        match = re.fullmatch(r"(\w+)@(.+)#(\d+)", text.strip())
+        if match is None or match[1] not in FAULTS:
+            raise UsageError(f"a fault must look like crash@shop.py:12#1, got {text!r}")
+        return cls(match[1], match[2], int(match[3]))
+
+
+class Process:
+    """Runs its own copy of the user's file on a new host."""
+
+    def __init__(self, trial: "Trial") -> None:
+        self.trial = trial
+        self.host = trial.world.host(f"process-{len(trial.processes) + 1}")
+        self.incarnation = self.host.boot()
+        self.tap = Tap(self, make_env(self.incarnation))
+        self.db = Client(self.tap)
+        # The globals of the file, and the functions that its setup function has defined.
+        self.names: dict[str, Any] = {}
+        # Blocks that last as long as the process.
+        self.blocks = contextlib.AsyncExitStack()
+        self._line = trial.source.line
+        self._calls: list[asyncio.Future[Any]] = []
+        self._is_loaded = False
+
+    @property
+    def target(self) -> Any:
+        """The function or class to prove."""
+        return self.names[self.trial.source.name]
+
+    async def load(self) -> None:
+        """Run the file and its setup function, with stand-ins in place of outside systems."""
+        source = self.trial.source
+        names = source.load(self, self.host.number)
+        for name in self.trial.scenario.outside:
+            if name not in names and name not in names.get("__annotations__", ()):
+                raise UsageError(f"outside must name globals of {source.path.name}, got {name!r}")
+            names[name] = StandIn(self, name)
+        if names.get("db") is None:
+            names["db"] = self.db
+        self.names = dict(names)
+        if source.setup:
+            if list(inspect.signature(names[source.setup]).parameters)[:1] != ["db"]:
+                raise UsageError(f"{source.setup} defines {source.name}, so its first parameter must be `db`")
+            if inspect.isawaitable(started := names[source.setup](self.db)):
+                self._setup = asyncio.ensure_future(started)
+                while source.name not in self.names and not self._setup.done():  # it may go on to serve forever
+                    await asyncio.wait([self._setup], timeout=0.001)
+                if self._setup.done():
+                    self._setup.result()
+        self._is_loaded = True
+        await self.trial.serve(self)
+
+    def run(self, work: Callable[[], Awaitable[object]], name: str = "") -> "asyncio.Future[Any]":
+        """Start a unit of work in this process. The result of the future is what the work returns or raises."""
+        future = asyncio.get_running_loop().create_future()
+        self._calls.append(future)
+
+        async def main() -> None:
+            unit.set(name)
+            try:
+                result = await work()
+            except Exception as error:  # noqa: BLE001  (an outcome like any other)
+                result = error
+            if not future.done():
+                future.set_result(result)
+
+        self.incarnation.loop.create_task(main(), context=Context())
+        return future
+
+    def crash(self) -> None:
+        """Kill the process. The code that runs now continues up to its next await, without any effect."""
+        self.host.crash()
+        for future in self._calls:
+            if not future.done():
+                future.set_result(ConnectionLost("the process crashed"))
+        self.trial.spawn(self.trial.on_crash())
+
+    def place(self) -> str:
+        """Return the line of the file that is running, or that ran last."""
+        file = str(self.trial.source.path)
+        stack = traceback.walk_stack(inspect.currentframe())
+        return self.trial.source.place(next((n for frame, n in stack if frame.f_code.co_filename == file), self._line))
+
+    def reach(self, *faults: str, line: int = 0) -> str:
+        """Report a point with its possible faults. Return the scheduled one, or ""; a pause begins at once."""
+        trial = self.trial
+        if not self._is_loaded or not self.incarnation.is_alive or not trial.is_recording:
+            return ""
+        self._line = line or self._line
+        fault = trial.choose(faults, trial.source.place(line) if line else self.place(), self.host.name)
+        if fault == "pause":
+            # As after SIGSTOP, the code continues where it was, before any of its timers can cancel it.
+            self.incarnation.stall(seconds(trial.lease_s + _TAKEOVER_S))
+            trial.spawn(asyncio.sleep((self.host.departs_at() - trial.world.now) / SECOND + 1))
+            trial.spawn(trial.on_pause(unit.get()))
+        return fault
+
+    # The instrumented file calls the following methods.
+
+    def define(self, name: str, function: object) -> None:
+        """Remember a nested function, after its decorators."""
+        self.names[name] = function
+
+    def before_await(self, line: int, awaitable: T) -> T:
+        """Report an await."""
+        self.trial.awaited_lines.add(line)
+        if self.reach("crash", line=line):
+            self.crash()
+        return awaitable
+
+    @contextlib.contextmanager
+    def inside(self, line: int, last_line: int) -> Iterator[None]:
+        """Surround the body of a function. `last_line` is 0 unless it is asynchronous."""
+        self.trial.entered_lines.add(line)
+        self.trial.on_progress(self)
+        try:
+            yield
+        except AssertionError as error:
+            if self.incarnation.is_alive:
+                self.trial.judge(INVARIANT, describe(error))
+            raise
+        fault = self.reach("crash", "pause", "failover", line=last_line) if last_line else ""
+        if fault == "crash":
+            self.crash()
+        elif fault == "failover":
+            self.trial.spawn(self.trial.fail_over())
+
+
+class Trial:
+    """One run. A subclass for each kind of code calls it and judges its properties."""
+
+    # Without a run that puts the first property to the test, there is no verdict.
+    properties: ClassVar[tuple[str, ...]]
+    # Why no run may have done that.
+    hint: ClassVar[str]
+    faults: ClassVar[tuple[str, ...]] = tuple(FAULTS)
+
+    def __init__(self, source: Source, scenario: Scenario, schedule: tuple[Fault, ...], calm: "Trial | None") -> None:
+        self.source, self.scenario, self.schedule = source, scenario, schedule
+        # The run without faults.
+        self.calm = calm or self
+        self.inputs = [item if isinstance(item, tuple) else (item,) for item in scenario.inputs]
+        self.world = World(1, patch=True)
+        self.fleet = Fleet(self.world, timing=_TIMING)
+        self.processes: list[Process] = []
+        self.results: list[Any] = []
+        # The longest lease that a process has asked for.
+        self.lease_s = 0.0
+        self.is_recording = True
+        self.injected: list[Fault] = []
+        # The faults that were possible after the last injected one.
+        self.possible: list[Fault] = []
+        self.awaited_lines: set[int] = set()
+        self.entered_lines: set[int] = set()
+        # Seconds, process, place and event.
+        self.story: list[tuple[float, str, str, str]] = []
+        # Property that this run put to the test → how it was violated, or "".
+        self.findings: dict[str, str] = {}
+        # Why this run cannot be judged, or "".
+        self.obstacle = ""
+        self._visits: Counter[tuple[str, str]] = Counter()
+        self._background: list[asyncio.Future[Any]] = []
+        self._failing_over = asyncio.Lock()
+
+    async def main(self, db: Client) -> None:
+        """Run the code until all work and all faults have ended, and judge it."""
+        self.db, self.outside = db, Outside(self, db)
+        await db.delete("quorate:prove:ready")
+        await self.drive()
+        await self.settle()
+        self.is_recording = False
+        if not self.schedule and self.results and all(isinstance(result, Exception) for result in self.results):
+            self.obstacle = f"every call fails even without faults: {describe(self.results[0])}"
+            return
+        await self.conclude()
+        if invariant := self.scenario.invariant:
+            known = {"db": db, "results": self.results, **self.outside.systems}
+            try:
+                answer = invariant(**{name: known[name] for name in inspect.signature(invariant).parameters})
+                answer = await answer if inspect.isawaitable(answer) else answer
+                self.judge(INVARIANT, "" if answer is None or answer else f"the invariant returned {answer!r}")
+            except Exception as error:  # noqa: BLE001  (such as a KeyError for a record that is missing)
+                self.judge(INVARIANT, describe(error))
+
+    async def start(self) -> Process:
+        """Start another process."""
+        process = Process(self)
+        self.processes.append(process)
+        error = await process.run(process.load)
+        if error is not None and process.incarnation.is_alive:
+            raise UsageError(f"{self.source.path.name} cannot be started: {describe(error)}") from error
+        return process
+
+    async def call(self, index: int, process: Process | None = None) -> Any:
+        """Call the target with one of the inputs, by default in a new process; return its result or exception."""
+        at = process if process and process.incarnation.is_alive else await self.start()
+        result = await at.run(lambda: call_with(at.target, self.inputs[index], at.db), f"input {index + 1}")
+        self.note(at.host.name, "", f"input {index + 1} ends with {result!r}")
+        self.results.append(result)
+        return result
+
+    def spawn(self, work: Awaitable[T]) -> "asyncio.Future[T]":
+        """Run work outside of the processes. The run does not end before it."""
+        self._background.append(asyncio.ensure_future(work, loop=self.world.lab.loop))
+        return self._background[-1]
+
+    async def settle(self) -> None:
+        """Wait until all requests have arrived and all faults have ended."""
+        while self._background:
+            await self._background.pop()
+
+    async def fail_over(self) -> None:
+        """Kill the leader of the cluster, and restart it."""
+        async with self._failing_over:
+            await self.fleet.strike("crash leader", self.fleet.cluster.hosts[0])
+
+    def choose(self, names: tuple[str, ...], place: str, process: str) -> str:
+        """Return which of the possible faults the schedule has here, or ""."""
+        offered = [(name, place) for name in names if name in self.faults]
+        self._visits.update(offered)
+        for fault in [Fault(*point, self._visits[point]) for point in offered]:
+            if fault in self.schedule:
+                self.injected.append(fault)
+                self.possible.clear()
+                self.note(process, place, f"FAULT: {FAULTS[fault.name]}")
+                return fault.name
+            self.possible.append(fault)
+        return ""
+
+    def note(self, process: str, place: str, event: str) -> None:
+        """Add a line to what the card tells about a failing run."""
+        if self.is_recording:
+            self.story.append((self.world.now / SECOND, process, place, event))
+
+    def judge(self, claim: str, violation: str = "") -> None:
+        """Record that a property was put to the test. The first violation counts."""
+        self.findings[claim] = self.findings.get(claim) or violation
+
+    def current_unit(self) -> str:
+        """Return the job, call or step to which the calling code belongs."""
+        return unit.get()
+
+    async def drive(self) -> None:
+        """Start processes, give them the inputs, and wait for the outcomes."""
+        raise NotImplementedError
+
+    async def serve(self, process: Process) -> None:
+        """Start the workers of a new process."""
+
+    async def conclude(self) -> None:
+        """Judge the properties that concern the end of the run."""
+
+    async def on_crash(self) -> None:
+        """Handle the crash of a process."""
+
+    async def on_pause(self, paused_unit: str) -> None:
+        """Handle the start of a pause."""
+
+    def on_progress(self, process: Process) -> None:
+        """Handle that the code enters a function or sends a request."""
+
+    def on_effect(self, effect: Effect) -> None:
+        """Handle a request that has arrived."""
+
+
+def describe(error: BaseException) -> str:
+    """Return an exception as one line; for a bare `assert`, with its code."""
+    frames = traceback.extract_tb(error.__traceback__)
+    text = str(error) or (frames[-1].line if frames else "")
+    return f"{type(error).__name__}: {text}".splitlines()[0]
