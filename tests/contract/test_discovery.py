@@ -7,6 +7,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,7 +23,7 @@ import quorate.sync
 from benchmarks.dns import dnsperf, running, unbound
 from quorate.api.process import load_config, write_local_configs
 from quorate.cli.app import app
-from quorate.kernel.errors import OperationError
+from quorate.kernel.errors import OperationError, Overloaded, TimedOut
 from quorate.lab.processes import program
 from quorate.resilience import deadline, remaining
 from quorate.runtime import client_context, free_address, make_certificates, server_context
@@ -175,6 +176,16 @@ def test_a_call_over_tls_carries_deadline_and_trace_into_a_thread(db: Any, tmp_p
         assert (0 < left < 8, trace_id) == (True, 77)
         with pytest.raises(OperationError):
             echo.client(Echo, tls=ssl.create_default_context(cafile=tmp_path / "ca.pem")).context()
+
+
+def test_a_thread_keeps_its_place_after_its_deadline(db: Any) -> None:
+    with db.expose("event", event := threading.Event(), concurrency=1, drain=0):
+        service = db.service("event")
+        with pytest.raises(TimedOut):
+            service.client(threading.Event, timeout=1).wait(30)
+        with pytest.raises(Overloaded):
+            service.client(threading.Event).is_set()
+        event.set()
 
 
 SERVER = """

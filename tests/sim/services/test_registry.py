@@ -200,3 +200,17 @@ def test_draining_completes_calls_and_an_address_serves_only_its_own_service(fle
             call = asyncio.create_task(db.service("ledger").client(Ledger).add(2, seconds=4))
             await asyncio.sleep(0.5)
         assert [await call] == ledger.entries
+
+
+def test_a_restored_key_ends_with_its_instance_and_a_second_load_notices_that(fleet: Fleet) -> None:
+    @fleet.run
+    async def _(db: Client) -> None:
+        key, copy = "quorate:service:{orders}:a", Catalog(db.executor)
+        await copy.load()
+        async with db.serve("orders", port=1, id="a", **OPTIONS):
+            record = await db.get(key)
+        await db.put(key, record)
+        async with db.serve("orders", port=1, id="a", **OPTIONS):
+            await copy.load()
+        await copy.load()
+        assert copy.services == {}

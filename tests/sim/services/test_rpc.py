@@ -133,3 +133,20 @@ def test_an_invalid_frame_closes_its_connection_only(scene: Scene, data: bytes) 
         transport.write(data)
         assert await shop.wait(0.1)
         assert transport.is_closing()
+
+
+def test_no_work_is_done_for_late_or_dead_callers_or_while_stopping(scene: Scene) -> None:
+    @scene.run
+    async def _(shop: Shop) -> None:
+        await shop.wait(0)
+        with deadline(1e-6, clock=EnvClock(scene.env)), pytest.raises(errors.Overloaded):
+            await shop.wait(0)
+        (caller,) = scene.fleet.start(lambda db: Channels(db).call(scene.address, Call("", "wait", b'{"seconds":9}')))
+        await asyncio.sleep(0.1)
+        assert scene.shop.running == 1
+        caller.crash()
+        await asyncio.sleep(0.1)
+        assert scene.shop.running == 0
+        await scene.server.finish(1)
+        with pytest.raises(errors.Unreachable):
+            await shop.wait(0)

@@ -42,6 +42,7 @@ def zone() -> Zone:
 def ask(zone: Zone, question: str, *, is_udp: bool = True, chance: float = 0, **options: Any) -> dns.message.Message:
     query = dns.message.make_query(*question.split(), **options)
     response = dns.message.from_wire(respond(zone, query.to_wire(), chance, is_udp=is_udp), one_rr_per_rrset=True)
+    assert response.flags & flags.RD
     assert query.is_response(response)
     assert {str(one.name) for one in response.question + response.answer} == {question.split()[0] + "."}
     return response

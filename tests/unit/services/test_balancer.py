@@ -10,6 +10,7 @@ from typing import Any
 from quorate.resilience import Clock, deadline
 from quorate.services import Instance
 from quorate.services.registry.balancer import Balancer
+from quorate.services.registry.instance import usable
 
 
 class Pool(Clock):
@@ -70,3 +71,21 @@ def test_only_the_keys_of_a_lost_instance_move() -> None:
     assert set(zip(before, after, strict=True)) == {(0, 1), (0, 2), (1, 1), (2, 2)}
     pool.instances = pool.instances[1:]
     assert [pool.call(key=str(key)) for key in range(60)] == after
+
+
+def test_concurrent_calls_follow_the_weights_and_eject_an_instance_only_once() -> None:
+    def begin(pool: Pool, count: int) -> Counter[int]:
+        return Counter(calls.enter_context(pool.balancer.attempt([], None, bool)).port for _ in range(count))
+
+    pool = Pool({"zone": "a"}, {}, zone="a")
+    with contextlib.suppress(OSError), contextlib.ExitStack() as calls:
+        weighted = begin(Pool({}, {"weight": 3}), 40)
+        begin(pool, 20)
+        raise OSError
+    pool.time += 1
+    with contextlib.ExitStack() as calls:
+        assert (weighted[1], begin(pool, 20)[0]) == (30, 1)
+
+
+def test_degraded_instances_are_used_if_they_are_the_majority() -> None:
+    assert [len(usable(Pool({}, *[{"health": "degraded"}] * count).instances)) for count in (1, 2)] == [1, 3]

@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 from quorate.client import Consistency, Executor, KeyChange
 from quorate.kernel.errors import QuorateError
 from quorate.services.registry.instance import KEY, PREFIX, Instance, prefix_of, read_instance, usable
+from quorate.services.running import RETRY_S
 from quorate.store import prefix_end
 
 _Services: TypeAlias = dict[str, dict[str, Instance]]
@@ -20,7 +21,6 @@ INSTANCE_COUNT_MAX: Final = 10_000
 # Small, because every invalid record may be as large as any value.
 _PAGE_COUNT: Final = 16
 _CHANGED_COUNT_MAX: Final = 10_000
-_RETRY_S: Final = 0.5
 _RELOAD_S: Final = 30.0
 
 
@@ -49,7 +49,7 @@ class Catalog:
         while True:
             with contextlib.suppress(QuorateError, TimeoutError):
                 await self._follow()
-            await asyncio.sleep(_RETRY_S)
+            await asyncio.sleep(RETRY_S)
 
     async def run_on_node(self) -> None:
         """Like `run`, but poll until the first key appears: a watch slows down every write of a node."""
@@ -59,7 +59,7 @@ class Catalog:
                 if await self._scan(self._prefix, self._end, "local" if self.loaded.is_set() else "linearizable"):
                     await self.run()
                 self.loaded.set()
-            await asyncio.sleep(_RETRY_S)
+            await asyncio.sleep(RETRY_S)
 
     async def load(self) -> None:
         """Read all records, then replace the copy."""

@@ -4,11 +4,13 @@ import asyncio
 import functools
 import logging
 import re
+import threading
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias
 
 from quorate.env import Address, Streams
 from quorate.kernel.errors import UsageError
+from quorate.services.rpc.interface import limited
 from quorate.services.running import run_function
 
 Check: TypeAlias = str | Callable[[], bool | Awaitable[bool | None] | None]
@@ -23,7 +25,7 @@ _TIMEOUT_S: Final = 2.0
 def health_check(check: Check, streams: Streams, address: Address) -> Callable[[], Awaitable[object]]:
     """Return any kind of check as an asynchronous function."""
     if callable(check):
-        return functools.partial(run_function, check)
+        return functools.partial(run_function, limited(check, threading.Semaphore()))
     if not re.fullmatch(r"tcp|/[!-~]*", str(check)):
         raise UsageError(f'a check must be "tcp", a path such as "/health", or a function, got {check!r}')
     return functools.partial(_connect, streams, address, check)

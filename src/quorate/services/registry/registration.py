@@ -10,6 +10,7 @@ import functools
 import logging
 import re
 import ssl
+import threading
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, Final, Self, TypedDict, Unpack
 
@@ -22,6 +23,7 @@ from quorate.services.registry.health import Check, Probe
 from quorate.services.registry.instance import Health, check_label, prefix_of, read_instance
 from quorate.services.registry.sigterm import DelayedSigterm, repeat_sigterm
 from quorate.services.rpc import Call, Interface, RPCServer
+from quorate.services.running import RETRY_S
 from quorate.services.telemetry import observe
 from quorate.services.values import Span, encode, to_seconds
 
@@ -30,7 +32,6 @@ log = logging.getLogger("quorate.registry")
 LOOPBACK: Final = "127.0.0.1"
 _LEASE_S_MAX: Final = 86_400
 _WAIT_S_MAX: Final = 3.0
-_RETRY_S: Final = 0.5
 _FINISH_S_MAX: Final = 10.0
 
 
@@ -161,7 +162,7 @@ class Registration:
                 last = health
                 self._set_health(health)
                 self._changed.set()
-            await asyncio.sleep(min(self._interval_s, _RETRY_S) if is_starting else self._interval_s)
+            await asyncio.sleep(min(self._interval_s, RETRY_S) if is_starting else self._interval_s)
 
     async def _keep(self) -> None:
         await self._changed.wait()
@@ -176,7 +177,7 @@ class Registration:
                 log.warning("cannot register %s of %s, still trying: %s", self.instance.id, self._name, problem)
             self.is_registered = not problem
             self._attempted.set()
-            await _wait(self._changed, _RETRY_S if problem else self._lease_s / 3)
+            await _wait(self._changed, RETRY_S if problem else self._lease_s / 3)
 
     async def _renew(self) -> bool:
         db, key = self._db, self._key
@@ -218,9 +219,10 @@ async def expose(
     async def handle(call: Call) -> bytes:
         if call.target != name:
             raise Unreachable(f"this address now belongs to {name}, not to {call.target}; the call did not run")
-        return await invoke(call)
+        return await invoke(call, threads)
 
     with contextlib.closing(RPCServer(db, name, handle, concurrency=concurrency)) as server:
+        threads = threading.Semaphore(concurrency)
         address = await server.listen(Address(options.get("host", LOOPBACK), port), tls)
         async with _Exposed(server, db, name, address.port, {"check": None, **options}) as registration:
             yield registration

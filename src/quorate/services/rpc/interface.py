@@ -3,6 +3,7 @@
 import functools
 import inspect
 import logging
+import threading
 import types
 import typing
 from collections.abc import Awaitable, Callable
@@ -10,7 +11,7 @@ from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
-from quorate.kernel.errors import BadPayload, IndefiniteError, Refused, UsageError
+from quorate.kernel.errors import BadPayload, IndefiniteError, Overloaded, Refused, UsageError
 from quorate.services.rpc.wire import Call
 from quorate.services.running import run_function
 from quorate.services.values import decode, encode
@@ -29,6 +30,26 @@ class RemoteError(IndefiniteError):
     def kind(self) -> str:
         """Name of the class of the exception, such as "KeyError"."""
         return str(self).partition(":")[0]
+
+
+class _NoThread(Exception):
+    """Unlike an Overloaded that a method raises, this means that the method did not run."""
+
+
+def limited(function: Callable[..., Any], threads: threading.Semaphore | None) -> Callable[..., Any]:
+    """Limit the threads that run a plain function. Counting tasks is not enough: a thread outlives a cancelled task."""
+    if threads is None or inspect.iscoroutinefunction(function):
+        return function
+
+    def call(**arguments: object) -> Any:
+        if not threads.acquire(blocking=False):
+            raise _NoThread("earlier calls still occupy all threads; the call did not run")
+        try:
+            return function(**arguments)
+        finally:
+            threads.release()
+
+    return call
 
 
 class _Method:
@@ -75,11 +96,12 @@ class Interface(Generic[T]):
 
         return cast("T", types.SimpleNamespace(**{name: functools.partial(call, name) for name in self.methods}))
 
-    async def invoke(self, instance: T, call: Call) -> bytes:
+    async def invoke(self, instance: T, call: Call, threads: threading.Semaphore | None = None) -> bytes:
         """Run a call, in a thread if the method is not asynchronous, and return its result as JSON.
 
         Raises:
             Refused, BadPayload: There is no such method, or the arguments do not fit. It did not run.
+            Overloaded: `threads` has no free place. It did not run.
             RemoteError: It ran and failed.
         """
         method = self.methods.get(call.method)
@@ -94,7 +116,11 @@ class Interface(Generic[T]):
         except TypeError as cause:
             raise BadPayload(f"the arguments do not fit {call.method}: {cause}") from cause
         try:
-            return encode(await run_function(getattr(instance, call.method), **arguments), "the result")
+            return encode(
+                await run_function(limited(getattr(instance, call.method), threads), **arguments), "the result"
+            )
+        except _NoThread as cause:
+            raise Overloaded(str(cause)) from None
         except Exception as cause:
             # Also for a definite error: it describes one step of the method, and earlier steps may have had effects.
             log.warning("%s of %s failed", call.method, call.target, exc_info=True)
