@@ -80,13 +80,13 @@ def test_a_customer_stays_linearizable_when_a_mover_stops_and_returns_later(step
         await cells.run("ann", create)
         history.append(Operation(process=0, f="write", value=0, call=next(places), done=next(places)))
         home = await cells.locate("ann")
-        [away] = {"a", "b"} - {home}
+        away, third = sorted({"a", "b", "c"} - {home})
         stall(stalled, step, gate)
         late = asyncio.gather(mover.move("ann", to=away), return_exceptions=True)
         await asyncio.gather(use(cells, 0), use(cells, 1))
         if await cells.locate("ann") == home:
             with pytest.raises(Conflict):
-                await cells.move("ann", to=home)
+                await cells.move("ann", to=third)
         await asyncio.sleep(7)
         assert await cells.locate("ann") == away
         await asyncio.gather(cells.move("ann", to=home), use(cells, 0), use(cells, 1))
@@ -97,7 +97,7 @@ def test_a_customer_stays_linearizable_when_a_mover_stops_and_returns_later(step
         assert await mover.locate("ann") == await site.router(world.lab)[0].locate("ann") == home
 
     with World(step) as world:
-        site = Site(world, "ab")
+        site = Site(world, "abc")
         world.run(main(), timeout=seconds(60))
     assert check(sorted(history, key=lambda operation: operation.call), "cas-register").verdict == "valid"
 
