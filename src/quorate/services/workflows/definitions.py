@@ -40,7 +40,7 @@ _CHILD_KEEP_S_MIN: Final = 86_400
 
 class _Definition:
     def __init__(self, function: Callable[..., Any], name: str | None) -> None:
-        functools.update_wrapper(self, function, updated=())
+        functools.update_wrapper(typing.cast("Any", self), function, updated=())
         self.function = function
         self.name = check_name(getattr(function, "__name__", "") if name is None else name, "name")
         self._signature = inspect.signature(function)
@@ -97,8 +97,9 @@ class Step(_Definition, Generic[P, T]):
 
     def __call__(self, *args: P.args, **options: P.kwargs) -> Operation[T]:
         """Start the step. `await` returns its result, or raises Failed after the last attempt."""
-        for definition in filter(None, (self, self.undo)):
-            definition._check_arguments(*args, **options)
+        self._check_arguments(*args, **options)
+        if self.undo:
+            self.undo._check_arguments(*args, **options)
         return current().start(Call(self, copy.deepcopy((args, options))))
 
 
