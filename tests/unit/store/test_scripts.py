@@ -107,8 +107,8 @@ def test_an_expensive_script_is_stopped_and_its_writes_remain(drive, source):
 
 
 def test_a_command_may_have_as_many_arguments_as_unpack_returns(driven):
-    source = "local t = {} for i = 1, 7997 do t[i] = i end return redis.call('rpush', 'k', 1, 2, 3, unpack(t))"
-    assert driven.send(script(source)) == 8_000
+    source = "local t = {} for i = 1, 7999 do t[i] = i end return redis.call('rpush', 'k', 1, 2, 3, unpack(t))"
+    assert driven.send(script(source)) == 8_002
 
 
 def test_a_restarted_replica_stops_a_script_at_the_same_point(drive):
@@ -200,3 +200,15 @@ def test_patterns_match_like_those_of_plain_lua(driven):
             subject,
             pattern,
         )
+
+
+def test_the_collector_does_not_run_during_a_script(driven):
+    """When it would run depends on earlier scripts, and a weak table shows it."""
+    source = "local weak = setmetatable({{}}, {__mode = 'v'}) for i = 1, 50000 do local _ = {} end return #weak"
+    assert driven.send(script(source)) == 1
+
+
+def test_an_overloaded_entry_refuses_a_script_before_its_first_write(drive):
+    store = drive(Limits(command_element_count_max=10_000, entry_element_count_max=1)).store
+    _, second = store.apply(1, 1, [script("redis.call('incr', 'n') while true do end")] * 2)
+    assert (second.code, store.query(Command(0, [b"GET", b"n"]), 1)) == ("OVERLOADED", b"1")

@@ -90,6 +90,11 @@ class Tracking:
         for connection in list(self.modes):
             self._invalidate(connection, None)
 
+    def target_of(self, connection: "Connection") -> "Connection | None":
+        """Return the connection that receives the invalidations of a client; None if it has ended."""
+        target = self._server.connections.get(self.modes[connection].redirect or connection.id)
+        return None if target is None or (target.is_closing and target is not connection) else target
+
     def _on_change(self, change: Change) -> None:
         key = change.key
         if change.db >= self._server.settings.database_count or key.startswith(GRANTED_PREFIX):
@@ -103,11 +108,10 @@ class Tracking:
             self._invalidate(connection, [key])
 
     def _invalidate(self, connection: "Connection", keys: list[bytes] | None) -> None:
-        redirect = self.modes[connection].redirect
-        target = self._server.connections.get(redirect) if redirect else connection
+        target = self.target_of(connection)
         items: list[DoorReply] = [b"invalidate", keys]
         if target is None:
-            target, items = connection, [b"tracking-redir-broken", redirect]
+            target, items = connection, [b"tracking-redir-broken", self.modes[connection].redirect]
         session = target.get_session()
         if target.output.protocol == 2:
             if target is not connection and session.is_resp2_subscriber:

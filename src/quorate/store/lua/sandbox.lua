@@ -155,6 +155,7 @@ function globals.unpack(t, first, last)
   first, last = integer(first, 1), integer(last, #t)
   if last - first >= VALUE_COUNT_MAX then error("too many results to unpack", 2) end
   charge(2 * math.max(last - first, 0))
+  if first == 1 and last == #t then return unpack(t) end -- arguments count towards the limit of Lua
   return unpack(t, first, last)
 end
 

@@ -50,7 +50,10 @@ def _problem(connection: Connection, mode: TrackingMode, prefixes: list[bytes]) 
     if sum(flag in _MODES for flag in mode.flags) > 1:
         return "You can't use more than one of BCAST, OPTIN and OPTOUT"
     earlier = server.tracking.modes.get(connection, mode)
-    if any((flag in earlier.flags) != (flag in mode.flags) for flag in _MODES):
+    if (b"bcast" in earlier.flags) != (b"bcast" in mode.flags) or {b"optin", b"optout"} <= {
+        *earlier.flags,
+        *mode.flags,
+    }:
         return "You can't switch BCAST, OPTIN or OPTOUT mode before disabling tracking for this client"
     if b"bcast" not in mode.flags:
         return "PREFIX option requires BCAST mode to be enabled" if prefixes else None
@@ -90,7 +93,7 @@ def _trackinginfo(connection: Connection, args: list[bytes]) -> DoorReply:
     flags = [b"off"] if mode is None else [b"on", *mode.flags]
     if mode is not None and mode.is_reversed:
         flags.append(b"caching-yes" if b"optin" in flags else b"caching-no")
-    if mode is not None and mode.redirect and mode.redirect not in connection.server.connections:
+    if mode is not None and connection.server.tracking.target_of(connection) is None:
         flags.append(b"broken_redirect")
     prefixes = sorted(connection.get_session().tracked) if b"bcast" in flags else []
     return {b"flags": ReplySet(flags), b"redirect": _getredir(connection, args), b"prefixes": prefixes}
