@@ -142,7 +142,7 @@ def test_an_interrupted_call_or_reminder_is_applied_once(fault: str) -> None:
         tally = db.actor(Tally, "a")
         Tally.hooks.append(FAULTS[fault])
         assert [await tally.add(1), await tally.add(1)] == [1, 2]
-        await asyncio.sleep(4)
+        await asyncio.sleep(6)  # longer than `idle`, so the next call reads the store
         await tally.plan({"x": 1})
         Tally.hooks.append(FAULTS[fault])
         await asyncio.sleep(9)
@@ -196,6 +196,7 @@ def test_actors_spread_over_the_hosts_follow_them_and_leave_when_idle() -> None:
         assert [host for host, _ in await where()] == [host for host, _ in before]
         await asyncio.sleep(6)
         assert await where() == before
+        assert [item async for item in db.scan(KEY)] == []
 
     run(main)
 

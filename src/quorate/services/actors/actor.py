@@ -102,6 +102,7 @@ class ActorClass:
         for name in self._fields:
             if name in {"db", "id"} or not hasattr(kind, name):
                 raise UsageError(f"{kind.__name__}.{name} must have a default value, and a name other than db and id")
+        self.defaults = {name: msgspec.Raw(encode(getattr(kind, name), name)) for name in self._fields}
 
     def restore(self, db: "Client", actor_id: str, record: Record) -> Actor:
         """Return an actor with a stored state. Raise BadPayload if the state does not fit the class."""

@@ -238,6 +238,8 @@ class _Shard:
             encode(state, "the state of an actor")
         except QuorateError as cause:
             raise RemoteError(f"{type(cause).__name__}: {cause}") from cause
+        if not old.state and state == actors.defaults:
+            state = {}  # reading an actor must not create a record
         for name, delay_s in actor._new_reminders.items():
             if name in reminders:
                 self._host.reminders.cancel_in(tx, reminders.pop(name))
