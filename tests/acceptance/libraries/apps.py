@@ -56,11 +56,16 @@ def rq(url: str) -> App:
     from redis import Redis
     from rq import Queue, Retry, SimpleWorker
 
+    def result(job: Any) -> int:
+        while (found := job.latest_result(timeout=1)) is None:  # below the socket timeout of redis-py
+            pass
+        return found.return_value
+
     queue = Queue(connection=Redis.from_url(url))
     return App(
         lambda number: queue.enqueue("apps.task", number, retry=Retry(5), job_timeout=RECOVERY_S),
         lambda: SimpleWorker([queue], connection=queue.connection).work(logging_level="WARNING"),
-        lambda job: job.latest_result(timeout=100).return_value,
+        result,
         pause_s=0.4,  # its worker needs many requests per job
     )
 
@@ -72,9 +77,14 @@ def arq(url: str) -> App:
     async def job(_context: object, number: int) -> int:
         return task(number)
 
+    async def enqueue(number: int) -> Any:
+        if (sent := await pool.enqueue_job("task", number)) is None:
+            raise ConnectionError("arq returns None instead of raising if the connection breaks during EXEC")
+        return sent
+
     pool = wait(create_pool(RedisSettings.from_dsn(url)))
     return App(
-        lambda number: pool.enqueue_job("task", number),
+        enqueue,
         lambda: Worker([func(job, name="task")], redis_pool=pool, job_timeout=RECOVERY_S).run(),
         lambda sent: sent.result(),
     )
