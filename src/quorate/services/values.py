@@ -42,10 +42,20 @@ def check_integer(value: int, what: str, least: int, most: int = 1 << 62) -> int
     return value
 
 
+def _from_model(value: Any) -> Any:
+    if not hasattr(value, "model_dump"):
+        raise TypeError(f"objects of type {type(value).__name__} are not supported")
+    return value.model_dump(mode="json", by_alias=True, round_trip=True)
+
+
+def _to_model(kind: Any, value: object) -> Any:
+    return kind.model_validate_json(msgspec.json.encode(value)) if hasattr(kind, "model_validate_json") else value
+
+
 def encode(value: object, what: str) -> bytes:
     """Return a value as JSON. Raise UsageError for a type that JSON cannot hold, and TooLarge."""
     try:
-        data = msgspec.json.encode(value)
+        data = msgspec.json.encode(value, enc_hook=_from_model)
     except (TypeError, ValueError, RecursionError) as cause:
         raise UsageError(f"{what} cannot be stored as JSON: {cause}") from cause
     if len(data) > PAYLOAD_BYTES_MAX:
@@ -54,8 +64,8 @@ def encode(value: object, what: str) -> bytes:
 
 
 def decode(data: bytes | msgspec.Raw, kind: Any, what: str) -> Any:
-    """Return JSON as a value of a type, such as a dataclass or `Any`. Raise BadPayload if it does not fit."""
+    """Return JSON as a dataclass, Pydantic model or value of another type. Raise BadPayload if it does not fit."""
     try:
-        return msgspec.json.decode(data, type=kind)
+        return msgspec.json.decode(data, type=kind, dec_hook=_to_model)
     except (ValueError, RecursionError) as cause:
         raise BadPayload(f"{what} cannot be read: {cause}") from cause
