@@ -36,6 +36,7 @@ log = logging.getLogger("quorate.replica")
 _SNAPSHOT_RETRY_AFTER: Final = seconds(5)
 _CATCH_UP_TIMEOUT: Final = seconds(60)
 _REWRITE_BYTES_MAX: Final = 4 << 20
+_ELEMENTS_PER_ENTRY: Final = 10
 _TOKEN_MIN: Final = 1 << 62
 """Tokens of administrative requests are greater, so that they differ from those of `Group`."""
 
@@ -266,8 +267,12 @@ class Replica(Part):
 
     @property
     def growth(self) -> tuple[int, int]:
-        """The number of entries since the last checkpoint, and their size in bytes."""
-        return self.state.applied_index - self._checkpointed_index, self._log_bytes
+        """The number of entries since the last checkpoint, and their size in bytes.
+
+        Expensive entries, such as scripts, count as several, so that a restart has a bounded amount of work.
+        """
+        entry_count = self.state.applied_index - self._checkpointed_index
+        return max(entry_count, self.state.applied_element_count // _ELEMENTS_PER_ENTRY), self._log_bytes
 
     async def checkpoint(self) -> LogIndex:
         """Make the applied state durable and release the log before it; return the index."""

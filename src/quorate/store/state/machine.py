@@ -91,6 +91,8 @@ class KeyValueStore:
         self.is_changed = False
         # Cost of the current command / of all commands since the caller last reset it.
         self._command_element_count = self.element_count = 0
+        # Cost of the commands since the last checkpoint, which a restart repeats.
+        self.applied_element_count = 0
         # Cost of the expensive commands of the current entry.
         self._entry_element_count = 0
         self._is_admitted = False
@@ -139,7 +141,8 @@ class KeyValueStore:
 
     def proceed(self, commands: Sequence[Command]) -> list[Reply]:
         """Apply the remaining commands of the latest entry; see `apply`."""
-        stop_count = self.element_count + SLICE_ELEMENT_COUNT
+        start_count = self.element_count
+        stop_count = start_count + SLICE_ELEMENT_COUNT
         replies: list[Reply] = []
         for command in commands:
             self._command_element_count = 0
@@ -148,6 +151,7 @@ class KeyValueStore:
             replies.append(self.run(command) if command.key is None else self._run_once(command, command.key))
             if self.element_count > stop_count:
                 break
+        self.applied_element_count += self.element_count - start_count
         self.cache.trim()
         return replies
 
@@ -262,7 +266,10 @@ class KeyValueStore:
 
         Complexity: O(bytes of the changed values), in slices of about a millisecond.
         """
-        return await write_checkpoint(self)
+        covered_count = self.applied_element_count
+        index = await write_checkpoint(self)
+        self.applied_element_count -= covered_count
+        return index
 
     def reload(self, base: "Base | None" = None) -> None:
         """Discard the state in memory and load the checkpoint, for example after a snapshot replaced it.
