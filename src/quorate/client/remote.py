@@ -26,6 +26,7 @@ from quorate.kernel.errors import (
     IndefiniteError,
     NotLeader,
     Overloaded,
+    QueueFull,
     QuorateError,
     Stale,
     TooLarge,
@@ -134,7 +135,7 @@ class RemoteExecutor:
             session = idle.pop() if idle else _Session()
             try:
                 reply = await self._write_once(session, args, deadline)
-            except (Conflict, Fenced):  # replies of the state machine
+            except (Conflict, Fenced, QueueFull):  # replies of the state machine
                 idle.append(session)
                 raise
             idle.append(session)  # after other errors it is not used again, because its request may still arrive

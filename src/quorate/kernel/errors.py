@@ -6,7 +6,7 @@
     ├── OperationError
     │   ├── DefiniteError         did not happen and will not
     │   │   ├── Overloaded  NotLeader  Unreachable  Conflict  WrongType  TooLarge  DiskFull  Refused
-    │   │       Stale  SiblingsFound  Fenced  HistoryCollected
+    │   │       Stale  SiblingsFound  Fenced  HistoryCollected  QueueFull  BadPayload
     │   └── IndefiniteError       may have happened, or may still happen
     │       └── TimedOut  ConnectionLost  Stopped  LeaseLost
     └── StorageError              a node's own files are unusable; the node stops
@@ -130,7 +130,7 @@ class QueueFull(DefiniteError):
 class BadPayload(DefiniteError):
     """A stored or received value does not fit the type that the program expects."""
 
-    code = "BADPAYLOAD"
+    code = "PAYLOAD"
 
 
 class Refused(DefiniteError):

@@ -73,7 +73,7 @@ class RangeKeyspace:
     async def get_many(
         self, keys: Iterable[Key], *, as_of: Moment | None = None, staleness: float = 0.0
     ) -> list[bytes | None]:
-        """Return the values that several keys have at one time; see `get`."""
+        """Return the values of several keys from one snapshot; see `get`."""
         names, at = [to_key(key) for key in keys], _to_time(as_of)
         staleness_us = int(_checked_span(staleness, "staleness") * SECOND_US)
         if at and staleness_us:

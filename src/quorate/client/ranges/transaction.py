@@ -1,4 +1,4 @@
-"""A transaction over any keys. It reads at one time, keeps its writes in this process, and commits in one request.
+"""A transaction over any keys. It reads one snapshot, keeps its writes in this process, and commits in one request.
 
 The isolation level only decides which keys the commit compares.
 """

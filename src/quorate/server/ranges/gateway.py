@@ -123,7 +123,7 @@ class Gateway:
     # -- reads --------
 
     async def get(self, get: Get) -> Rows:
-        """Read sorted keys at one time."""
+        """Read sorted keys from one snapshot."""
         keys = Keys(get.keys)
         at = 0 if get.is_latest else get.at or self._recent(keys, get.staleness_us)
         pages = await self._read(keys, lambda to: Get(keys.within(to.start, to.end).points, at))

@@ -129,7 +129,7 @@ def all_tenures(table: Space) -> Iterator[tuple[bytes, Holder]]:
 @command(
     "QUORATE.TAKE name holder lease-ms [slots [NOWAIT]]: takes or renews a tenure; returns its epoch, or 0",
     -4,
-    "write denyoom",
+    "write",  # allowed on a full disk, so that workers can empty their queues
     ONE,
 )
 def _take(space: Space, args: list[bytes]) -> Reply:
@@ -189,7 +189,7 @@ def _release(space: Space, args: list[bytes]) -> Reply:
 @command(
     "QUORATE.ATEND name epoch command key [argument …]: runs a command, such as DEL, when a tenure ends",
     -5,
-    "write denyoom",
+    "write",
     (1, 4, 3),
 )
 def _at_end(space: Space, args: list[bytes]) -> Reply:
