@@ -79,7 +79,7 @@ def test_a_saga_survives_its_worker_and_is_controlled_from_the_command_line(tmp_
         listen = Listen(peer="127.0.0.1:0", redis="127.0.0.1:0", http="")
         server = await serve_real(Config(node=1, data=str(tmp_path / "data"), peers={1: "127.0.0.1:1"}, listen=listen))
         try:
-            await asyncio.to_thread(check_saga, str(server.redis_address), tmp_path / "shop.py")
+            await asyncio.to_thread(lambda: check_saga(str(server.redis_address), tmp_path / "shop.py"))
         finally:
             await server.stop()
 
