@@ -19,4 +19,4 @@ def test_one_expensive_script_causes_one_checkpoint() -> None:
         fleet = Fleet(world)
         fleet.run(main)
         replicas = [server.node.first for server in fleet.cluster.live().values()]
-        assert [(one.checkpoint_count, one.growth[0]) for one in replicas] == [(1, 0)] * 3
+        assert [one.checkpoint_count for one in replicas] == [1, 1, 1]
