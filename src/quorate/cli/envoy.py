@@ -110,9 +110,10 @@ class Bootstrap:
         if self._tls is None:
             return {}
         certificate, key, authority = ({"filename": path} for path in self._tls)
+        validation = {"trusted_ca": authority, **validation}
         fields["common_tls_context"] = {
             "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
             "tls_certificates": [{"certificate_chain": certificate, "private_key": key}],
-            "validation_context": {"trusted_ca": authority, **validation},
+            "validation_context": validation,
         }
         return {"transport_socket": _extension(f"transport_sockets.tls.v3.{side}TlsContext", **fields)}

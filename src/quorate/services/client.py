@@ -122,5 +122,5 @@ class Client(Database):
         return proxy
 
     @functools.cached_property
-    def _actor_caller(self) -> Callable[[type[Actor], ssl.SSLContext | None], Caller]:
+    def _actor_caller(self) -> Callable[..., Caller]:
         return functools.cache(functools.partial(Caller, self))

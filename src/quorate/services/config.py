@@ -56,7 +56,7 @@ class Config(Generic[T]):
         self._task.cancel()
         await asyncio.wait([self._task])
 
-    async def change(self, *, if_version: int | None = None, **fields: object) -> None:
+    async def change(self, /, *, if_version: int | None = None, **fields: object) -> None:
         """Set some fields atomically. Raise BadPayload if they are invalid, and Conflict for another version."""
         known = {field.name: field.encode_name for field in getattr(type_info(self._kind), "fields", ())}
         if unknown := sorted(fields.keys() - known.keys()):

@@ -26,9 +26,8 @@ class Table:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key."""
-        if key in self._fresh:
-            return self._fresh[key]
-        return self._frozen[key] if key in self._frozen else self.base.get(key)
+        layer = self._fresh if key in self._fresh else self._frozen
+        return layer[key] if key in layer else self.base.get(key)
 
     def put(self, key: bytes, value: bytes | None) -> None:
         """Set a key, or remove it."""

@@ -183,7 +183,7 @@ def _fields(value: object) -> dict[str, Any]:
 
 
 def _plain(value: Any) -> Any:
-    return _fields(value) if type(value).__repr__ is object.__repr__ else repr(value)
+    return _fields(value) if repr(value) == object.__repr__(value) else repr(value)
 
 
 class StandIn:

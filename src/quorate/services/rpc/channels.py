@@ -91,7 +91,8 @@ class _Channel(Framed[Response]):
             raise Overloaded("too many earlier calls wait to be sent; the call was not sent")
         number = self._last_number = self._last_number + 1
         self.send(Request(number, call, timeout_s, traceparent()))
-        result = self.calls[number] = self._loop.create_future()
+        result: asyncio.Future[bytes] = self._loop.create_future()
+        self.calls[number] = result
         try:
             return await result
         finally:

@@ -125,7 +125,7 @@ class _Reader:
                     async for _ in db.follow(f"{consumer.stream.prefix}end:{self.partition}:"):
                         await self._catch_up(held)
                         if not self.is_assigned:
-                            return
+                            return  # type: ignore[unreachable]  # `retire` runs during the awaits
             except QuorateError as error:
                 # A commit may still be on its way. The epoch of the next tenure refuses it.
                 self._is_busy = False

@@ -46,14 +46,12 @@ def _tracking(connection: Connection, args: list[bytes]) -> DoorReply:
 def _problem(connection: Connection, mode: TrackingMode, prefixes: list[bytes]) -> str | None:
     server = connection.server
     if any(keyspace.by != "raft" for keyspace in server.backend.info().keyspaces):
-        return "CLIENT TRACKING is not supported in clusters with leaderless keyspaces, which do not report changes"
+        return "CLIENT TRACKING is not supported in clusters with leaderless keyspaces or ranges"
     if sum(flag in _MODES for flag in mode.flags) > 1:
         return "You can't use more than one of BCAST, OPTIN and OPTOUT"
     earlier = server.tracking.modes.get(connection, mode)
-    if (b"bcast" in earlier.flags) != (b"bcast" in mode.flags) or {b"optin", b"optout"} <= {
-        *earlier.flags,
-        *mode.flags,
-    }:
+    flags = {*earlier.flags, *mode.flags}
+    if (b"bcast" in earlier.flags) != (b"bcast" in mode.flags) or {b"optin", b"optout"} <= flags:
         return "You can't switch BCAST, OPTIN or OPTOUT mode before disabling tracking for this client"
     if b"bcast" not in mode.flags:
         return "PREFIX option requires BCAST mode to be enabled" if prefixes else None
