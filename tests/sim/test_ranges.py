@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from quorate import transactional
-from quorate.client import ISOLATIONS, Connection, Isolation, RangeKeyspace, RangeTransaction
+from quorate.client import ISOLATIONS, Connection, Isolation, RangeKeyspace, RangeTransaction, RemoteExecutor
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import (
     Conflict,
@@ -219,6 +219,30 @@ async def test_without_a_majority_only_stale_reads_work_and_errors_say_what_happ
     assert await bed.shop.get("a", staleness=60) == b"1"
     with pytest.raises(Unreachable):
         await bed.shop.get("a", staleness=1)
+
+
+@pytest.mark.parametrize("is_latest", [False, True])
+@simulated(split_at=())
+async def test_a_deposed_leader_that_sleeps_does_not_answer_with_old_values(bed: Bed, is_latest: bool) -> None:
+    place = ((await bed.shop.ranges())[0].leader or 0) - 1
+    old, new = (
+        RangeKeyspace(RemoteExecutor(bed.env, [bed.cluster.address_of(at % 3)]), "shop") for at in (place, place + 1)
+    )
+    await asyncio.sleep(2)
+    bed.world.partitions.isolate(bed.cluster.hosts[place], bed.cluster.hosts)
+    time = await new.put("a", 1)
+    assert await old.get("a", as_of=None if is_latest else time) == b"1"  # from another node
+
+
+@simulated()
+async def test_an_acknowledged_commit_is_visible_although_its_gateway_never_resolves_it(bed: Bed) -> None:
+    async def once_lost(gateway: Any, *_arguments: Any) -> None:
+        del gateway._resolve
+
+    for part in bed.parts():
+        part.gateway._resolve = functools.partial(once_lost, part.gateway)
+    await bed.fill(["a", "b", "c"], "1")
+    assert await asyncio.gather(*map(bed.shop.get, "abc")) == [b"1"] * 3
 
 
 @simulated(history_s=1, split_mb=0.004, keep_together=1)

@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from quorate.env import Clock
-from quorate.kernel import Codec, GroupId, NodeId
+from quorate.kernel import Codec, GroupId, Instant, NodeId
 from quorate.protocols.ordering import SnapshotMarker
 from quorate.protocols.raft import RaftMessage
 from quorate.protocols.transactions import Change, Check, Claim, Get, Rows, Scan, Tagged, Vote
@@ -16,6 +16,7 @@ from quorate.server.part import PartContext
 from quorate.server.ranges.directory import Report
 
 _FRAME_BYTES: Final = 1 << 20
+_AWAKE_COUNT_PER_FACTOR: Final = 50
 
 
 class Piece(Tagged):
@@ -70,8 +71,8 @@ class Move(Tagged):
 
 
 Note: TypeAlias = RaftMessage | Ask | Answer | Report | Sleep | Missing | Move
-# The time of the sender, and notes with the ids of their ranges.
-_FRAMES: Final[Codec[tuple[int, list[tuple[int, Note]]]]] = Codec(tuple[int, list[tuple[int, Note]]])
+# The time of the sender, its number of awake ranges, and notes with the ids of their ranges.
+_FRAMES: Final[Codec[tuple[int, int, list[tuple[int, Note]]]]] = Codec(tuple[int, int, list[tuple[int, Note]]])
 
 
 class RangeClock:
@@ -105,11 +106,41 @@ class RangeClock:
             self._offset = max(self._offset, time - self._elapsed())
 
 
+class Pace:
+    """The monotonic clock of the Raft machines. It runs slower while any node has many awake ranges.
+
+    This bounds the heartbeats per second. Otherwise an overloaded node misses them, and elections keep it overloaded.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        # How many times longer heartbeat intervals and election timeouts are; 1 or more.
+        self.factor = 1.0
+        self.awake_count = self._peak_count = 0
+        self._clock = clock
+        self._changed_at = self._reading = clock.now()
+
+    def now(self) -> Instant:
+        """Return the slowed time."""
+        return Instant(self._reading + int((self._clock.now() - self._changed_at) / self.factor))
+
+    def observe(self, awake_count: int) -> None:
+        """Record the number of awake ranges of a peer."""
+        self._peak_count = max(self._peak_count, awake_count)
+
+    def adjust(self, awake_count: int) -> None:
+        """Change the factor, gradually, because running timers and peers still use the old one."""
+        self._changed_at, self._reading = self._clock.now(), self.now()
+        wanted = max(awake_count, self._peak_count) / _AWAKE_COUNT_PER_FACTOR
+        self.factor = max(1.0, 0.9 * self.factor, min(wanted, 1.5 * self.factor))
+        self.awake_count, self._peak_count = awake_count, 0
+
+
 class Exchange:
     """Sends notes to nodes, including this one, best effort; matches answers to requests."""
 
     def __init__(self, context: PartContext, group: GroupId, deliver: Callable[[NodeId, int, Note], None]) -> None:
         self.clock = RangeClock(context.env.clock)
+        self.pace = Pace(context.env.clock)
         self._context = context
         self._node = context.env.node
         self._prefix = group.to_bytes(4)
@@ -161,12 +192,15 @@ class Exchange:
     def flush(self) -> None:
         """Pass the notes of this turn to the links."""
         for node, notes in self._outgoing.items():
-            self._context.links.send(node, Kind.MESSAGE, self._prefix + _FRAMES.encode((self.clock.now(), notes)))
+            self._context.links.send(
+                node, Kind.MESSAGE, self._prefix + _FRAMES.encode((self.clock.now(), self.pace.awake_count, notes))
+            )
         self._outgoing, self._outgoing_bytes = {}, 0
 
     def receive(self, sender: NodeId, payload: bytes) -> None:
         """Handle a frame. Raise Malformed, which closes the link."""
-        time, notes = _FRAMES.decode(payload)
+        time, awake_count, notes = _FRAMES.decode(payload)
+        self.pace.observe(awake_count)
         self.clock.observe(time)
         for range_id, note in notes:
             self._take(sender, range_id, note)

@@ -98,9 +98,13 @@ class RangeHost(Host):
                 after = 0 if timer == "heartbeat" else self.env.rng.randrange(timeout, 2 * timeout)
                 self._set_timer(timer, Instant(self._now() + after))
 
+    def _now(self) -> Instant:
+        return self._shared.exchange.pace.now()
+
     def _set_timer(self, timer: str, due: Instant) -> None:
         if self._suspended is None:
-            super()._set_timer(timer, due)
+            after = int((due - self._now()) * self._shared.exchange.pace.factor)
+            super()._set_timer(timer, Instant(self.env.clock.now() + after))
         else:
             self._suspended[timer] = None
 

@@ -31,7 +31,8 @@ from quorate.store import Caller, Reply, leaderless
 
 # Per look: sleeping ranges that are visited, and ranges that are woken because a link broke or returned.
 _VISIT_COUNT: Final = 16
-_WAKE_COUNT: Final = 50
+_WAKE_COUNT_MIN: Final = 4
+_WAKE_COUNT_MAX: Final = 100
 _BALANCE_INTERVAL_S: Final = 1.0
 _SWEEP_PAUSE_S: Final = 0.002
 _RELEASE_TIMEOUT: Final = seconds(60)
@@ -214,9 +215,10 @@ class RangesPart(KeyspacePart):
     def look(self) -> None:
         """Maintain the ranges that are awake, and a few others."""
         self.exchange.expire()
+        self.exchange.pace.adjust(len(self.shared.awake))
         self.gateway.look()
         self._transfers.look()
-        for range_id in list(islice(self._to_wake, _WAKE_COUNT)):
+        for range_id in list(islice(self._to_wake, max(_WAKE_COUNT_MIN, _WAKE_COUNT_MAX - len(self.shared.awake)))):
             del self._to_wake[range_id]
             if range_id in self.replicas:
                 self.replicas[range_id].host.wake()

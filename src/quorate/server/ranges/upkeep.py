@@ -21,6 +21,8 @@ from quorate.server.ranges.transfers import Transfers, take_rows
 _LOAD_WINDOW: Final = seconds(2)
 _MERGE_BYTES_MAX: Final = 1 << 20
 """An absorbed range, with its history, is one log entry."""
+_AWAKE_COUNT_MAX: Final = 100
+"""With more ranges awake, declared splits of idle ranges wait, so that thousands of elections do not start at once."""
 _CAUGHT_UP_ENTRY_COUNT: Final = 100
 
 
@@ -189,7 +191,7 @@ class Upkeep:
             bisect_right(declared, state.start, key=str.encode),
             bisect_left(declared, state.end, key=str.encode),
         )
-        if first < last:
+        if first < last and (len(self._shared.awake) < _AWAKE_COUNT_MAX or replica.requests_per_s):
             return self.maybe_split_at(declared[(first + last) // 2].encode())
         replica.hot_key = None
         is_measured = self._measured_at - self._reshaped_at >= _LOAD_WINDOW and len(replica.samples) == SAMPLE_COUNT
