@@ -13,6 +13,7 @@ from quorate.api.blocking.workflows import SyncRun, current_step
 from quorate.api.joining import join_snapshots
 from quorate.api.maintenance import examine
 from quorate.api.process import load_config, read_text, run_local_cluster, run_node, serve_real, write_local_configs
+from quorate.api.range_backup import restore_backup, save_backup
 
 __all__ = [
     "Member",
@@ -33,9 +34,11 @@ __all__ = [
     "open_",
     "open_sync",
     "read_text",
+    "restore_backup",
     "restore_snapshot",
     "run_local_cluster",
     "run_node",
+    "save_backup",
     "save_snapshot",
     "serve_real",
     "write_local_configs",

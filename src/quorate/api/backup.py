@@ -40,7 +40,10 @@ from quorate.storage import inspect as inspect_log
 
 CHUNK_BYTES: Final = 1 << 20
 MAGIC: Final = b"quorate snapshot 1\n"
-_WITHOUT_RANGES: Final = "[bold red]warning[/]: snapshots do not contain keyspaces in ranges; they are restored empty"
+_WITHOUT_RANGES: Final = (
+    "[bold red]warning[/]: snapshots do not contain keyspaces in ranges; they are restored empty. "
+    "Use `quorate backup` for them"
+)
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):

@@ -10,6 +10,7 @@ from rich.markup import escape
 
 from quorate import __version__
 from quorate.cli import (
+    backup,
     check,
     cluster,
     compare,
@@ -61,6 +62,7 @@ _GROUPS = {
     "workflows": workflows.app,
     "placement": check.placement,
     "snapshot": data.snapshot,
+    "backup": backup.app,
     "museum": simulation.museum,
     "compare": compare.app,
 }

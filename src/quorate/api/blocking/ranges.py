@@ -52,6 +52,7 @@ class SyncRangeKeyspace(Twin[RangeKeyspace]):
     ranges = blocking(RangeKeyspace.ranges)
     scan = iterated(RangeKeyspace.scan)
     changes = iterated(RangeKeyspace.changes)
+    feed = iterated(RangeKeyspace.feed)
     transaction = wrapped(RangeKeyspace.transaction, SyncRangeTransaction)
 
     def run(

@@ -10,6 +10,7 @@ from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeAlias, Ty
 from quorate.client.executor import Executor
 from quorate.client.keyspace import Key
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_span, to_value
+from quorate.client.ranges.feed import Committed, earliest
 from quorate.client.ranges.transaction import Isolation, RangeTransaction
 from quorate.kernel.errors import Conflict, UsageError
 from quorate.protocols.transactions import SECOND_US, Describe, Get, RangeInfo, Scan
@@ -125,6 +126,23 @@ class RangeKeyspace:
         async for page in self._channel.pages(scan):
             for key, time, value in page.rows:
                 yield Version(key, time, value and to_value(key, value))
+
+    async def feed(self, since: Moment, prefix: Key = b"", *, poll: float = 1.0) -> AsyncIterator[Committed]:
+        """Yield whole transactions in commit order, forever. A poll that finds none yields an item without writes.
+
+        Args:
+            since: Start after this time: that of the last item that was handled, or the `as_of` of a scan.
+            prefix: Only the writes to these keys. Each poll visits all of them on the nodes.
+            poll: Seconds between polls, once the feed has caught up.
+        """
+        reached, pause = _to_time(since), _checked_span(poll, "poll")
+        while True:
+            now = max(reached, await self.now())
+            commits, reached = await earliest(self.changes(reached, now, prefix), now)
+            for commit in commits or [Committed(reached, {})]:
+                yield commit
+            if reached == now:
+                await asyncio.sleep(pause)
 
     async def now(self) -> int:
         """Return a time that includes everything this client has read or written. Any process can use it as `as_of`."""

@@ -1,0 +1,195 @@
+"""Online backups of a keyspace in ranges.
+
+    file  = MAGIC header rows* end      blocks of MessagePack; the end is an empty list of rows
+    block = payload bytes, CRC-32C of this payload and all earlier ones, payload
+    row   = key, time, value or None    ordered by key and then by time
+
+A full backup has the values at one time. An incremental one has all writes since the time of another backup.
+"""
+
+import os
+import struct
+import tempfile
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from itertools import islice, pairwise
+from pathlib import Path
+from typing import BinaryIO, Final, NamedTuple, TypeAlias
+
+import google_crc32c
+
+from quorate.client import RangeKeyspace, RangeTransaction
+from quorate.kernel import Codec
+from quorate.kernel.errors import Corrupt, HistoryCollected, OperationError, Refused, Stopped, UsageError, WrongType
+from quorate.store import ARGUMENT_BYTES_MAX
+
+Row: TypeAlias = tuple[bytes, int, bytes | None]
+
+MAGIC: Final = b"quorate backup 1\n"
+MARKER: Final = b"quorate:restore"
+"""This key exists during a restore. It names the backup, and the only attempt that may write."""
+# Each block is restored by one transaction.
+BLOCK_ROW_COUNT: Final = 1_000
+_BLOCK_BYTES: Final = 512 << 10
+_ROW_BYTES_MAX: Final = ARGUMENT_BYTES_MAX - 256
+_FRAME: Final = struct.Struct("<II")
+
+
+class Header(NamedTuple):
+    """What a file contains. `since` is 0 for a full backup."""
+
+    keyspace: str
+    since: int
+    until: int
+
+
+_HEADERS: Final[Codec[Header]] = Codec(Header)
+_ROWS: Final[Codec[list[Row]]] = Codec(list[Row])
+_END: Final = _ROWS.encode([])
+
+
+async def save_backup(
+    keyspace: RangeKeyspace, file: Path, *, as_of: int | None = None, after: Path | None = None
+) -> int:
+    """Save a keyspace, or its writes after an earlier backup; return the time of the data. An error leaves no file."""
+    header = Header(keyspace.name, 0, await keyspace.now() if as_of is None else as_of)
+    if after is not None:
+        earlier = _verify(after)
+        if earlier.keyspace != keyspace.name or earlier.until > header.until:
+            raise UsageError(
+                f"{after} must be a backup of {keyspace.name} before {header.until}, "
+                f"but it has {earlier.keyspace} as of {earlier.until}"
+            )
+        header = header._replace(since=earlier.until)
+    try:
+        with _created(file) as target:
+            target.write(MAGIC)
+            crc = 0
+            async for payload in _export(keyspace, header):
+                crc = google_crc32c.extend(crc, payload)
+                target.write(_FRAME.pack(len(payload), crc) + payload)
+    except WrongType as cause:
+        raise Refused(f"nothing was saved, because a backup can hold only strings: {cause}") from cause
+    except HistoryCollected as cause:
+        raise HistoryCollected(
+            f"nothing was saved, because the history at {header.since or header.until} is no longer kept; "
+            "save a full backup of the present, or raise history_s"
+        ) from cause
+    return header.until
+
+
+@contextmanager
+def _created(file: Path) -> Iterator[BinaryIO]:
+    """Open a new file that gets its name only when it is complete and durable."""
+    if file.exists():
+        raise UsageError(f"{file} already exists; nothing was written")
+    descriptor, unfinished = tempfile.mkstemp(".partial", file.name + ".", file.parent)
+    try:
+        with open(descriptor, "wb") as target:
+            yield target
+            target.flush()
+            os.fsync(descriptor)
+        os.replace(unfinished, file)
+    finally:
+        Path(unfinished).unlink(missing_ok=True)
+    directory = os.open(file.parent, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
+
+
+async def _export(keyspace: RangeKeyspace, header: Header) -> AsyncIterator[bytes]:
+    yield _HEADERS.encode(header)
+    rows: AsyncIterator[Row] = (
+        keyspace.changes(header.since, header.until)
+        if header.since
+        else ((key, header.until, value) async for key, value in keyspace.scan(as_of=header.until))
+    )
+    block: list[Row] = []
+    size_bytes = 0
+    async for key, time, value in rows:
+        if key == MARKER:
+            raise Refused("nothing was saved, because it would include a restore; save a full backup after its end")
+        row_bytes = len(key) + len(value or b"")
+        if block and (len(block) == BLOCK_ROW_COUNT or size_bytes + row_bytes > _BLOCK_BYTES):
+            yield _ROWS.encode(block)
+            block, size_bytes = [], 0
+        if row_bytes > _ROW_BYTES_MAX:
+            raise Refused(f"nothing was saved: {key!r} has {row_bytes:,} bytes, and the limit is {_ROW_BYTES_MAX:,}")
+        block.append((key, time, value))
+        size_bytes += row_bytes
+    if block:
+        yield _ROWS.encode(block)
+    yield _END
+
+
+def _payloads(file: Path) -> Iterator[bytes]:
+    """Yield the header and the blocks of rows. Raise Corrupt."""
+    with file.open("rb") as source:
+        if source.read(len(MAGIC)) != MAGIC:
+            raise Corrupt(f"{file} was not written by this version of `quorate backup save`")
+        crc = 0
+        while len(frame := source.read(_FRAME.size)) == _FRAME.size:
+            size_bytes, expected = _FRAME.unpack(frame)
+            payload = source.read(min(size_bytes, ARGUMENT_BYTES_MAX))
+            crc = google_crc32c.extend(crc, payload)
+            if not 0 < len(payload) == size_bytes or crc != expected or (payload == _END and source.read(1)):
+                break
+            if payload == _END:
+                return
+            yield payload
+        raise Corrupt(f"{file} is damaged or truncated before offset {source.tell():,}; use another copy")
+
+
+def _verify(file: Path) -> Header:
+    payloads = _payloads(file)
+    header = _HEADERS.decode(next(payloads))
+    for payload in payloads:
+        _ROWS.decode(payload)
+    return header
+
+
+async def restore_backup(keyspace: RangeKeyspace, files: Sequence[Path], *, until: int | None = None) -> int:
+    """Fill an empty keyspace from a full backup and its increments, in any order; return the time of the data.
+
+    Raises:
+        Corrupt: A file is damaged; nothing was written.
+        UsageError: The files do not form a chain that includes `until`, or the keyspace has keys; nothing was written.
+        Stopped: A part may have been written. Repeat the call.
+    """
+    chain = sorted((_verify(file), file) for file in files)
+    if not chain or chain[0][0].since:
+        raise UsageError("one of the files must be a full backup; nothing was written")
+    for (earlier, previous), (later, file) in pairwise(chain):
+        if (earlier.keyspace, earlier.until) != (later.keyspace, later.since):
+            raise UsageError(f"{file} was not saved with --after {previous}; give one chain. Nothing was written")
+    first, last = chain[0][0], chain[-1][0]
+    until = last.until if until is None else until
+    if not first.until <= until <= last.until:
+        raise UsageError(f"until must be from {first.until} to {last.until}, got {until}; nothing was written")
+    plan = f"{first.keyspace} {first.until} {until} ".encode()
+    attempt = plan + b"%d" % await keyspace.now()
+
+    async def begin(tx: RangeTransaction) -> None:
+        if not (await tx.get(MARKER) or b"").startswith(plan) and [row async for row in tx.scan(limit=1)]:
+            raise UsageError(f"the keyspace {keyspace.name} is not empty; nothing was written")
+        tx.put(MARKER, attempt)
+
+    async def write(rows: list[Row], tx: RangeTransaction) -> None:
+        if await tx.get(MARKER) != attempt:
+            raise Refused("another restore has taken over")
+        for key, time, value in rows:
+            if time <= until:
+                tx.delete(key) if value is None else tx.put(key, value)
+
+    await keyspace.run(begin, isolation="serializable")
+    try:
+        for _header, file in chain:
+            for payload in islice(_payloads(file), 1, None):
+                await keyspace.run(partial(write, _ROWS.decode(payload)), isolation="serializable")
+        await keyspace.run(partial(write, [(MARKER, 0, None)]), isolation="serializable")
+    except (OperationError, Corrupt, OSError) as cause:
+        raise Stopped(f"the restore may be incomplete; repeat it with the same arguments ({cause})") from cause
+    return until
