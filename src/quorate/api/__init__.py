@@ -7,6 +7,7 @@ from quorate.api.asynchronous import Member, connect, join, open_
 from quorate.api.backup import restore_snapshot, save_snapshot
 from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
 from quorate.api.blocking.queues import SyncJob
+from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
 from quorate.api.blocking.streams import SyncEvent
 from quorate.api.blocking.workflows import SyncRun, current_step
@@ -21,6 +22,8 @@ __all__ = [
     "SyncEvent",
     "SyncJob",
     "SyncKeyspace",
+    "SyncRangeKeyspace",
+    "SyncRangeTransaction",
     "SyncRun",
     "SyncTransaction",
     "connect",

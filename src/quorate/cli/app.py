@@ -22,6 +22,7 @@ from quorate.cli import (
     prove,
     queues,
     simulation,
+    sql,
     workflows,
 )
 from quorate.kernel.errors import QuorateError
@@ -45,6 +46,7 @@ _COMMANDS: dict[str, Callable[..., None]] = {
     "gateway": discovery.gateway,
     "sidecar": discovery.sidecar,
     "ranges": keyspaces.ranges,
+    "sql": sql.sql,
     "trial": laboratory.trial,
     "bench": laboratory.bench,
     "check": check.check,

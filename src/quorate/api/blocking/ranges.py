@@ -18,6 +18,14 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
     get_many = blocking(RangeTransaction.get_many)
     scan = iterated(RangeTransaction.scan)
 
+    def page(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        """Return the first rows of a `scan` together, without a switch of threads for each."""
+
+        async def collect() -> list[tuple[bytes, bytes]]:
+            return [row async for row in self._inner.scan(start=start, end=end, limit=limit)]
+
+        return self._loop.run(collect())
+
     def put(self, key: bytes | str, value: bytes | str | int) -> None:
         """Set a key when the transaction commits."""
         self._inner.put(key, value)

@@ -1,0 +1,231 @@
+"""Connections and cursors. SQLite never sees BEGIN, COMMIT or savepoints: they act on a transaction of the keyspace."""
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import islice
+from typing import Any, Final, Literal, Self, TypeAlias
+
+import apsw
+
+from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
+from quorate.kernel.errors import Conflict, IndefiniteError, OperationError, TooLarge
+from quorate.sql import errors
+from quorate.sql.engine import Engine, Result
+from quorate.sql.schema import SCHEMA_KEY, Row, change_schema
+from quorate.sql.text import words_of
+from quorate.sql.work import Work
+
+Parameters: TypeAlias = Sequence[Any] | Mapping[str, Any]
+
+_VERBS: Final = ("SELECT", "VALUES", "WITH", "EXPLAIN", "INSERT", "REPLACE", "UPDATE", "DELETE", "CREATE", "DROP")
+_CONTROL: Final = re.compile(r"(BEGIN|COMMIT|END|ROLLBACK)(?:(?<=BEGIN) DEFERRED)?(?: TRANSACTION)?")
+_SAVEPOINT: Final = re.compile(r"SAVEPOINT|(RELEASE|ROLLBACK( TRANSACTION)? TO)( SAVEPOINT)?")
+_ERRORS: Final[dict[type[Exception], type[errors.Error]]] = {
+    Conflict: errors.SerializationFailure,
+    IndefiniteError: errors.CommitUnknown,
+    TooLarge: errors.DataError,
+    OverflowError: errors.DataError,
+    UnicodeError: errors.DataError,
+    OperationError: errors.OperationalError,
+    apsw.ConstraintError: errors.IntegrityError,
+    apsw.MismatchError: errors.IntegrityError,
+    apsw.Error: errors.ProgrammingError,
+}
+
+
+class Connection:
+    """A connection for one thread. `with connection:` commits, or rolls back after an exception.
+
+    Args:
+        keyspace: `db.ranges(name)` of a database from `quorate.sync`.
+        autocommit: Commit each statement outside of BEGIN, and repeat it after conflicts. By default, the first
+            statement begins a transaction.
+        isolation: Weaker levels are not offered, because they would not keep indexes correct.
+    """
+
+    def __init__(
+        self,
+        keyspace: SyncRangeKeyspace,
+        *,
+        autocommit: bool = False,
+        isolation: Literal["serializable", "strict-serializable"] = "serializable",
+    ) -> None:
+        if not isinstance(keyspace, SyncRangeKeyspace):
+            raise errors.ProgrammingError(f"expected quorate.sync.connect(…).ranges(name), got {type(keyspace)}")
+        if isolation not in ("serializable", "strict-serializable"):
+            raise errors.unsupported(f"isolation {isolation!r}")
+        self.autocommit = autocommit
+        self._keyspace, self._isolation = keyspace, isolation
+        self._engine = Engine(None)
+        self._work: Work | None = None
+        # Names and marks. The first one began the transaction; it has no name unless it is a savepoint.
+        self._savepoints: list[tuple[str | None, int]] = []
+        self._is_closed = False
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+        return self._work is not None
+
+    def cursor(self) -> "Cursor":
+        """Return a new cursor."""
+        return Cursor(self)
+
+    def execute(self, statement: str, parameters: Parameters = ()) -> "Cursor":
+        """Run a statement on a new cursor."""
+        return self.cursor().execute(statement, parameters)
+
+    def executemany(self, statement: str, parameters: Iterable[Parameters]) -> "Cursor":
+        """Run a statement on a new cursor, once for each set of parameters."""
+        return self.cursor().executemany(statement, parameters)
+
+    def commit(self) -> None:
+        """Commit the open transaction, if there is one. It ends even if this raises."""
+        with self._calling():
+            work, self._work = self._work, None
+            if work is not None:
+                work.flush()
+                work.tx.__exit__(None, None, None)
+
+    def rollback(self) -> None:
+        """Discard the open transaction, if there is one. It holds nothing on the nodes."""
+        self._work = None
+
+    def close(self) -> None:
+        """Roll back and close this connection, but not the database."""
+        self.rollback()
+        self._engine.sqlite.close()
+        self._is_closed = True
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.commit() if kind is None else self.rollback()
+
+    @contextmanager
+    def _calling(self) -> Iterator[None]:
+        if self._is_closed:
+            raise errors.InterfaceError("the connection is closed")
+        try:
+            yield
+        except tuple(_ERRORS) as cause:
+            raise next(ours for kind, ours in _ERRORS.items() if isinstance(cause, kind))(str(cause)) from cause
+
+    def _begin(self) -> Work:
+        self._work = Work(self._keyspace.transaction(isolation=self._isolation).__enter__())
+        self._savepoints = [(None, 0)]
+        return self._work
+
+    def _execute(self, text: str, parameters: Parameters) -> Result:
+        def alone(tx: SyncRangeTransaction) -> Result:
+            result = self._run(work := Work(tx), words[0], text, parameters)
+            work.flush()
+            return result
+
+        with self._calling():
+            words = words_of(text)
+            if words and words[0] in _VERBS:
+                if self.autocommit and self._work is None:
+                    return self._keyspace.run(alone, isolation=self._isolation)
+                return self._run(self._work or self._begin(), words[0], text, parameters)
+            if _CONTROL.fullmatch(" ".join(words)):
+                if (words[0] == "BEGIN") == self.in_transaction:
+                    raise errors.ProgrammingError(
+                        f"cannot {words[0]}: {'a' if self._work else 'no'} transaction is open"
+                    )
+                {"BEGIN": self._begin, "ROLLBACK": self.rollback}.get(words[0], self.commit)()
+            elif _SAVEPOINT.fullmatch(" ".join(words[:-1])):
+                self._savepoint(words[0], words[-1].strip("\"'`[]"))
+            elif words:
+                raise errors.unsupported(" ".join(words[:2]))
+            return Result()
+
+    def _run(self, work: Work, verb: str, text: str, parameters: Parameters) -> Result:
+        mark, schema = work.mark(), work.get_cached(SCHEMA_KEY)
+        try:
+            if verb in ("CREATE", "DROP"):
+                change_schema(work, schema, text)
+                return Result()
+            if schema != self._engine.schema:
+                outdated, self._engine = self._engine, Engine(schema)
+                outdated.sqlite.close()
+            return self._engine.run(work, text, parameters)
+        except BaseException:
+            work.undo(mark)
+            raise
+
+    def _savepoint(self, verb: str, name: str) -> None:
+        if verb == "SAVEPOINT":
+            is_outermost = self.autocommit and self._work is None
+            mark = (self._work or self._begin()).mark()
+            self._savepoints = [*([] if is_outermost else self._savepoints), (name, mark)]
+            return
+        place = {saved: at for at, (saved, _mark) in enumerate(self._savepoints)}.get(name)
+        if self._work is None or place is None:
+            raise errors.ProgrammingError(f"no such savepoint: {name}")
+        if verb == "ROLLBACK":
+            self._work.undo(self._savepoints[place][1])
+            del self._savepoints[place + 1 :]
+        elif place:
+            del self._savepoints[place:]
+        else:
+            self.commit()
+
+
+class Cursor:
+    """Runs statements, and holds all rows of the last one."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.arraysize = 1
+        self._is_closed = False
+        self._hold(Result())
+
+    def _hold(self, result: Result) -> None:
+        self.description: list[Row] | None = [(name, *[None] * 6) for name in result.names] or None
+        self.rowcount = result.changed_count
+        self._rows = iter(result.rows)
+
+    def _require_open(self) -> None:
+        if self._is_closed:
+            raise errors.InterfaceError("the cursor is closed")
+
+    def execute(self, statement: str, parameters: Parameters = ()) -> Self:
+        """Run one statement, completely or not at all."""
+        self._require_open()
+        self._hold(Result())
+        self._hold(self.connection._execute(statement, parameters))
+        return self
+
+    def executemany(self, statement: str, parameters: Iterable[Parameters]) -> Self:
+        """Run a statement once for each set of parameters."""
+        self.rowcount = max(-1, sum(self.execute(statement, one).rowcount for one in parameters))
+        return self
+
+    def __iter__(self) -> Iterator[Row]:
+        self._require_open()
+        return self._rows
+
+    def fetchone(self) -> Row | None:
+        """Return the next row, or None."""
+        return next(iter(self), None)
+
+    def fetchmany(self, size: int | None = None) -> list[Row]:
+        """Return the next rows; by default `arraysize`."""
+        return list(islice(self, self.arraysize if size is None else size))
+
+    def fetchall(self) -> list[Row]:
+        """Return the remaining rows."""
+        return list(self)
+
+    def close(self) -> None:
+        """Release the rows."""
+        self._hold(Result())
+        self._is_closed = True
+
+    def setinputsizes(self, *_: object) -> None:
+        """Do nothing, as PEP 249 allows."""
+
+    setoutputsize = setinputsizes

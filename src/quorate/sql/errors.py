@@ -1,0 +1,60 @@
+"""The errors of PEP 249. After each of them except CommitUnknown, the statement has changed nothing."""
+
+from quorate.kernel.errors import QuorateError
+
+
+class Warning(QuorateError):  # noqa: A001  (PEP 249 requires the name)
+    """Never raised."""
+
+
+class Error(QuorateError):
+    """The base of all SQL errors."""
+
+    code = "SQL"
+
+
+class InterfaceError(Error):
+    """The connection or cursor is closed."""
+
+
+class DatabaseError(Error):
+    """A statement failed."""
+
+
+class DataError(DatabaseError):
+    """A number, key or transaction is too large, or a text is not valid Unicode."""
+
+
+class IntegrityError(DatabaseError):
+    """A constraint failed."""
+
+
+class InternalError(DatabaseError):
+    """An index does not match its table, because their keys were changed without SQL."""
+
+
+class ProgrammingError(DatabaseError):
+    """The statement or its parameters are invalid."""
+
+
+class NotSupportedError(DatabaseError):
+    """The statement uses a feature of SQLite that is not available."""
+
+
+class OperationalError(DatabaseError):
+    """The cluster could not serve a request; `__cause__` says why."""
+
+
+class SerializationFailure(OperationalError):
+    """The transaction conflicted with another one and was rolled back. Run it again."""
+
+
+class CommitUnknown(OperationalError):
+    """The transaction may have committed, completely."""
+
+    exit_status = 2
+
+
+def unsupported(what: str) -> NotSupportedError:
+    """Return the error for a feature."""
+    return NotSupportedError(f"{what} is not supported; nothing was changed. docs/sql.md lists what is")

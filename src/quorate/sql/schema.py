@@ -1,0 +1,172 @@
+"""Tables and indexes as keys.
+
+    sql:schema                          the CREATE statements
+    sql: table, primary key             the row, as MessagePack
+    sql: index, values [, primary key]  the key of the row; the primary key is left out if the values must be unique
+
+Each client has an empty SQLite database with the same schema. It describes the tables, and converts and checks rows.
+"""
+
+import struct
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import apsw
+from msgspec import msgpack
+
+from quorate.sql.errors import IntegrityError, InternalError, unsupported
+from quorate.sql.text import quoted
+from quorate.sql.work import Work
+
+Row: TypeAlias = tuple[Any, ...]
+
+SCHEMA_KEY: Final = b"sql:schema"
+AFTER: Final = b"\xff"
+"""Sorts after every encoded value."""
+_SIGN: Final = 1 << 63
+_ROWS: Final = msgpack.Decoder(tuple[Any, ...])
+
+
+def encode(values: Iterable[Any]) -> bytes:
+    """Return bytes that compare as the values do in SQLite: NULL, numbers, texts, blobs."""
+    key = b""
+    for value in values:
+        if value is None:
+            key += b"\1"
+        elif isinstance(value, int | float):
+            # The nearest float (never -0.0), then the distance of a large integer from it.
+            bits = int.from_bytes(struct.pack(">d", value + 0.0))
+            rest = value - int(float(value)) if isinstance(value, int) else 0
+            key += struct.pack(">BQH", 2, bits ^ (2 * _SIGN - 1 if value < 0 else _SIGN), rest + 0x8000)
+        else:
+            tagged = b"\3" + value.encode() if isinstance(value, str) else b"\4" + value
+            key += tagged.replace(b"\0", b"\0\1") + b"\0\0"
+    return key
+
+
+class Index(NamedTuple):
+    """The primary key of a table, or another order of its rows."""
+
+    name: str
+    columns: list[int]
+    is_unique: bool
+
+    def key(self, values: Iterable[Any] = ()) -> bytes:
+        """Return the prefix of the entries that begin with these values."""
+        return b"sql:" + encode([self.name, *values])
+
+
+class Table:
+    """Reads and writes the rows of one table together with their index entries."""
+
+    def __init__(self, model: apsw.Connection, name: str) -> None:
+        self.name, self._model = name, model
+        columns: list[Row] = list(model.execute("SELECT name, type, pk, hidden FROM pragma_table_xinfo(?)", (name,)))
+        self.names, declared, ranks, hidden = zip(*columns, strict=True)
+        if any(hidden):
+            raise unsupported("a generated column")
+        if not any(ranks):
+            raise unsupported("a table without PRIMARY KEY")
+        is_strict = model.execute("SELECT strict FROM pragma_table_list(?)", (name,)).get
+        self.affinities = [_affinity("" if is_strict and kind == "ANY" else kind.upper()) for kind in declared]
+        self.primary = Index(name, [ranks.index(rank + 1) for rank in range(max(ranks))], is_unique=True)
+        self.indexes = [self.primary]
+        query = "SELECT name, \"unique\", partial FROM pragma_index_list(?) WHERE origin != 'pk'"
+        for index, is_unique, is_partial in list(model.execute(query, (name,))):
+            places = [place for (place,) in model.execute("SELECT cid FROM pragma_index_info(?)", (index,))]
+            if is_partial or min(places) < 0:
+                raise unsupported("a partial index" if is_partial else "an index on an expression")
+            self.indexes.append(Index(index, list(dict.fromkeys(places)), is_unique))
+
+    def checked(self, row: Row) -> Row:
+        """Return a row as SQLite would store it. Enforce types, NOT NULL and CHECK."""
+        if any(row[place] is None for place in self.primary.columns):
+            raise unsupported(f"NULL or a generated value as the PRIMARY KEY of {self.name}")
+        name, marks = quoted(self.name), ",".join("?" * len(row))
+        script = f"DELETE FROM {name}; INSERT INTO {name} VALUES ({marks}); SELECT * FROM {name}"
+        return self._model.execute(script, row).fetchall()[0]
+
+    def key(self, index: Index, row: Row) -> bytes:
+        """Return the key of a row in an index."""
+        values = [row[place] for place in index.columns]
+        if not index.is_unique or None in values:
+            values += [row[place] for place in self.primary.columns]
+        return index.key(values)
+
+    def rows(self, work: Work, index: Index, values: list[bytes]) -> list[Row]:
+        """Return the rows for the values of index entries."""
+        stored = values if index is self.primary else [value for value in work.get(values) if value]
+        if len(stored) < len(values):
+            raise InternalError(f"the index {index.name} refers to a row that does not exist")
+        return list(map(_ROWS.decode, stored))
+
+    def scan(self, work: Work, index: Index, start: bytes = b"", end: bytes = AFTER) -> Iterator[Row]:
+        """Yield the rows between two encoded values of an index."""
+        for page in work.pages(index.key() + start, index.key() + end):
+            yield from self.rows(work, index, page)
+
+    def find(self, work: Work, index: Index, key: bytes) -> list[Row]:
+        """Return the row with a key of a unique index, if there is one."""
+        return self.rows(work, index, [value for value in work.get([key]) if value])
+
+    def add(self, work: Work, row: Row, indexes: list[Index], *, is_replacing: bool = False) -> None:
+        """Write a row to indexes, and enforce that they stay unique."""
+        for index in indexes:
+            key = self.key(index, row)
+            for other in self.find(work, index, key) if index.is_unique else ():
+                if not is_replacing:
+                    names = ", ".join(f"{self.name}.{self.names[place]}" for place in index.columns)
+                    raise IntegrityError(f"UNIQUE constraint failed: {names}")
+                self.remove(work, other, self.indexes)
+            work.put(key, msgpack.encode(row) if index is self.primary else self.key(self.primary, row))
+
+    def remove(self, work: Work, row: Row, indexes: list[Index]) -> None:
+        """Delete a row from indexes."""
+        for index in indexes:
+            work.put(self.key(index, row), None)
+
+    def update(self, work: Work, old: Row, new: Row) -> None:
+        """Replace a row, and those index entries that change."""
+        changed = [one for one in self.indexes if self.key(one, old) != self.key(one, new)]
+        indexes = self.indexes if self.primary in changed else [self.primary, *changed]
+        self.remove(work, old, indexes)
+        self.add(work, new, indexes)
+
+
+def _affinity(declared: str) -> str:
+    """Return how a column converts the values that it is compared with; see sqlite.org/datatype3.html."""
+    if "INT" in declared:
+        return "NUMERIC"
+    if any(word in declared for word in ("CHAR", "CLOB", "TEXT")):
+        return "TEXT"
+    return "BLOB" if "BLOB" in declared or not declared else "NUMERIC"
+
+
+def load_model(schema: bytes | None) -> apsw.Connection:
+    """Return an empty database with a stored schema."""
+    model = apsw.Connection(":memory:")
+    model.limit(apsw.SQLITE_LIMIT_ATTACHED, 0)  # a stored statement must not reach the files of this client
+    for statement in msgpack.decode(schema) if schema else ():
+        model.execute(statement)
+    return model
+
+
+def tables_of(model: apsw.Connection) -> list[Table]:
+    """Return the tables of a database. Raise NotSupportedError if one cannot be stored."""
+    if list(model.execute("SELECT 1 FROM sqlite_temp_schema")):
+        raise unsupported("a TEMP table")
+    return [Table(model, name) for (name,) in model.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
+
+
+def change_schema(work: Work, schema: bytes | None, statement: str) -> None:
+    """Run CREATE or DROP. Every transaction reads the schema, so none can write rows with an outdated one."""
+    model = load_model(schema)
+    old = {index.name: (table, index) for table in tables_of(model) for index in table.indexes}
+    model.execute(statement)
+    new = {index.name: (table, index) for table in tables_of(model) for index in table.indexes}
+    for name, (table, index) in reversed((old | new).items()):  # the rows of a table are removed last
+        for row in table.scan(work, table.primary) if (name in old) != (name in new) else ():
+            (table.add if name in new else table.remove)(work, row, [index])
+    if old.keys() != new.keys():
+        statements = model.execute("SELECT sql FROM sqlite_schema WHERE sql NOT NULL ORDER BY type DESC, name")
+        work.put(SCHEMA_KEY, msgpack.encode([text for (text,) in statements]))

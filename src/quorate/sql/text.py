@@ -1,0 +1,49 @@
+"""Splits SQL into statements and words. SQLite does the parsing."""
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import apsw
+
+from quorate.sql.errors import ProgrammingError, unsupported
+
+_TOKEN: Final = re.compile(
+    r"""--[^\n]*|/\*.*?(?:\*/|\Z)|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)+|\[[^]]*]|[:@]?[\w$]+|\S)""", re.DOTALL
+)
+# Virtual tables would ignore these, or give them another meaning.
+_REFUSED: Final = re.compile(r"\b(RETURNING|(?:INSERT|UPDATE) OR (?:FAIL|ROLLBACK)|UPDATE OR REPLACE|ON CONFLICT)\b")
+_REFUSED_IN_SCHEMA: Final = re.compile(
+    r"\b(^\w+ (?:TEMP|TEMPORARY|VIEW|TRIGGER|VIRTUAL TABLE)|DEFAULT|REFERENCES|COLLATE|AUTOINCREMENT)\b"
+)
+
+
+def words_of(statement: str) -> list[str]:
+    """Return the tokens of one statement in upper case. Raise NotSupportedError for clauses that cannot work."""
+    words = [word.upper() for word in _TOKEN.findall(statement) if word]
+    while words[-1:] == [";"]:
+        words.pop()
+    bare = " ".join(word if word[0].isalpha() else "?" for word in words)
+    if found := _REFUSED.search(bare) or (bare.startswith("CREATE") and _REFUSED_IN_SCHEMA.search(bare)):
+        raise unsupported(found[1])
+    if ";" in words:
+        raise ProgrammingError("give one statement at a time; see split_statements")
+    return words
+
+
+def split_statements(lines: Iterable[str]) -> Iterator[str]:
+    """Yield each statement of a script as soon as it is complete. The lines include their line ends."""
+    pending = ""
+    for line in lines:
+        for part in re.split("(?<=;)", line):
+            pending += part
+            if part.endswith(";") and apsw.complete(pending):
+                yield pending
+                pending = ""
+    if pending.strip():
+        yield pending
+
+
+def quoted(name: str) -> str:
+    """Return a name as an SQL identifier."""
+    return '"' + name.replace('"', '""') + '"'
