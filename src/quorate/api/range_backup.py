@@ -4,7 +4,7 @@
     block = payload bytes, CRC-32C of this payload and all earlier ones, payload
     row   = key, time, value or None    ordered by key and then by time
 
-A full backup has the values at one time. An incremental one has all writes since the time of another backup.
+A full backup has the values as of one time. An incremental one has all writes since the time of another backup.
 """
 
 import os

@@ -94,7 +94,8 @@ class _VirtualTable:
         order = [None if info.get_aOrderBy_desc(at) else info.get_aOrderBy_iColumn(at) for at in range(info.nOrderBy)]
         plans = []
         for number, index in enumerate(self._table.indexes):
-            used, row_count = [], _ASSUMED_ROW_COUNT
+            used: list[tuple[int, str]] = []
+            row_count = _ASSUMED_ROW_COUNT
             for column in index.columns:
                 if (column, "=") not in usable:
                     bounds = [(column, operator) for operator in _OPERATORS.values() if (column, operator) in usable]

@@ -143,4 +143,5 @@ def _open(context: Callable[P, AbstractAsyncContextManager[Client]]) -> Callable
 
 open_sync = _open(open_)
 connect_sync = _open(connect)
+connect_sync.__module__ = "quorate.sync"  # pickle finds it there, for the workers of `map_reduce`
 join_sync = _open(join)

@@ -1,9 +1,11 @@
 """The synchronous versions of `RangeKeyspace` and `RangeTransaction`."""
 
 from collections.abc import Callable
+from concurrent.futures import Executor
 from types import TracebackType
 from typing import Self, TypeVar
 
+from quorate.api.blocking.batch import K, Mapper, V, map_span, pages_of, reduce_pairs
 from quorate.api.blocking.bridge import Twin, blocking, iterated, wrapped
 from quorate.client import Isolation, RangeKeyspace, RangeTransaction
 from quorate.kernel.errors import Conflict
@@ -62,6 +64,36 @@ class SyncRangeKeyspace(Twin[RangeKeyspace]):
     changes = iterated(RangeKeyspace.changes)
     feed = iterated(RangeKeyspace.feed)
     transaction = wrapped(RangeKeyspace.transaction, SyncRangeTransaction)
+    _pages = iterated(pages_of)
+
+    def map_reduce(
+        self,
+        mapper: Mapper[K, V],
+        reducer: Callable[[V, V], V],
+        *,
+        executor: Executor,
+        connect: Callable[[], object],
+        prefix: bytes | str = b"",
+        as_of: int | None = None,
+    ) -> dict[K, V]:
+        """Process one snapshot with one task per range. Raise the error of the first task that has one.
+
+        Args:
+            mapper: Returns pairs for a key and its value. It may run several times.
+            reducer: Combines two values of pairs with the same key. It must be associative.
+            executor: A thread pool, a process pool, or `client.get_executor()` of Dask.
+            connect: Opens the database in a worker, such as `partial(quorate.sync.connect, url)`.
+            prefix: Only these keys.
+            as_of: The time of the snapshot. Default: `now`.
+        """
+        spans = [{"start": one.start, "end": one.end} for one in self.ranges()]
+        scan = {"prefix": prefix, "as_of": self.now() if as_of is None else as_of}
+        tasks = [executor.submit(map_span, connect, self._inner.name, mapper, reducer, scan | span) for span in spans]
+        try:
+            return reduce_pairs(reducer, (task.result().items() for task in tasks))
+        finally:
+            for task in tasks:
+                task.cancel()
 
     def run(
         self, body: Callable[[SyncRangeTransaction], T], *, isolation: Isolation | None = None, retry_for: float = 10.0
