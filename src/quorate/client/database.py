@@ -310,6 +310,12 @@ class Transaction:
         self._values: dict[bytes, bytes | None] = {}
         self._commands: list[Command] = []
         self._holds = [while_held.hold] if while_held is not None else []
+        self._has_ended = False
+
+    def _add(self, args: list[bytes]) -> None:
+        if self._has_ended:
+            raise UsageError("the transaction has ended; write to it inside its block or handler")
+        self._commands.append(Command(0, args))
 
     async def get(self, key: Key) -> bytes | None:
         """Return the value of a key, including the transaction's own writes."""
@@ -323,21 +329,21 @@ class Transaction:
     def put(self, key: Key, value: Key | int) -> None:
         """Set a key when the transaction is applied."""
         name, data = to_bytes(key), to_bytes(value)
+        self._add([b"SET", name, data])
         self._values[name] = data
-        self._commands.append(Command(0, [b"SET", name, data]))
 
     def delete(self, key: Key) -> None:
         """Delete a key when the transaction is applied."""
         name = to_bytes(key)
+        self._add([b"DEL", name])
         self._values[name] = None
-        self._commands.append(Command(0, [b"DEL", name]))
 
     def execute(self, *args: Key | int) -> None:
         """Run any Redis command when the transaction is applied. `get` does not see its effect.
 
         Its reply is in `replies`. As in MULTI, a command that fails does not undo the others.
         """
-        self._commands.append(Command(0, _to_command(args)))
+        self._add(_to_command(args))
 
     def require(self, held: Held) -> None:
         """Apply the transaction only while this client holds a lock; otherwise it raises Fenced."""
@@ -365,7 +371,7 @@ class Transaction:
         replies = await self._executor.write(command.args)
         if replies is None or isinstance(replies, NilArray):
             raise Conflict("a key that was read has changed; nothing was applied")
-        self.replies = list(replies)
+        self.replies, self._has_ended = list(replies), True
         return self.replies
 
     async def __aenter__(self) -> Self:
@@ -374,5 +380,6 @@ class Transaction:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if kind is None and not self.is_empty:
+        had_ended, self._has_ended = self._has_ended, True
+        if kind is None and not had_ended and not self.is_empty:
             await self.commit()

@@ -59,6 +59,7 @@ class Config(Generic[T]):
     async def change(self, /, *, if_version: int | None = None, **fields: object) -> None:
         """Set some fields atomically. Raise BadPayload if they are invalid, and Conflict for another version."""
         known = {field.name: field.encode_name for field in getattr(type_info(self._kind), "fields", ())}
+        known |= {name: field.alias or name for name, field in getattr(self._kind, "model_fields", {}).items()}
         if unknown := sorted(fields.keys() - known.keys()):
             raise UsageError(f"the fields must be among {sorted(known)}, got {unknown}")
         changes = {known[name]: value for name, value in fields.items()}
@@ -130,5 +131,5 @@ class Config(Generic[T]):
 
 
 async def config(db: Database, name: str, kind: type[T]) -> Config[T]:
-    """Return watched settings of a dataclass or `msgspec.Struct`. Fields that are not stored have their defaults."""
+    """Return watched settings of a dataclass, Struct or Pydantic model. Missing fields have their defaults."""
     return await Config(db, "config", name, kind).start()

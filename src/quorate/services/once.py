@@ -61,7 +61,9 @@ _attempt: Final[ContextVar[Attempt | None]] = ContextVar("quorate_once", default
 def once_transaction(db: Database) -> Transaction:
     """Return the transaction that is committed with the result of the current `once` function or idempotent request."""
     attempt = _attempt.get()
-    if attempt is None or attempt.db is not db or attempt.tx is None:
+    if attempt is not None and attempt.db is not db:
+        raise UsageError("call once_transaction() on the client that @db.once or the middleware uses")
+    if attempt is None or attempt.tx is None:
         raise UsageError("once_transaction() works only during a @db.once function or a request with Idempotency-Key")
     return attempt.tx
 

@@ -1,5 +1,6 @@
 """Arguments that all services share: names, time spans and payloads."""
 
+import contextlib
 import re
 from datetime import timedelta
 from typing import Any, Final, TypeAlias
@@ -45,7 +46,19 @@ def check_integer(value: int, what: str, least: int, most: int = 1 << 62) -> int
 def _from_model(value: Any) -> Any:
     if not hasattr(value, "model_dump"):
         raise TypeError(f"objects of type {type(value).__name__} are not supported")
-    return value.model_dump(mode="json", by_alias=True, round_trip=True)
+    # Pydantic masks secrets, and may write a field under a name that it does not read.
+    for by_alias in (True, False):
+        fields = value.model_dump(mode="json", by_alias=by_alias, round_trip=True)
+        with contextlib.suppress(ValueError):
+            copy = _to_model(type(value), fields)
+            if copy == value or _content(copy) == _content(value):
+                return fields
+    raise TypeError(f"this {type(value).__name__} would be read back with other values; check its secrets and aliases")
+
+
+def _content(model: Any) -> bytes:
+    """Return the fields of a model with their secrets, in a form in which a tuple equals a list."""
+    return msgspec.json.encode(model.model_dump(), enc_hook=lambda one: getattr(one, "get_secret_value", one.__str__)())
 
 
 def _to_model(kind: Any, value: object) -> Any:

@@ -1,10 +1,12 @@
 """Payloads keep their types, and wrong ones are refused."""
 
 from datetime import date
+from typing import Any
 
 import pydantic
 import pytest
 
+import quorate.sync
 from quorate.kernel.errors import BadPayload, UsageError
 from quorate.services.values import decode, encode
 
@@ -18,6 +20,40 @@ def test_pydantic_models_are_payloads() -> None:
     assert decode(encode(orders, "it"), list[Order], "it") == orders
     with pytest.raises(BadPayload, match="dueDate"):
         decode(b"[{}]", list[Order], "it")
+
+
+class Basket(pydantic.BaseModel):
+    count: int = pydantic.Field(1, serialization_alias="itemCount")
+    token: pydantic.SecretStr | None = None
+    notes: Any = None
+
+
+def test_a_model_arrives_unchanged_or_is_refused() -> None:
+    assert decode(encode(Basket(count=5, notes=(1, 2)), "it"), Basket, "it") == Basket(count=5, notes=[1, 2])
+    with pytest.raises(UsageError, match="secrets"):
+        encode(Basket(count=1, token=pydantic.SecretStr("t")), "it")
+
+
+def test_a_model_can_be_a_configuration() -> None:
+    with quorate.sync.open(":memory:") as db:
+        settings = db.config("basket", Basket)
+        settings.change(count=4)
+        assert settings.now.count == 4
+
+
+def test_a_handler_that_expects_the_payload_is_refused() -> None:
+    def ship(order: Order) -> None: ...
+
+    with quorate.sync.open(":memory:") as db, pytest.raises(UsageError, match=r"Job\[Order\]"):
+        db.queue("orders").worker()(ship)  # type: ignore[arg-type]
+
+
+def test_a_transaction_refuses_writes_after_its_block() -> None:
+    with quorate.sync.open(":memory:") as db:
+        with db.transaction() as tx:
+            tx.put("a", 1)
+        with pytest.raises(UsageError, match="has ended"):
+            tx.put("b", 1)
 
 
 def test_other_objects_are_refused() -> None:

@@ -8,7 +8,7 @@ import contextlib
 from collections.abc import AsyncIterator, Iterable
 from itertools import count
 from types import TracebackType
-from typing import Final, Literal, Self, TypeAlias, get_args
+from typing import Final, Literal, NoReturn, Self, TypeAlias, get_args
 
 from quorate.client.keyspace import Key, to_bytes
 from quorate.client.ranges.channel import Channel, page_size, to_key, to_span, to_value
@@ -178,6 +178,10 @@ class RangeTransaction:
         """Remove a key when the transaction commits."""
         self._require_open()
         self._writes[to_key(key)] = None
+
+    def execute(self, *args: object) -> NoReturn:
+        """Raise UsageError. Services add their commands to a transaction with this method."""
+        raise UsageError("queues, streams and commands can join db.transaction(), but no transaction over ranges")
 
     # -- advisory locks --------
 

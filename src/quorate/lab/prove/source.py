@@ -12,9 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-import msgspec
-
 from quorate.kernel.errors import UsageError
+from quorate.services.values import decode, encode
 
 _Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 # The global through which the compiled code reaches its `Process`.
@@ -158,6 +157,8 @@ def _guess_kind(node: _Function | ast.ClassDef) -> str:
         return "actor"
     for decorator in node.decorator_list:
         name = ast.unparse(decorator.func if isinstance(decorator, ast.Call) else decorator).rpartition(".")[2]
+        if name == "consumer":
+            raise UsageError(f"{node.name} consumes a stream; there are no proofs for consumers")
         if name in _KIND_BY_DECORATOR:
             return _KIND_BY_DECORATOR[name]
     parameters = ast.unparse(node.args)
@@ -174,7 +175,7 @@ def call_with(function: Callable[..., Any], args: Sequence[Any], db: object) -> 
     if "db" in names:
         values.insert(names.index("db"), db)
     for index, name in enumerate(names[: len(values)]):
-        with contextlib.suppress(NameError, KeyError, TypeError):  # no usable annotation, or not a JSON value
+        with contextlib.suppress(NameError, KeyError, TypeError, UsageError):  # no usable annotation, or not JSON
             kind = typing.get_type_hints(inspect.unwrap(function))[name]
-            values[index] = msgspec.convert(msgspec.to_builtins(values[index]), kind)
+            values[index] = decode(encode(values[index], name), kind, f"the input for {name}")
     return function(*values)

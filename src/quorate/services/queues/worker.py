@@ -84,6 +84,13 @@ def payload_type(handler: Callable[..., object]) -> Any:
         job, *_ = inspect.signature(handler, eval_str=True).parameters.values()
     except NameError as cause:
         raise UsageError(f"the module of the handler must define the types of its annotations: {cause}") from cause
+    # A job and an event are generic classes. Any other class was meant as the payload.
+    if (
+        isinstance(kind := job.annotation, type)
+        and Generic not in kind.__mro__
+        and kind not in (Any, object, job.empty)
+    ):
+        raise UsageError(f"the handler gets a job or an event, not its payload; annotate it like Job[{kind.__name__}]")
     return (*typing.get_args(job.annotation), Any)[0]
 
 
