@@ -105,6 +105,7 @@ MEANINGLESS = (
     ("FLUSHALL", "FLUSHALL is refused in keyspace carts"),
     ("MOVE k 3", "MOVE is refused in keyspace carts"),
     ("COPY k l DB 3", "COPY is refused in keyspace carts"),
+    ("COPY k l DB 1 DB 3", "COPY is refused in keyspace carts"),
     ("WATCH w:k", "WATCH is refused in keyspace weak"),
     ("QUORATE.ONCE 7 1 SET w:k 1", "QUORATE.ONCE is refused in keyspace weak"),
     ("QUORATE.DO KEYSPACE nowhere SET k 1", "there is no keyspace 'nowhere'"),
@@ -130,6 +131,10 @@ def test_what_has_no_meaning_is_refused_by_name() -> None:
         async def main() -> None:
             await database(world, cluster).put("x", 1)
             redis = await Redis.open(world, cluster, 0)
+            await redis("SELECT 1")
+            for line in ("MOVE w:k 0", "COPY k w:k DB 0"):
+                assert "is refused in keyspace weak" in await redis(line), line
+            await redis("SELECT 0")
             for line, answer in MEANINGLESS:
                 assert answer in await redis(line), line
 

@@ -6,6 +6,7 @@ any order; a `Sequencer` per caller restores the order of the requests.
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import pairwise
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorate.protocols.transactions import COMMAND
@@ -138,11 +139,11 @@ class Chooser:
             claimed = next((claims[0] for claims in self._by_database.values()), None)
             return _refusal(name, claimed) if claimed is not None else None
         # MOVE key db; COPY source destination … DB db.
-        words = [word.upper() for word in args]
-        place = 2 if name == b"MOVE" else (words.index(b"DB", 3) + 1 if b"DB" in words[3:] else len(args))
-        target = args[place] if place < len(args) else b""
+        options = {word.upper(): value for word, value in pairwise(args[3:])}  # the last DB counts
+        target = b"".join(args[2:3]) if name == b"MOVE" else options.get(b"DB", b"")
         claims = self._by_database.get(int(target), ()) if target.isdigit() and len(target) < 6 else ()
-        return _refusal(name, claims[0]) if claims and not claims[0].prefix else None
+        owner = next((one for one in claims if args[1 if name == b"MOVE" else 2].startswith(one.prefix)), None)
+        return _refusal(name, owner) if owner is not None else None
 
     # -- by name --------
 
