@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from quorate.clocks.order import Order
 from quorate.clocks.vectors import ACTOR_MAX, Dot, VersionVector
-from quorate.kernel import BadPayload, Envelope
+from quorate.kernel import BadContent, Envelope
 
 
 class CausalContext:
@@ -90,7 +90,7 @@ class CausalContext:
         items, dots = _ENVELOPE.decode(data)
         context = cls(VersionVector.from_items(items), [d for d in dots if 0 <= d[0] <= ACTOR_MAX >= d[1]])
         if list(context.cloud) != dots:
-            raise BadPayload("the dots of a causal context must be ascending, each beyond a gap")
+            raise BadContent("the dots of a causal context must be ascending, each beyond a gap")
         return context
 
 

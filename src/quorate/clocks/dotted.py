@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from quorate.clocks.order import Order
 from quorate.clocks.vectors import ACTOR_MAX, Dot, VersionVector, checked_actor
-from quorate.kernel import BadPayload, Envelope
+from quorate.kernel import BadContent, Envelope
 
 
 class DottedVersion(NamedTuple):
@@ -51,7 +51,7 @@ class DottedVersion(NamedTuple):
         """Return the version in an envelope; raise `Undecodable` for other bytes."""
         dot, items = _VERSION.decode(data)
         if not 0 <= dot.actor <= ACTOR_MAX or not 1 <= dot.counter <= ACTOR_MAX:
-            raise BadPayload("a dotted version needs an actor of 0 or more and a counter of 1 or more")
+            raise BadContent("a dotted version needs an actor of 0 or more and a counter of 1 or more")
         return cls(dot, VersionVector.from_items(items))
 
 
@@ -93,7 +93,7 @@ class DottedVersionSet:
         self._entries: dict[int, _Entry] = {}
         for actor, (counter, values) in sorted((entries or {}).items()):
             if not 1 <= counter <= ACTOR_MAX or not len(values) <= counter:
-                raise BadPayload(f"server {actor} has {len(values)} values for {counter} events")
+                raise BadContent(f"server {actor} has {len(values)} values for {counter} events")
             self._entries[checked_actor(actor)] = _Entry(counter, tuple(values))
 
     @classmethod
@@ -166,10 +166,10 @@ class DottedVersionSet:
 
     @classmethod
     def from_items(cls, rows: list[tuple[int, int, tuple[bytes, ...]]]) -> "DottedVersionSet":
-        """Return the set from rows as returned by `items`; raise `BadPayload` if they are invalid."""
+        """Return the set from rows as returned by `items`; raise `BadContent` if they are invalid."""
         actors = [actor for actor, _, _ in rows]
         if actors != sorted(set(actors)) or any(not 0 <= actor <= ACTOR_MAX for actor in actors):
-            raise BadPayload("the servers of a dotted version set must be ascending")
+            raise BadContent("the servers of a dotted version set must be ascending")
         return cls({actor: (counter, values) for actor, counter, values in rows})
 
 

@@ -16,7 +16,7 @@ Source: Kulkarni et al. 2014, "Logical physical clocks", figure 5; the durable c
 from typing import Final, NamedTuple
 
 from quorate.clocks.vectors import ACTOR_MAX, checked_actor
-from quorate.kernel import BadPayload, Duration, Envelope, errors, milliseconds
+from quorate.kernel import BadContent, Duration, Envelope, errors, milliseconds
 
 LOGICAL_COUNT: Final = 1 << 16
 PACKED_RESOLUTION_NS: Final = 1 << 16
@@ -68,7 +68,7 @@ class HybridStamp(NamedTuple):
         if not (
             0 <= stamp.wall_ns <= ACTOR_MAX and 0 <= stamp.logical < LOGICAL_COUNT and 0 <= stamp.actor <= ACTOR_MAX
         ):
-            raise BadPayload("a field of a hybrid stamp is out of range")
+            raise BadContent("a field of a hybrid stamp is out of range")
         return stamp
 
 

@@ -12,7 +12,7 @@ Source: Almeida, Baquero, Fonte 2008, "Interval tree clocks: a logical clock for
 from typing import Final, NamedTuple
 
 from quorate.clocks.order import Order
-from quorate.kernel import BadPayload, errors, seal, unseal
+from quorate.kernel import BadContent, errors, seal, unseal
 
 DEPTH_MAX: Final = 128
 _KIND: Final = "interval-tree-clock"
@@ -111,7 +111,7 @@ class IntervalTreeStamp(NamedTuple):
         stamp = cls(reader.identity(0), reader.history(0))
         if reader.is_at_end() and stamp.to_bytes() == bytes(data):
             return stamp
-        raise BadPayload("an interval tree clock is not in normal form")
+        raise BadContent("an interval tree clock is not in normal form")
 
 
 def _depth(tree: Identity) -> int:
@@ -266,6 +266,6 @@ class _Reader:
     def _take(self, bit_count: int, depth: int = 0) -> str:
         taken = self._bits[self._at : self._at + bit_count]
         if len(taken) < bit_count or depth > DEPTH_MAX:
-            raise BadPayload("an interval tree clock is truncated or too deep")
+            raise BadContent("an interval tree clock is truncated or too deep")
         self._at += bit_count
         return taken

@@ -9,7 +9,7 @@ Source: Wuu & Bernstein 1984 (time tables); Sarin & Lynch 1987.
 from collections.abc import Iterable, Mapping
 
 from quorate.clocks.vectors import ACTOR_MAX, BadActor, VersionVector, checked_actor
-from quorate.kernel import BadPayload, Envelope
+from quorate.kernel import BadContent, Envelope
 
 Matrix = Mapping[int, VersionVector]
 
@@ -89,7 +89,7 @@ class MatrixClock:
         actor, rows = _ENVELOPE.decode(data)
         members = [member for member, _ in rows]
         if members != sorted(set(members)) or actor not in members or not 0 <= members[0] <= members[-1] <= ACTOR_MAX:
-            raise BadPayload("the members of a matrix clock must be ascending and include its actor")
+            raise BadContent("the members of a matrix clock must be ascending and include its actor")
         clock = cls(actor=actor, members=members)
         clock._rows.update({member: VersionVector.from_items(items) for member, items in rows})
         return clock

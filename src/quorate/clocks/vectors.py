@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from quorate.clocks.order import Order
-from quorate.kernel import BadPayload, Envelope, errors
+from quorate.kernel import BadContent, Envelope, errors
 
 ACTOR_MAX: Final = 2**63 - 1
 
@@ -165,10 +165,10 @@ class VersionVector:
 
     @classmethod
     def from_items(cls, items: list[tuple[int, int]]) -> "VersionVector":
-        """Return the vector from pairs as returned by `items`; raise `BadPayload` if they are invalid."""
+        """Return the vector from pairs as returned by `items`; raise `BadContent` if they are invalid."""
         actors = [actor for actor, _ in items]
         if any(not 0 <= a <= ACTOR_MAX or not 1 <= c <= ACTOR_MAX for a, c in items) or actors != sorted(set(actors)):
-            raise BadPayload("a version vector needs ascending actors, each with at least 1 event")
+            raise BadContent("a version vector needs ascending actors, each with at least 1 event")
         return cls._of(dict(items))
 
 

@@ -15,7 +15,7 @@ from typing import Annotated, ClassVar, Final, Generic, Self, TypeAlias, TypeVar
 import msgspec
 
 from quorate.clocks import ACTOR_MAX, checked_actor
-from quorate.kernel import BadPayload, errors
+from quorate.kernel import BadContent, errors
 
 Element: TypeAlias = int | str | bytes
 """An element of a set or a key of a map. Equal elements have equal encodings."""
@@ -144,10 +144,10 @@ def checked_element(element: Element) -> Element:
 
 
 def element_from(wire: object) -> Element:
-    """Return a decoded element; raise `BadPayload` for other types."""
+    """Return a decoded element; raise `BadContent` for other types."""
     if isinstance(wire, int | str | bytes) and not isinstance(wire, bool):
         return wire
-    raise BadPayload("an element must be a string, bytes or an integer")
+    raise BadContent("an element must be a string, bytes or an integer")
 
 
 def checked_amount(amount: int) -> int:
@@ -177,12 +177,12 @@ def pack(value: object) -> bytes:
 
 
 def unpack(data: bytes) -> object:
-    """Return the plain value from bytes; raise `BadPayload` for other bytes."""
+    """Return the plain value from bytes; raise `BadContent` for other bytes."""
     try:
         value = msgspec.msgpack.decode(data)
         _check_plain(value)
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as cause:
-        raise BadPayload(f"a value that is not plain data: {cause}") from cause
+        raise BadContent(f"a value that is not plain data: {cause}") from cause
     return value
 
 

@@ -17,7 +17,7 @@ import msgspec
 
 from quorate.clocks import CausalContext, Dot, VersionVector
 from quorate.crdt.base import CRDT, Actor, Count, Element, element_from, ordered
-from quorate.kernel import BadPayload, Envelope
+from quorate.kernel import BadContent, Envelope
 
 Key: TypeAlias = Element | tuple[str, Element]
 DEPTH_MAX: Final = 64
@@ -208,25 +208,25 @@ class Causal(CRDT["Causal"]):
         cls._check_tree(found._tree)
         dots = list(dots_of(found._tree))
         if len(dict.fromkeys(dots)) != len(dots) or any(dot not in found._context for dot in dots):
-            raise BadPayload("a live dot must be in the context and occur only once")
+            raise BadContent("a live dot must be in the context and occur only once")
         if form.deferred and not cls._defers:
-            raise BadPayload(f"a {cls.kind} cannot have deferred removals")
+            raise BadContent(f"a {cls.kind} cannot have deferred removals")
         for key, parts in form.deferred:
             cls._check_key(_key_from(key))
             found._deferred[_key_from(key), _context(parts)] = None
         found._settle()
         if found.to_bytes() != data:
-            raise BadPayload("the encoding is not in normal form")
+            raise BadContent("the encoding is not in normal form")
         return found
 
     @classmethod
     @abstractmethod
     def _check_tree(cls, tree: Tree | None) -> None:
-        """Raise `BadPayload` if a tree does not have the shape of this type."""
+        """Raise `BadContent` if a tree does not have the shape of this type."""
 
     @classmethod
     def _check_key(cls, _key: Key) -> None:
-        """Raise `BadPayload` if a key is invalid for this type."""
+        """Raise `BadContent` if a key is invalid for this type."""
 
 
 def _put(branch: Branch, key: Key, tree: Tree | None) -> None:
@@ -282,14 +282,14 @@ def _from_form(form: _LeafForm | _BranchForm | None, depth: int = 0) -> Tree | N
     if form is None:
         return None
     if depth > DEPTH_MAX:
-        raise BadPayload(f"maps are nested more than {DEPTH_MAX} levels deep")
+        raise BadContent(f"maps are nested more than {DEPTH_MAX} levels deep")
     if isinstance(form, _LeafForm):
         return Leaf({Dot(actor, counter): payload for actor, counter, payload in form.dots})
     branch = Branch()
     for key, child in form.children:
         tree = _from_form(child, depth + 1)
         if not tree:
-            raise BadPayload("a subtree is empty")
+            raise BadContent("a subtree is empty")
         branch[_key_from(key)] = tree
     return branch
 
@@ -298,7 +298,7 @@ def _key_from(wire: object) -> Key:
     if isinstance(wire, list | tuple):
         kind, name = wire if len(wire) == 2 else (None, None)
         if not isinstance(kind, str):
-            raise BadPayload("a field needs a kind and a name")
+            raise BadContent("a field needs a kind and a name")
         return kind, element_from(name)
     return element_from(wire)
 

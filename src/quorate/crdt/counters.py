@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Self
 from quorate.clocks import ACTOR_MAX, BadActor, checked_actor
 from quorate.crdt.base import Actor, BadAmount, Count, checked_amount
 from quorate.crdt.tables import Tables
-from quorate.kernel import BadPayload, Envelope, errors
+from quorate.kernel import BadContent, Envelope, errors
 
 _Items = list[tuple[Actor, Count]]
 
@@ -49,7 +49,7 @@ class _Counter(Tables):
         for name, items in zip(cls._tables, decoded if len(cls._tables) > 1 else [decoded], strict=True):
             keys = [cell for cell, _ in items]
             if keys != sorted(dict.fromkeys(keys)):
-                raise BadPayload("the cells of a counter must be ascending and unique")
+                raise BadContent("the cells of a counter must be ascending and unique")
             getattr(counter, name).update(items)
         return counter
 

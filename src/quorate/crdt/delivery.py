@@ -14,7 +14,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from quorate.clocks import Dot, VersionVector
 from quorate.crdt.base import CRDT, Actor, Count
-from quorate.kernel import BadPayload, Envelope, errors
+from quorate.kernel import BadContent, Envelope, errors
 
 S = TypeVar("S", bound=CRDT)  # type: ignore[type-arg]  # any type of deltas
 
@@ -101,7 +101,7 @@ class Operation(NamedTuple):
         dot, depends, payload = _ENVELOPE.decode(data)
         vector = VersionVector.from_items(depends)
         if vector[dot[0]] != dot[1] - 1:
-            raise BadPayload("an operation must depend on the previous one of its actor")
+            raise BadContent("an operation must depend on the previous one of its actor")
         return cls(Dot(*dot), vector, payload)
 
 

@@ -16,7 +16,7 @@ from quorate.clocks import Dot
 from quorate.crdt.base import CRDT, BadValue, NotPresent, pack, unpack
 from quorate.crdt.causal import Branch, Causal, Key, Leaf, Tree
 from quorate.crdt.sequence import BadPosition, ReplicatedList
-from quorate.kernel import BadPayload, Envelope
+from quorate.kernel import BadContent, Envelope
 
 Path: TypeAlias = tuple[str | int, ...]
 _ROOT: Final = ""
@@ -47,16 +47,16 @@ class _Registers(Causal):
     @classmethod
     def _check_tree(cls, tree: Tree | None) -> None:
         if isinstance(tree, Leaf):
-            raise BadPayload("the registers of a document must be named")
+            raise BadContent("the registers of a document must be named")
         for key, leaf in (tree or {}).items():
             if not isinstance(key, tuple) or not isinstance(key[1], str) or not isinstance(leaf, Leaf):
-                raise BadPayload("a register must be named by container and key")
+                raise BadContent("a register must be named by container and key")
             for payload in leaf.values():
                 form = unpack(payload)
                 if not isinstance(form, list) or len(form) != 2 or form[0] not in {_PLAIN, _OBJECT, _LIST}:
-                    raise BadPayload("a register must contain a value or a container")
+                    raise BadContent("a register must contain a value or a container")
                 if isinstance(form[0], bool) or pack(form) != payload:
-                    raise BadPayload("a value is not in normal form")
+                    raise BadContent("a value is not in normal form")
 
 
 class Document(CRDT["Document"]):
@@ -265,11 +265,11 @@ class Document(CRDT["Document"]):
         found._registers = _Registers.from_bytes(registers, actor=actor)
         found._orders = {name: ReplicatedList.from_bytes(order, actor=actor) for name, order in orders}
         if found.to_bytes() != data:
-            raise BadPayload("the document is not in normal form")
+            raise BadContent("the document is not in normal form")
         try:
             _ = found.value
         except BadValue as cause:
-            raise BadPayload(str(cause)) from cause
+            raise BadContent(str(cause)) from cause
         return found
 
 

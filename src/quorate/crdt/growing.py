@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from quorate.crdt.base import Element, NotPresent, checked_element, element_from, ordered
 from quorate.crdt.tables import Tables
-from quorate.kernel import BadPayload, Envelope
+from quorate.kernel import BadContent, Envelope
 
 
 class GSet(Tables):
@@ -83,14 +83,14 @@ class TwoPhaseSet(GSet):
         found = cls(actor=actor)
         found._is_removed = dict.fromkeys(live, False) | dict.fromkeys(removed, True)
         if len(found._is_removed) < len(live) + len(removed):
-            raise BadPayload("an element cannot be both live and removed")
+            raise BadContent("an element cannot be both live and removed")
         return found
 
 
 def _checked(items: Iterable[object]) -> list[Element]:
     elements = [element_from(item) for item in items]
     if sorted(dict.fromkeys(elements), key=ordered) != elements:
-        raise BadPayload("the elements of a set must be ascending and unique")
+        raise BadContent("the elements of a set must be ascending and unique")
     return elements
 
 

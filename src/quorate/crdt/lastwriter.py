@@ -12,7 +12,7 @@ from typing import Any, Self
 from quorate.clocks import HybridStamp
 from quorate.crdt.base import Actor, Element, checked_element, element_from, ordered, pack, unpack
 from quorate.crdt.tables import Tables
-from quorate.kernel import BadPayload, Envelope
+from quorate.kernel import BadContent, Envelope
 
 # (stamp, is removed, encoded value), compared as a tuple; the larger one wins, so a removal wins over a value.
 _Cell = tuple[HybridStamp, bool, bytes]
@@ -57,7 +57,7 @@ class LWWRegister(Tables):
         """Return the register in an envelope; raise `Undecodable` for other bytes."""
         items = _REGISTER.decode(data)
         if len(items) > 1:
-            raise BadPayload("a register can have at most one value")
+            raise BadContent("a register can have at most one value")
         register = cls(actor=actor)
         for stamp, value in items:
             register._cells[""] = (HybridStamp(*stamp), False, _value(value))
@@ -123,10 +123,10 @@ class LWWMap(Tables):
         found = cls(actor=actor)
         for key, stamp, removed, value in items:
             if removed and value:
-                raise BadPayload("a removed key cannot have a value")
+                raise BadContent("a removed key cannot have a value")
             found._cells[element_from(key)] = (HybridStamp(*stamp), removed, b"" if removed else _value(value))
         if list(found._cells) != [item[0] for item in items] or sorted(found._cells, key=ordered) != list(found._cells):
-            raise BadPayload("the keys of a map must be ascending and unique")
+            raise BadContent("the keys of a map must be ascending and unique")
         return found
 
 

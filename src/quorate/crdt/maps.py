@@ -21,7 +21,7 @@ from quorate.crdt.observed import (
     ORSet,
     RWSet,
 )
-from quorate.kernel import BadPayload, errors
+from quorate.kernel import BadContent, errors
 
 C = TypeVar("C", bound=Causal)
 
@@ -123,7 +123,7 @@ class ORMap(Causal):
     @classmethod
     def _check_tree(cls, tree: Tree | None) -> None:
         if isinstance(tree, Leaf):
-            raise BadPayload("the fields of a map must be named")
+            raise BadContent("the fields of a map must be named")
         for key, child in (tree or {}).items():
             cls._check_key(key)
             _KINDS[key[0]]._check_tree(child)  # type: ignore[index]
@@ -131,7 +131,7 @@ class ORMap(Causal):
     @classmethod
     def _check_key(cls, key: Key) -> None:
         if not isinstance(key, tuple) or key[0] not in _KINDS:
-            raise BadPayload("a field needs a supported kind and a name")
+            raise BadContent("a field needs a supported kind and a name")
 
 
 def _copied(tree: Tree | None) -> Tree | None:

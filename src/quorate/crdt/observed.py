@@ -13,7 +13,7 @@ from typing import ClassVar, Self
 from quorate.clocks import ACTOR_MAX, CausalContext, Dot, VersionVector
 from quorate.crdt.base import BadAmount, Element, NotPresent, checked_amount, checked_element, ordered, pack, unpack
 from quorate.crdt.causal import Branch, Causal, Key, Leaf, Tree
-from quorate.kernel import BadPayload
+from quorate.kernel import BadContent
 
 _ADDED, _REMOVED = b"", b"-"
 
@@ -24,14 +24,14 @@ class _Dots(Causal):
     @classmethod
     def _check_tree(cls, tree: Tree | None) -> None:
         if isinstance(tree, Branch):
-            raise BadPayload("a flag or register must contain plain dots")
+            raise BadContent("a flag or register must contain plain dots")
         for payload in tree.values() if tree else ():
             cls._check_payload(payload)
 
     @classmethod
     def _check_payload(cls, payload: bytes) -> None:
         if payload:
-            raise BadPayload("a flag or register must contain plain dots")
+            raise BadContent("a flag or register must contain plain dots")
 
 
 class EnableWinsFlag(_Dots):
@@ -120,7 +120,7 @@ class MultiValueRegister(_Dots):
     @classmethod
     def _check_payload(cls, payload: bytes) -> None:
         if pack(unpack(payload)) != payload:
-            raise BadPayload("a value is not in normal form")
+            raise BadContent("a value is not in normal form")
 
 
 class EmbeddedCounter(_Dots):
@@ -168,13 +168,13 @@ class EmbeddedCounter(_Dots):
     @classmethod
     def _check_payload(cls, payload: bytes) -> None:
         if pack(_signed(payload)) != payload:
-            raise BadPayload("a count is not in normal form")
+            raise BadContent("a count is not in normal form")
 
 
 def _signed(payload: bytes) -> int:
     count = unpack(payload)
     if not isinstance(count, int) or isinstance(count, bool):
-        raise BadPayload("a count must be an integer")
+        raise BadContent("a count must be an integer")
     return count
 
 
@@ -221,7 +221,7 @@ class _ElementSet(Causal):
         for key, leaf in (tree or {}).items():
             is_leaf = isinstance(leaf, Leaf) and all(payload in cls._payloads for payload in leaf.values())
             if not is_leaf or isinstance(key, tuple):
-                raise BadPayload("a set must map elements to dots")
+                raise BadContent("a set must map elements to dots")
 
 
 class ORSet(_ElementSet):
@@ -271,7 +271,7 @@ class ORSet(_ElementSet):
     @classmethod
     def _check_key(cls, key: Key) -> None:
         if isinstance(key, tuple):
-            raise BadPayload("an element must be a string, bytes or an integer")
+            raise BadContent("an element must be a string, bytes or an integer")
 
 
 class RWSet(_ElementSet):

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeAlias, assert_never
 
 from quorate.crdt.base import pack, unpack
 from quorate.crdt.ot_text import Mismatch, Side
-from quorate.kernel import BadPayload, Envelope
+from quorate.kernel import BadContent, Envelope
 
 Path: TypeAlias = tuple[str | int, ...]
 
@@ -143,7 +143,7 @@ _ENVELOPE: Envelope[list[tuple[int, list[str | int], bytes]]] = Envelope(
 
 def _step(kind: int, path: list[str | int], value: bytes) -> Step:
     if not path or any(isinstance(part, int) and part < 0 for part in path):
-        raise BadPayload("a path must not be empty or contain negative indexes")
+        raise BadContent("a path must not be empty or contain negative indexes")
     match kind:
         case 0:
             return Put(tuple(path), unpack(value))
@@ -154,7 +154,7 @@ def _step(kind: int, path: list[str | int], value: bytes) -> Step:
         case 3:
             return DeleteAt(tuple(path))
         case _:
-            raise BadPayload(f"unknown kind of step: {kind}")
+            raise BadContent(f"unknown kind of step: {kind}")
 
 
 def _holder(document: Any, path: Path) -> Any:

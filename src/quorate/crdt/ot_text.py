@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from enum import Enum
 from typing import NamedTuple, TypeAlias
 
-from quorate.kernel import BadPayload, Envelope, errors
+from quorate.kernel import BadContent, Envelope, errors
 
 
 class Side(Enum):
@@ -198,7 +198,7 @@ class TextOperation:
         """Return the operation in an envelope; raise `Undecodable` for other bytes."""
         found = cls([_from_form(form) for form in _ENVELOPE.decode(data)])
         if found.to_bytes() != data:
-            raise BadPayload("the operation is not in normal form")
+            raise BadContent("the operation is not in normal form")
         return found
 
 

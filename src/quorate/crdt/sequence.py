@@ -17,7 +17,7 @@ from quorate.clocks import VersionVector
 from quorate.crdt import sequence_codec
 from quorate.crdt.base import CRDT, BadValue, pack, unpack
 from quorate.crdt.parts import GROWN_ITEMS_MAX, C, Deleted, Part, Parts, Run, SequenceDelta
-from quorate.kernel import BadPayload, errors
+from quorate.kernel import BadContent, errors
 
 
 class BadPosition(errors.UsageError):
@@ -54,7 +54,7 @@ class Sequential(CRDT[SequenceDelta[C]], Generic[C]):
     @classmethod
     @abstractmethod
     def _unpack_content(cls, data: bytes) -> Any:
-        """Return the live items; raise `BadPayload` for other bytes."""
+        """Return the live items; raise `BadContent` for other bytes."""
 
     def to_bytes(self) -> bytes:
         """Return the value in an envelope; see the reference page for the columns."""
@@ -328,7 +328,7 @@ class Text(Sequential[str]):
         try:
             return data.decode()
         except UnicodeDecodeError as cause:
-            raise BadPayload("the text is not valid UTF-8") from cause
+            raise BadContent("the text is not valid UTF-8") from cause
 
     @staticmethod
     def pack_delta(delta: SequenceDelta[str]) -> bytes:
@@ -371,5 +371,5 @@ class ReplicatedList(Sequential[tuple[object, ...]]):
     def _unpack_content(cls, data: bytes) -> tuple[object, ...]:
         content = unpack(data)
         if not isinstance(content, list):
-            raise BadPayload("the content of a list must be a list")
+            raise BadContent("the content of a list must be a list")
         return tuple(content)

@@ -19,7 +19,7 @@ import msgspec
 
 from quorate.crdt.base import Actor, Count
 from quorate.crdt.parts import CHUNK_PARTS_MAX, ROOT_ACTOR, C, Chunk, Deleted, ItemId, Part, Parts, Run, SequenceDelta
-from quorate.kernel import BadPayload, Envelope
+from quorate.kernel import BadContent, Envelope
 
 if TYPE_CHECKING:
     from quorate.crdt.sequence import Sequential
@@ -80,9 +80,9 @@ def _run(form: Any, empty: Any) -> Run[Any]:
     if isinstance(content, list) and isinstance(empty, tuple):
         content = tuple(content)
     if content is not None and (type(content) is not type(empty) or len(content) != length):
-        raise BadPayload("the length of a run does not match its content")
+        raise BadContent("the length of a run does not match its content")
     if parent == (actor, counter) or (parent is None and is_left):
-        raise BadPayload("a run has an invalid parent")
+        raise BadContent("a run has an invalid parent")
     return Run(actor, counter, length, parent, is_left, content)
 
 
@@ -150,7 +150,7 @@ class _Reader(Generic[C]):
         self._content = content
 
     def fill(self) -> None:
-        """Fill the sequence, or raise `BadPayload`."""
+        """Fill the sequence, or raise `BadContent`."""
         spans = self._read_spans()
         cuts = self._cuts(spans)
         parts = self._make(spans, cuts)
@@ -164,16 +164,16 @@ class _Reader(Generic[C]):
         actors, count = form.actors, len(form.heads)
         indexes = form.indexes if len(actors) > 1 else [0] * count
         if len(form.counters) != count or len(indexes) != count or actors != sorted(dict.fromkeys(actors)):
-            raise BadPayload("the columns have different lengths")
+            raise BadContent("the columns have different lengths")
         if count and not all(0 <= index < len(actors) for index in indexes):
-            raise BadPayload("an actor index is out of range")
+            raise BadContent("an actor index is out of range")
         expected = dict.fromkeys(actors, 1)
         ids: list[tuple[int, int, int]] = []
         for head, difference, index in zip(form.heads, form.counters, indexes, strict=True):
             actor, length = actors[index], head >> 3
             counter = expected[actor] + difference
             if length < 1 or counter < 1:
-                raise BadPayload("a run has no items")
+                raise BadContent("a run has no items")
             expected[actor] = counter + length
             ids.append((actor, counter, length))
         spans: list[_Span] = []
@@ -184,7 +184,7 @@ class _Reader(Generic[C]):
             parent: ItemId | None = before
             if code == _LEFT_OF_BEHIND:
                 if place + 1 == count:
-                    raise BadPayload("the last run refers to a next run")
+                    raise BadContent("the last run refers to a next run")
                 parent = ids[place + 1][:2]
             elif code != _RIGHT_OF_BEFORE:
                 parent = (next(explicit, -2), next(explicit, -2))
@@ -193,7 +193,7 @@ class _Reader(Generic[C]):
             spans.append(_Span(actor, counter, length, bool(head & 4), parent, code in {_LEFT_OF_BEHIND, _LEFT}))
             before = (actor, counter + length - 1)
         if next(explicit, None) is not None:
-            raise BadPayload("there are more parents than runs")
+            raise BadContent("there are more parents than runs")
         return spans
 
     def _cuts(self, spans: list[_Span]) -> dict[int, list[int]]:
@@ -202,7 +202,7 @@ class _Reader(Generic[C]):
         for span in spans:
             if span.parent is not None:
                 if span.parent[0] not in cuts or span.parent[1] < 1:
-                    raise BadPayload("the parent of a run does not exist")
+                    raise BadContent("the parent of a run does not exist")
                 cuts[span.parent[0]].append(span.parent[1] + (not span.is_left))
         return {actor: sorted(dict.fromkeys(counters)) for actor, counters in cuts.items()}
 
@@ -221,7 +221,7 @@ class _Reader(Generic[C]):
                 used += 0 if is_deleted else size
                 part_parent, side, start = (actor, stop - 1), False, stop
         if used != len(content):
-            raise BadPayload("the length of the content does not match the runs")
+            raise BadContent("the length of the content does not match the runs")
         return parts
 
     def _index(self, parts: list[Part[C]]) -> None:
@@ -232,7 +232,7 @@ class _Reader(Generic[C]):
         known = sequence._known
         for part in by_id:
             if part.counter != known.get(part.actor, 0) + 1:
-                raise BadPayload("an item is missing or duplicated")
+                raise BadContent("an item is missing or duplicated")
             known[part.actor] = part.counter + part.length - 1
             inner.register(part)
             begins[part.actor, part.counter] = ends[part.actor, part.counter + part.length - 1] = part
@@ -243,7 +243,7 @@ class _Reader(Generic[C]):
             else:
                 found = (begins if part.is_left else ends).get(part.parent)
             if found is None or (part.is_left and part.parent is None):
-                raise BadPayload("the parent of a run does not exist")
+                raise BadContent("the parent of a run does not exist")
             holder = found
             if part.is_left:
                 holder.lefts = [*(holder.lefts or ()), part]
@@ -258,7 +258,7 @@ class _Reader(Generic[C]):
 
 
 def _check_order(root: Part[C], parts: list[Part[C]]) -> None:
-    """Raise `BadPayload` unless the parts are the in-order walk of the tree. Complexity: O(parts)."""
+    """Raise `BadContent` unless the parts are the in-order walk of the tree. Complexity: O(parts)."""
     place = 0
     # A part is pushed twice: first to visit its left children, then to visit itself.
     stack: list[tuple[Part[C], bool]] = [(part, False) for part in reversed(root.rights or ())]
@@ -269,9 +269,9 @@ def _check_order(root: Part[C], parts: list[Part[C]]) -> None:
             stack += [(left, False) for left in reversed(part.lefts)]
             continue
         if place == len(parts) or parts[place] is not part:
-            raise BadPayload("the runs are not in the order of their tree")
+            raise BadContent("the runs are not in the order of their tree")
         place += 1
         if part.rights:
             stack += [(right, False) for right in reversed(part.rights)]
     if place != len(parts):
-        raise BadPayload("the parents of some runs form a cycle")
+        raise BadContent("the parents of some runs form a cycle")

@@ -5,7 +5,7 @@ from quorate.kernel.caller import Caller
 from quorate.kernel.codec import Codec, Malformed
 from quorate.kernel.effects import CancelTimer, Deliver, Effect, Persist, Send, SetTimer
 from quorate.kernel.envelope import (
-    BadPayload,
+    BadContent,
     Damaged,
     Envelope,
     ForeignBytes,
@@ -40,8 +40,8 @@ __all__ = [
     "MICROSECOND",
     "MILLISECOND",
     "SECOND",
+    "BadContent",
     "BadKey",
-    "BadPayload",
     "Call",
     "Called",
     "Caller",

@@ -58,10 +58,10 @@ class Damaged(Undecodable):
     code = "DAMAGED"
 
 
-class BadPayload(Undecodable):
+class BadContent(Undecodable):
     """The bytes are intact but not a valid value: the writer is faulty or hostile."""
 
-    code = "BADPAYLOAD"
+    code = "BADCONTENT"
 
 
 def seal(kind: str, version: int, payload: bytes) -> bytes:
@@ -158,7 +158,7 @@ class Envelope(Generic[T]):
         try:
             return self._codec.decode(payload)
         except Malformed as cause:
-            raise BadPayload(f"the payload of a {self.kind} is invalid: {cause}") from cause
+            raise BadContent(f"the payload of a {self.kind} is invalid: {cause}") from cause
 
 
 def _crc(data: bytes) -> bytes:

@@ -10,7 +10,7 @@ Source: Mendelson et al. 2021, "AnchorHash: a scalable consistent hash", algorit
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
-from quorate.kernel import BadPayload, Envelope, errors, mix64, mix_array
+from quorate.kernel import BadContent, Envelope, errors, mix64, mix_array
 from quorate.placement.nodes import BadWeight, Node, NodeLike, checked_nodes
 from quorate.placement.placement import HashPlacement, scale_array
 
@@ -166,7 +166,7 @@ class AnchorHash(HashPlacement):
         if not 0 < parts.capacity <= CAPACITY_MAX or sorted([*parts.left, *parts.buckets]) != list(
             range(parts.capacity)
         ):
-            raise BadPayload("each bucket of an anchor must be either working or removed")
+            raise BadContent("each bucket of an anchor must be either working or removed")
         if len(parts.nodes) != len(parts.buckets):
-            raise BadPayload("an anchor must have one bucket per node")
+            raise BadContent("an anchor must have one bucket per node")
         return cls(parts.nodes, capacity=parts.capacity, _state=parts)

@@ -6,7 +6,7 @@ Source: the lookup tables of GFS, HDFS and many sharded SQL databases.
 from collections.abc import Iterable, Sequence
 from typing import Any, Self
 
-from quorate.kernel import BadPayload, Envelope, Key, errors
+from quorate.kernel import BadContent, Envelope, Key, errors
 from quorate.placement.nodes import NodeLike, NodeName, TooFewNodes, UnknownNode
 from quorate.placement.placement import Placement
 from quorate.placement.plans import Cell, MovementPlan
@@ -101,7 +101,7 @@ class Directory(Placement):
         directory = cls(Ring.from_bytes(ring), dict(rows))
         names = dict.fromkeys(directory.names)
         if any(not owners or any(name not in names for name in owners) for _, owners in rows):
-            raise BadPayload("the owners in a directory must be nodes of its ring")
+            raise BadContent("the owners in a directory must be nodes of its ring")
         return directory
 
 

@@ -10,7 +10,7 @@ Source: Dynamo (2007), strategy 3 of section 6.2; claims and `target_n_val` as i
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, Self
 
-from quorate.kernel import BadPayload, Envelope, errors
+from quorate.kernel import BadContent, Envelope, errors
 from quorate.placement.nodes import Node, NodeLike, NodeName, checked_nodes
 from quorate.placement.slots import SlotPlacement
 
@@ -86,7 +86,7 @@ class FixedPartitions(SlotPlacement):
     def _built(cls, parts: Any) -> Self:
         nodes, spacing, slots = parts
         if not all(0 <= place < len(nodes) for place in slots):
-            raise BadPayload("the owner of a partition must be one of the nodes")
+            raise BadContent("the owner of a partition must be one of the nodes")
         names = [nodes[place].name for place in slots]
         return cls(nodes, partition_count=len(slots), spacing=spacing, assignment=names)
 

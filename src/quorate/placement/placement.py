@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 from quorate.kernel import (
     HASH_COUNT,
-    BadPayload,
+    BadContent,
     Envelope,
     Key,
     Undecodable,
@@ -83,7 +83,7 @@ class Placement(ABC):
         except Undecodable:
             raise
         except errors.UsageError as cause:
-            raise BadPayload(f"invalid {cls._noun}: {cause}") from cause
+            raise BadContent(f"invalid {cls._noun}: {cause}") from cause
 
     def _parts(self) -> Any:
         """Return the content of the encoding, without derived data."""

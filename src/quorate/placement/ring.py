@@ -11,7 +11,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias
 
-from quorate.kernel import BadPayload, Envelope, Key, errors, hash_key
+from quorate.kernel import BadContent, Envelope, Key, errors, hash_key
 from quorate.placement.nodes import Node, NodeLike, NodeName, checked_nodes
 from quorate.placement.placement import CellTable
 from quorate.placement.slots import RangedPlacement
@@ -103,7 +103,7 @@ class Ring(RangedPlacement):
     def _built(cls, parts: Any) -> Self:
         nodes, virtual_nodes, allocation, tokens = parts
         if len(nodes) != len(tokens) or not all(tokens):
-            raise BadPayload("a ring needs tokens for each node")
+            raise BadContent("a ring needs tokens for each node")
         named = {node.name: owned for node, owned in zip(nodes, tokens, strict=True)}
         return cls(nodes, virtual_nodes=virtual_nodes, allocation=allocation, tokens=named)
 

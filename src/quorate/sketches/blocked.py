@@ -13,7 +13,7 @@ from array import array
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.kernel import BadPayload, Envelope, Key, hash_key, mix64
+from quorate.kernel import BadContent, Envelope, Key, hash_key, mix64
 from quorate.sketches.common import PIECE, BadErrorRate, checked_capacity, checked_error_rate
 from quorate.sketches.filters import BitFilter
 
@@ -184,9 +184,9 @@ class BlockedBloomFilter(BitFilter):
         """Return the filter in an envelope; raise `Undecodable` for other bytes."""
         capacity, error_rate, words = _ENVELOPE.decode(data)
         if not 1 <= capacity <= 1 << 32 or not ERROR_RATE_MIN <= error_rate < 1 or len(words) % 8:
-            raise BadPayload("a blocked Bloom filter has an invalid capacity, error rate or length")
+            raise BadContent("a blocked Bloom filter has an invalid capacity, error rate or length")
         if max(1, math.ceil(capacity / _best_load(error_rate)[0])) != len(words) // 8:
-            raise BadPayload("a blocked Bloom filter has the wrong number of words for its capacity")
+            raise BadContent("a blocked Bloom filter has the wrong number of words for its capacity")
         made = cls(capacity, error_rate)
         made._bits = _little(array("Q", words))
         return made

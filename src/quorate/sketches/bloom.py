@@ -13,7 +13,7 @@ from abc import abstractmethod
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
-from quorate.kernel import BadPayload, Envelope, Key, hash_array, hash_key, hash_list
+from quorate.kernel import BadContent, Envelope, Key, hash_array, hash_key, hash_list
 from quorate.sketches.common import (
     PIECE,
     BadCapacity,
@@ -112,11 +112,11 @@ class _BloomCells(GrowingFilter):
         per_byte = 8 // cls._cell_bits
         # Check sizes first, so that a forged size cannot cause a large allocation.
         if not 1 <= capacity <= BIT_COUNT_MAX or not 0 < error_rate < 1 or capacity > 100 * per_byte * len(bits):
-            raise BadPayload(f"a {noun} has an invalid capacity, error rate or length")
+            raise BadContent(f"a {noun} has an invalid capacity, error rate or length")
         bit_count, _ = bloom_size(capacity, error_rate)
         spare = per_byte * len(bits) - bit_count
         if not 0 <= spare < per_byte or (spare and bits[-1] >> (8 - spare * cls._cell_bits)):
-            raise BadPayload(f"a {noun} has the wrong number of {cells} for its capacity")
+            raise BadContent(f"a {noun} has the wrong number of {cells} for its capacity")
         made = cls(capacity, error_rate)
         made._bits[:] = bits
         return made
@@ -385,13 +385,13 @@ class ScalableBloomFilter(GrowingFilter):
         capacity, error_rate, last_count, sealed = _SCALABLE.decode(data)
         parts = [BloomFilter.from_bytes(part) for part in sealed]
         if not 1 <= capacity <= BIT_COUNT_MAX or not 0 < error_rate < 1 or not parts:
-            raise BadPayload("a scalable Bloom filter has an invalid capacity, error rate or number of parts")
+            raise BadContent("a scalable Bloom filter has an invalid capacity, error rate or number of parts")
         for number, part in enumerate(parts):
             rate = error_rate * (1 - TIGHTENING) * TIGHTENING**number
             if (part.capacity, part.error_rate) != (capacity * GROWTH**number, rate):
-                raise BadPayload("the parts of a scalable Bloom filter do not match")
+                raise BadContent("the parts of a scalable Bloom filter do not match")
         if not 0 <= last_count <= parts[-1].capacity:
-            raise BadPayload("the last part of a scalable Bloom filter exceeds its capacity")
+            raise BadContent("the last part of a scalable Bloom filter exceeds its capacity")
         made = object.__new__(cls)
         made.capacity, made.error_rate, made.parts, made._last_count = capacity, error_rate, parts, last_count
         return made

@@ -12,7 +12,7 @@ from array import array
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.kernel import BadPayload, Envelope, Key, errors, hash_array, hash_key
+from quorate.kernel import BadContent, Envelope, Key, errors, hash_array, hash_key
 from quorate.sketches.common import BadCapacity, BadErrorRate, Incompatible, checked_error_rate, has_numpy
 from quorate.sketches.filters import GrowingSketch
 
@@ -103,12 +103,12 @@ class CountMin(GrowingSketch):
         """Return the counts in an envelope; raise `Undecodable` for other bytes."""
         error, chance, total, cells = _ENVELOPE.decode(data)
         if not 1e-9 < error < 1 or not 0 < chance < 1 or not 0 <= total < 1 << 63:
-            raise BadPayload("a Count-Min sketch has an invalid error, chance or total")
+            raise BadContent("a Count-Min sketch has an invalid error, chance or total")
         width, depth = math.ceil(math.e / error), math.ceil(math.log(1 / chance))
         if len(cells) != width * depth or any(not 0 <= cell <= total for cell in cells):
-            raise BadPayload("a Count-Min sketch has invalid counters for its size")
+            raise BadContent("a Count-Min sketch has invalid counters for its size")
         if any(sum(cells[row * width : (row + 1) * width]) != total for row in range(depth)):
-            raise BadPayload("each row of a Count-Min sketch must sum up to the total")
+            raise BadContent("each row of a Count-Min sketch must sum up to the total")
         made = cls(error=error, chance=chance)
         made._cells, made.total = array("q", cells), total
         return made

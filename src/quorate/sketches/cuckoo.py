@@ -11,7 +11,7 @@ import math
 from array import array
 from typing import TYPE_CHECKING, Final
 
-from quorate.kernel import BadPayload, Envelope, Key, hash_key, mix64
+from quorate.kernel import BadContent, Envelope, Key, hash_key, mix64
 from quorate.sketches.common import (
     PIECE,
     BadCapacity,
@@ -165,11 +165,11 @@ class CuckooFilter(GrowingFilter):
         """Return the filter in an envelope; raise `Undecodable` for other bytes."""
         capacity, error_rate, turn, raw = _ENVELOPE.decode(data)
         if not 1 <= capacity <= 4 * len(raw) or not 0.00012 < error_rate < 1 or not 0 <= turn < 1 << 63:
-            raise BadPayload("a cuckoo filter has an invalid capacity, error rate or turn")
+            raise BadContent("a cuckoo filter has an invalid capacity, error rate or turn")
         made = cls(capacity, max(error_rate, 8 / (1 << 16)))
         slots = [int.from_bytes(raw[at : at + 2], "little") for at in range(0, len(raw), 2)]
         if len(raw) % 2 or len(slots) != len(made._slots) or max(slots) >> made.fingerprint_bits:
-            raise BadPayload("a cuckoo filter has invalid slots for its capacity")
+            raise BadContent("a cuckoo filter has invalid slots for its capacity")
         made._slots = array("H", slots)
         made._count = sum(slot > 0 for slot in slots)
         made._turn, made.error_rate = turn, error_rate

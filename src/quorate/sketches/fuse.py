@@ -11,7 +11,7 @@ import math
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from quorate.kernel import BadPayload, Envelope, Key, hash_list, is_array, mix64, mix_array
+from quorate.kernel import BadContent, Envelope, Key, hash_list, is_array, mix64, mix_array
 from quorate.sketches.common import PIECE, BadCapacity, BadErrorRate, Full
 from quorate.sketches.filters import Filter
 
@@ -146,12 +146,12 @@ class BinaryFuseFilter(Filter):
         """Return the filter in an envelope; raise `Undecodable` for other bytes."""
         fingerprint_bits, key_count, seed, table = _ENVELOPE.decode(data)
         if fingerprint_bits not in (8, 16) or not 0 <= key_count <= 1 << 32 or not 0 <= seed <= _MASK:
-            raise BadPayload("a binary fuse filter has an invalid fingerprint size, number of keys or seed")
+            raise BadContent("a binary fuse filter has an invalid fingerprint size, number of keys or seed")
         made = object.__new__(cls)
         made.fingerprint_bits, made.key_count, made._seed = fingerprint_bits, key_count, seed
         made._segment_bits, made._segment_count = _sizes(key_count)
         if len(table) != (made._segment_count + 2 << made._segment_bits) * fingerprint_bits // 8:
-            raise BadPayload("a binary fuse filter's table has the wrong length for its number of keys")
+            raise BadContent("a binary fuse filter's table has the wrong length for its number of keys")
         made._table = bytearray(table)
         return made
 

@@ -11,7 +11,7 @@ Source: Flajolet et al. 2007; estimator without tables and without bias at eithe
 import math
 from typing import TYPE_CHECKING, Final
 
-from quorate.kernel import BadPayload, Envelope
+from quorate.kernel import BadContent, Envelope
 from quorate.sketches.common import PIECE, BadErrorRate, Incompatible
 from quorate.sketches.filters import GrowingSketch
 
@@ -101,10 +101,10 @@ class HyperLogLog(GrowingSketch):
         """Return the counter in an envelope; raise `Undecodable` for other bytes."""
         precision, registers = _ENVELOPE.decode(data)
         if not PRECISION_MIN <= precision <= PRECISION_MAX or len(registers) != 1 << precision:
-            raise BadPayload("a HyperLogLog counter has the wrong number of registers for its precision")
+            raise BadContent("a HyperLogLog counter has the wrong number of registers for its precision")
         made = cls(precision=precision)
         if max(registers) > made._rank_bits + 1:
-            raise BadPayload("a HyperLogLog counter has an impossible register value")
+            raise BadContent("a HyperLogLog counter has an impossible register value")
         made._registers[:] = registers
         return made
 

@@ -10,7 +10,7 @@ Source: Goodrich & Mitzenmacher 2011 (invertible Bloom lookup tables); Eppstein 
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from quorate.kernel import BadPayload, Envelope, Key, hash_key, mix64, mix_array
+from quorate.kernel import BadContent, Envelope, Key, hash_key, mix64, mix_array
 from quorate.sketches.common import BadCapacity, Incompatible
 from quorate.sketches.filters import GrowingSketch
 
@@ -124,11 +124,11 @@ class InvertibleTable(GrowingSketch):
         """Return the table in an envelope; raise `Undecodable` for other bytes."""
         rows = [row or (0, 0, 0) for row in _ENVELOPE.decode(data)]
         if not rows or len(rows) % _HASH_COUNT or len(rows) > CELLS_MAX:
-            raise BadPayload("the number of cells of an invertible table must be a multiple of four")
+            raise BadContent("the number of cells of an invertible table must be a multiple of four")
         if any(
             abs(count) >= 1 << 62 or not 0 <= keys <= _MASK or not 0 <= checks <= _MASK for count, keys, checks in rows
         ):
-            raise BadPayload("a cell of an invertible table is out of range")
+            raise BadContent("a cell of an invertible table is out of range")
         made = cls(len(rows))
         made._counts, made._keys, made._checks = (list(column) for column in zip(*rows, strict=True))
         return made

@@ -18,7 +18,7 @@ from typing import Any, ClassVar, Final, NamedTuple, Self
 
 import xxhash
 
-from quorate.kernel import HASH_COUNT, BadPayload, Envelope, Key, errors, hash_key, mix64
+from quorate.kernel import HASH_COUNT, BadContent, Envelope, Key, errors, hash_key, mix64
 from quorate.sketches.common import BadCapacity, Incompatible
 from quorate.sketches.filters import Sketch
 
@@ -113,7 +113,7 @@ class HashTree(Sketch):
         try:
             made = cls(depth=depth, fanout=fanout, start=start, end=last + 1)
         except errors.UsageError as cause:
-            raise BadPayload(f"invalid tree: {cause}") from cause
+            raise BadContent(f"invalid tree: {cause}") from cause
         for leaf, content in contents:
             made._fill(leaf, content)
         return made
@@ -124,7 +124,7 @@ class HashTree(Sketch):
 
     @abstractmethod
     def _fill(self, leaf: int, content: Any) -> None:
-        """Set the content of a leaf of a new tree; raise `BadPayload` if it is invalid."""
+        """Set the content of a leaf of a new tree; raise `BadContent` if it is invalid."""
 
     def _shape(self) -> tuple[str, int, int, int, int]:
         return self.kind, self.depth, self.fanout, self.start, self.end
@@ -230,9 +230,9 @@ class MerkleTree(HashTree):
     def _fill(self, leaf: int, content: Any) -> None:
         bounds = self.range_of(leaf) if 0 <= leaf < self.leaf_count else None
         if bounds is None or not content or leaf in self._leaves:
-            raise BadPayload("the leaves of a Merkle tree must be unique, in range and not empty")
+            raise BadContent("the leaves of a Merkle tree must be unique, in range and not empty")
         if any(not bounds.start <= h < bounds.end or len(d) != DIGEST_BYTES for h, d in content):
-            raise BadPayload("a leaf of a Merkle tree contains keys outside its range")
+            raise BadContent("a leaf of a Merkle tree contains keys outside its range")
         self._leaves[leaf] = dict(content)
         self._dirty[leaf] = None
 
@@ -317,7 +317,7 @@ class XorTree(HashTree):
 
     def _fill(self, leaf: int, content: Any) -> None:
         if not 0 <= leaf < self.leaf_count or not 0 < content <= _MASK or leaf in self._nodes[self.depth]:
-            raise BadPayload("the leaves of a xor tree must be unique, in range and not 0")
+            raise BadContent("the leaves of a xor tree must be unique, in range and not 0")
         self._xor(leaf, content)
 
     def _xor(self, place: int, entry: int) -> None:

@@ -19,7 +19,7 @@ from array import array
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from quorate.kernel import BadPayload, Envelope, Key, hash_key
+from quorate.kernel import BadContent, Envelope, Key, hash_key
 from quorate.sketches.common import (
     BadCapacity,
     BadErrorRate,
@@ -178,16 +178,16 @@ class QuotientFilter(GrowingFilter):
         """
         quotient_bits, remainder_bits, count, packed, counts = cls._envelope().decode(data)
         if not 1 <= quotient_bits <= QUOTIENT_BITS_MAX or not 1 <= remainder_bits <= REMAINDER_BITS_MAX:
-            raise BadPayload("a quotient filter has an invalid number of quotient or remainder bits")
+            raise BadContent("a quotient filter has an invalid number of quotient or remainder bits")
         if 1 << quotient_bits > slot_count_max:
-            raise BadPayload(f"a quotient filter has {1 << quotient_bits} slots; at most {slot_count_max} are allowed")
+            raise BadContent(f"a quotient filter has {1 << quotient_bits} slots; at most {slot_count_max} are allowed")
         fingerprints = _unpack(packed)
         if len(fingerprints) != count or count > LOAD_MAX * (1 << quotient_bits):
-            raise BadPayload("a quotient filter has the wrong number of fingerprints")
+            raise BadContent("a quotient filter has the wrong number of fingerprints")
         if fingerprints and fingerprints[-1] >> (quotient_bits + remainder_bits):
-            raise BadPayload("a quotient filter's fingerprints are too long")
+            raise BadContent("a quotient filter's fingerprints are too long")
         if len(counts) != (count if cls._counts_keys else 0) or any(not 1 <= c <= COUNT_MAX for c in counts):
-            raise BadPayload("a quotient filter has invalid counts")
+            raise BadContent("a quotient filter has invalid counts")
         made = cls(quotient_bits=quotient_bits, remainder_bits=remainder_bits)
         made._fill(list(zip(fingerprints, counts or itertools.repeat(1), strict=False)))
         return made
@@ -456,7 +456,7 @@ def _pack(pairs: list[tuple[int, int]]) -> bytes:
 
 
 def _unpack(packed: bytes) -> list[int]:
-    """Return the numbers from LEB128 gaps; raise `BadPayload` if they do not ascend or are truncated."""
+    """Return the numbers from LEB128 gaps; raise `BadContent` if they do not ascend or are truncated."""
     numbers: list[int] = []
     previous, gap, shift = 0, 0, 0
     for byte in packed:
@@ -464,10 +464,10 @@ def _unpack(packed: bytes) -> list[int]:
         shift += 7
         if byte < 0x80:
             if (not gap and numbers) or shift > 70:
-                raise BadPayload("the fingerprints of a quotient filter must be ascending")
+                raise BadContent("the fingerprints of a quotient filter must be ascending")
             previous += gap
             numbers.append(previous)
             gap, shift = 0, 0
     if shift:
-        raise BadPayload("the fingerprints of a quotient filter are truncated")
+        raise BadContent("the fingerprints of a quotient filter are truncated")
     return numbers

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from quorate.clocks import DottedVersion, DottedVersionSet, Order, Stamping, VersionVector, measure_siblings
-from quorate.kernel import BadPayload, Envelope, errors
+from quorate.kernel import BadContent, Envelope, errors
 
 NOTHING = VersionVector()
 
@@ -73,8 +73,8 @@ def test_sets_and_versions_round_trip_and_invalid_payloads_are_rejected() -> Non
         [[1, 1]],
         [[1, 1, ["s"]]],
     ):
-        with pytest.raises(BadPayload):
+        with pytest.raises(BadContent):
             DottedVersionSet.from_bytes(rows.encode(bad))
     pairs: Envelope[object] = Envelope("dotted-version", 1, list)
-    with pytest.raises(BadPayload):
+    with pytest.raises(BadContent):
         DottedVersion.from_bytes(pairs.encode([[1, 0], []]))

@@ -10,7 +10,7 @@ from quorate.clocks import (
     HybridClock,
     HybridStamp,
 )
-from quorate.kernel import BadPayload, Envelope, errors
+from quorate.kernel import BadContent, Envelope, errors
 
 
 def test_a_backward_jump_increases_only_the_logical_part() -> None:
@@ -78,7 +78,7 @@ def test_stamps_round_trip_and_invalid_payloads_are_rejected() -> None:
     stamp = HybridStamp(1_790_000_000_000_000_001, 5, 9)
     assert HybridStamp.from_bytes(stamp.to_bytes()) == stamp
     bad = Envelope("hybrid-stamp", 1, HybridStamp).encode(HybridStamp(1, LOGICAL_COUNT, 1))
-    with pytest.raises(BadPayload):
+    with pytest.raises(BadContent):
         HybridStamp.from_bytes(bad)
 
 

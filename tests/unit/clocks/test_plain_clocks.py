@@ -16,7 +16,7 @@ from quorate.clocks import (
     VectorClock,
     VersionVector,
 )
-from quorate.kernel import BadPayload, Envelope, Truncated, seal
+from quorate.kernel import BadContent, Envelope, Truncated, seal
 
 
 def test_a_lamport_stamp_is_greater_than_that_of_its_cause() -> None:
@@ -60,7 +60,7 @@ def test_invalid_actors_and_counts_are_rejected() -> None:
             VersionVector({1: count})
     pairs: Envelope[object] = Envelope("version-vector", 1, list)
     for bad in ([[2, 1], [1, 1]], [[1, 1], [1, 2]], [[1, 0]], [[-1, 1]], [[1]], "x"):
-        with pytest.raises(BadPayload):
+        with pytest.raises(BadContent):
             VersionVector.from_bytes(pairs.encode(bad))
 
 
@@ -90,7 +90,7 @@ def test_a_matrix_clock_rejects_non_members_and_round_trips() -> None:
     assert MatrixClock.from_bytes(clock.to_bytes()) == clock
     rows: Envelope[object] = Envelope("matrix-clock", 1, tuple)
     for bad in ((1, []), (1, [[2, []]]), (1, [[1, []], [1, []]]), (-1, [[-1, []]])):
-        with pytest.raises(BadPayload):
+        with pytest.raises(BadContent):
             MatrixClock.from_bytes(rows.encode(bad))
 
 
@@ -123,7 +123,7 @@ def test_invalid_operations_and_encodings_of_interval_tree_stamps_are_rejected()
     deep = stamp.event()
     assert IntervalTreeStamp.from_bytes(deep.to_bytes()) == deep
     for bits in ("1", "10", "1" + "1" * 200, "1" + "1" + "01" + "01" + "01"):
-        with pytest.raises(BadPayload):
+        with pytest.raises(BadContent):
             IntervalTreeStamp.from_bytes(
                 seal("interval-tree-clock", 1, int(bits, 2).to_bytes((len(bits) + 7) // 8, "big"))
             )

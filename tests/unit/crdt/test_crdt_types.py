@@ -28,7 +28,7 @@ from quorate.crdt import (
     Text,
     WrongCRDT,
 )
-from quorate.kernel import BadPayload, errors
+from quorate.kernel import BadContent, errors
 
 
 def test_a_bounded_counter_never_falls_below_zero_without_coordination() -> None:
@@ -190,7 +190,7 @@ def test_a_broadcast_delivers_once_in_causal_order_and_tracks_stability() -> Non
         a.receive(operation)
     with pytest.raises(errors.Overloaded):
         a.receive(later[3])
-    with pytest.raises(BadPayload):
+    with pytest.raises(BadContent):
         Operation.from_bytes(Operation(later[2].dot, a.delivered, b"").to_bytes())
 
 

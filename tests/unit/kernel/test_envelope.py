@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.kernel import (
-    BadPayload,
+    BadContent,
     Damaged,
     Envelope,
     ForeignBytes,
@@ -60,7 +60,7 @@ def test_each_cause_has_its_own_error() -> None:
 def test_a_payload_of_the_wrong_type_is_rejected() -> None:
     notes: Envelope[list[str]] = Envelope("note", 1, list[str])
     assert notes.decode(notes.encode(["a"])) == ["a"]
-    with pytest.raises(BadPayload):
+    with pytest.raises(BadContent):
         notes.decode(seal("note", 1, b"\x01"))
 
 

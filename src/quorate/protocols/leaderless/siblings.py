@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.clocks import ACTOR_MAX, DottedVersionSet, HybridStamp, VersionVector
-from quorate.kernel import BadPayload, Codec, Malformed, errors, marks
+from quorate.kernel import BadContent, Codec, Malformed, errors, marks
 from quorate.protocols.leaderless.changes import AnyChange, Delete, Put
 from quorate.protocols.leaderless.rules import SIBLINGS, ChangeRefused, Seen
 
@@ -200,6 +200,6 @@ def _decoded(token: bytes) -> tuple[VersionVector, int] | None:
     try:
         items, wall_ms = _TOKEN.decode(memoryview(token)[1:])
         vector = VersionVector.from_items(items)
-    except (Malformed, BadPayload):
+    except (Malformed, BadContent):
         return None
     return (vector, wall_ms) if 0 <= wall_ms <= ACTOR_MAX // _NS_PER_MS else None
