@@ -40,7 +40,7 @@ def test_old_snapshots_are_allowed_unless_time_counts():
     assert [check_exactly(own, "rw-register", level).is_valid for level in LEVELS] == [True, False, False]
 
 
-def test_what_nobody_knows_the_end_of_may_have_committed_or_not():
+def test_a_transaction_with_an_unknown_outcome_may_have_committed_or_not():
     crashed = txn(1, 0, 1, w("x", 1), outcome="info")
     for seen in (None, 1):
         assert check_exactly([crashed, txn(2, 2, 3, r("x", seen))], "rw-register", LEVELS[2]).is_valid

@@ -114,7 +114,7 @@ def test_a_key_that_cannot_be_judged_does_not_hide_one_that_can():
     assert "1 keys were skipped" in finding.explanation
 
 
-def test_a_counter_that_nobody_touched_reads_zero():
+def test_an_unchanged_counter_reads_zero():
     rows = [
         Operation(process=1, f="read", key="n", result=0, call=0, done=1),
         Operation(process=1, f="increment", key="n", value=1, result=1, call=2, done=3),

@@ -258,7 +258,7 @@ def test_a_node_that_cannot_open_its_door_gives_everything_back(tmp_path: Path) 
     asyncio.run(main())
 
 
-def test_nobody_at_the_address_is_a_definite_error() -> None:
+def test_a_closed_port_is_a_definite_error() -> None:
     async def main() -> None:
         async with quorate.connect("quorate://127.0.0.1:1", timeout=0.3) as db:
             with pytest.raises(Unreachable, match=r"127\.0\.0\.1:1"):

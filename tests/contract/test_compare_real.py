@@ -15,7 +15,7 @@ SHORT = Timeline(calm=seconds(0.4), harm=seconds(2.4), healed=seconds(0.4))
 LOAD = Load(rate=60.0, key_count=4, timeout=milliseconds(600))
 
 
-def test_the_cut_off_leader_serves_nobody_and_the_others_go_on() -> None:
+def test_the_cut_off_leader_serves_no_client_and_the_others_go_on() -> None:
     """Three processes, the leader cut off: refused on its side, served on the other, nothing lost."""
     plan = RunPlan(design=parse_design("raft"), scenario="majority", node_count=3, timeline=SHORT, load=LOAD)
     found = run_real(plan)

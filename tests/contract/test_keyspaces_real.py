@@ -151,7 +151,7 @@ def test_repair_says_by_its_exit_status_whether_all_copies_agree(cluster: Any, q
     assert "there is no keyspace 'nowhere'" in refused.stderr
 
 
-def test_garbage_for_a_leaderless_keyspace_harms_nobody(cluster: Any) -> None:
+def test_garbage_for_a_leaderless_keyspace_does_no_harm(cluster: Any) -> None:
     with client(cluster.nodes[2], 3) as carts:
         for args in (
             ("QUORATE.DO", "CONTEXT", b"\xff" * 64, "SET", "g", "1"),

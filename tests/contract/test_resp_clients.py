@@ -283,7 +283,7 @@ def test_a_client_that_shuts_its_half_gets_its_answers(door):
 
 
 @pytest.mark.slow
-def test_a_client_that_never_reads_holds_up_nobody_and_is_disconnected():
+def test_a_client_that_never_reads_delays_no_other_and_is_disconnected():
     config = RespConfig(output_pause_bytes=100_000, output_timeout=seconds(0.5))
     with Door(config) as door, redis.Redis(port=door.port) as connected, door.socket() as greedy:
         connected.set("big", b"v" * 1_000_000)

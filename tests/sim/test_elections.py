@@ -169,7 +169,7 @@ def test_with_quorum_the_smaller_side_has_no_leader(kind: str) -> None:
     assert former.role_name == "follower"
 
 
-def test_a_ring_with_quorum_elects_nobody_from_a_short_list() -> None:
+def test_a_ring_with_quorum_elects_no_leader_from_a_short_list() -> None:
     cluster = Cluster("ring", quorum=True)
     cluster.split((1, 2, 3), (4, 5))
     with (

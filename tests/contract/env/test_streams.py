@@ -10,7 +10,7 @@ from quorate.env import Address, Env
 BREAKS = ("lost ConnectionResetError", "lost BrokenPipeError")
 
 
-def test_nobody_listens(lab: Any, recorder: Any) -> None:
+def test_a_closed_port_refuses_connections(lab: Any, recorder: Any) -> None:
     """Connecting to a port without a listener is refused."""
 
     async def server(env: Env) -> None:

@@ -71,7 +71,7 @@ def test_a_datagram_is_echoed_whole(lab: Any) -> None:
     assert lab.run(a=server, b=client)["b"] == [1, 1_400, 65_507]
 
 
-def test_a_datagram_to_nobody_is_lost(lab: Any) -> None:
+def test_a_datagram_to_a_closed_port_is_lost(lab: Any) -> None:
     """Sending never raises for what the network does."""
 
     async def program(env: Env) -> str:

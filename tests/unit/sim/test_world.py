@@ -59,7 +59,7 @@ def test_too_late_is_named() -> None:
         world.run(asyncio.sleep(10), timeout=seconds(5))
 
 
-def test_an_error_that_nobody_caught_fails_the_run() -> None:
+def test_an_uncaught_error_fails_the_run() -> None:
     """An error that reaches the loop's exception handler fails the run, and is not only logged."""
 
     async def main() -> None:

@@ -303,7 +303,7 @@ def test_a_leaver_that_dies_is_replaced_by_the_other_owners() -> None:
     check_settled(cluster, topology)
 
 
-def test_nobody_settles_before_everybody_is_joint() -> None:
+def test_no_node_settles_before_all_are_joint() -> None:
     cluster = filled(5, 4)
     cluster.cut([2], [1, 3, 4, 5])
     topology = cluster.topology.with_nodes(added=[Place(NodeId(5))])

@@ -34,7 +34,7 @@ def test_a_quorum_write_is_answered_with_the_second_stable_copy() -> None:
     assert cluster.machine(1).pending_count == 0
 
 
-def test_nobody_says_written_before_it_is() -> None:
+def test_a_write_is_acknowledged_only_when_it_is_durable() -> None:
     cluster = LeaderlessCluster(3)
     cluster.box(2).is_slow = True
     cluster.request(1, KEY, Put(b"v"))
