@@ -8,6 +8,8 @@ from quorate.store.reply import CommandError, wrong_arity
 
 INT_MIN: Final = -(1 << 63)
 INT_MAX: Final = (1 << 63) - 1
+# Enough for any float without an exponent: the largest has 309 digits, the smallest starts with 324 zeros.
+_REAL_BYTES_MAX: Final = 512
 
 
 def syntax_error() -> CommandError:
@@ -40,7 +42,7 @@ def integer(text: bytes, error: str = "value is not an integer or out of range",
 def real(text: bytes, error: str = "value is not a valid float") -> float:
     """Parse a float; raise CommandError with the given message if it is invalid or NaN. Infinity is valid."""
     # Python accepts underscores and surrounding spaces, C does not.
-    if text and b"_" not in text and not text[:1].isspace() and not text[-1:].isspace() and len(text) <= 128:
+    if 0 < len(text) <= _REAL_BYTES_MAX and b"_" not in text and not text[:1].isspace() and not text[-1:].isspace():
         try:
             value = float(text)
         except ValueError:
