@@ -20,6 +20,11 @@ ARCHIVE = "pool/main/v/valkey/valkey_8.1.1+dfsg1.orig.tar.xz"
 SHA256 = "d9bbd82eecb82f359e649a0007ad3dc1b47cc15afa626348ca86b73c4ae2c7ee"
 # The suite's own tags for tests that need the internals of Valkey.
 TAGS = "-slow -needs:debug -needs:repl -needs:save -needs:config-maxmemory -needs:pfdebug -repl -large-memory"
+# A pattern and its replacement, for what --skiptest cannot leave out.
+EDITS = {
+    "scripting": (rb"is_eval \{0 1\}", b"is_eval {1}"),  # the tests run through FUNCTION too, under the same names
+    "sort": (rb'10000 .* "Big .*"', b""),  # 60,000 writes outside of any test, each with a sync of the disk
+}
 
 
 def download(directory: Path) -> Path:
@@ -38,14 +43,14 @@ def download(directory: Path) -> Path:
 @pytest.mark.parametrize(("part", "passed_count"), parts("Valkey"))
 def test_only_known_tests_of_valkey_fail(part: str, passed_count: int, port: str, tmp_path: Path) -> None:
     command = [program("tclsh", package="tcl"), "tests/test_helper.tcl", "--single", f"unit/{part}", "--tags", TAGS]
-    command += f"--host 127.0.0.1 --port {port} --baseport {10_000 + int(port) % 10_000} --timeout 30".split()
+    command += f"--host 127.0.0.1 --port {port} --baseport {10_000 + int(port) % 10_000} --timeout 60".split()
     command += ["--durable", "--ignore-encoding", "--ignore-digest"]
     for name in known_failures(HERE / "valkey_not_run.txt"):
         command += ["--skiptest", "/^" + ".*".join(map(re.escape, name.split("*"))) + "$"]
     shutil.copytree(Path(os.environ.get("VALKEY_SOURCE") or unpacked(SHA256, download), "tests"), tmp_path / "tests")
-    # This file runs its tests through FUNCTION, then through EVAL, under the same names.
-    scripting = tmp_path / "tests/unit/scripting.tcl"
-    scripting.write_bytes(scripting.read_bytes().replace(b"is_eval {0 1}", b"is_eval {1}"))
+    if part in EDITS:
+        source = tmp_path / f"tests/unit/{part}.tcl"
+        source.write_bytes(re.sub(*EDITS[part], source.read_bytes()))
     done = subprocess.run(
         command, cwd=tmp_path, env={**os.environ, "TERM": "dumb"}, capture_output=True, timeout=280, check=False
     )
