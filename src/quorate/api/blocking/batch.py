@@ -30,7 +30,7 @@ def map_span(
         return reduce_pairs(reducer, (mapper(key, value) for page in pages for key, value in page))
 
 
-async def pages_of(keyspace: RangeKeyspace, **scan: Any) -> AsyncIterator[list[tuple[bytes, bytes]]]:
+async def pages_of(keyspace: RangeKeyspace, /, **scan: Any) -> AsyncIterator[list[tuple[bytes, bytes]]]:
     """Yield the rows of a scan in lists, which saves a switch of threads for each row."""
     page = []
     async for row in keyspace.scan(**scan):
