@@ -26,7 +26,8 @@ async def test_a_chain_saved_under_load_restores_any_time(bed: Bed, tmp_path: Pa
     shop, files = bed.shop, [tmp_path / name for name in "012"]
     await bed.fill(list("abcd"), "0")
     load = asyncio.create_task(transfers(bed))
-    times = [await save_backup(shop, files[0]), await shop.delete("d"), await shop.put("e", "")]
+    times = [await shop.now(), await shop.delete("d"), await shop.put("e", "")]
+    await save_backup(shop, files[0], as_of=times[0])
     await save_backup(shop, files[1], after=files[0])
     await load
     times.append(await save_backup(shop, files[2], after=files[1]))

@@ -148,6 +148,10 @@ def test_refused_statements_name_the_reason_and_change_nothing(shop, auto):
     assert dict(shop.scan()) == before
 
 
+def test_an_index_is_not_used_with_another_collation(auto):
+    assert list(auto.execute("SELECT id FROM t WHERE mail = 'B' COLLATE NOCASE")) == [(2,)]
+
+
 def test_cursors_and_scripts(auto):
     first, second = sql.split_statements(
         ["SELECT 'returning;' AS x -- ;\n", "WHERE 0; SELECT t.id FROM t, json_each(:j)"]
