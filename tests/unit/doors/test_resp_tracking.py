@@ -33,6 +33,15 @@ def test_two_writes_cause_invalidations_according_to_the_mode(desk, options, lin
     assert (desk.store.on_change, desk.server.tracking.keys, desk.server.tracking.prefixes) == (None, {}, {})
 
 
+@pytest.mark.parametrize(("options", "count"), [("REDIRECT {}", 1), ("REDIRECT {} BCAST", 2), ("BCAST", 0)])
+def test_a_resp2_subscriber_can_redirect_to_itself(desk, options, count):
+    reader = desk.connect()
+    desk.ask(reader, f"CLIENT TRACKING ON {options.format(reader[0].id)}", "GET key", "SUBSCRIBE __redis__:invalidate")
+    desk.ask(desk.connect(), "SET key 1", "SET key 2")
+    message = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n*1\r\n$3\r\nkey\r\n"
+    assert desk.ask(reader, "PING") == message * count + b"*2\r\n$4\r\npong\r\n$0\r\n\r\n"
+
+
 def test_an_invalidation_does_not_overtake_the_value_that_it_concerns(desk):
     """A node applies several commands before it sends their replies."""
     reader = desk.connect()

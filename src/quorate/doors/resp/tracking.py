@@ -109,14 +109,16 @@ class Tracking:
 
     def _invalidate(self, connection: "Connection", keys: list[bytes] | None) -> None:
         target = self.target_of(connection)
+        is_redirected = target is not None and self.modes[connection].redirect != 0
         items: list[DoorReply] = [b"invalidate", keys]
         if target is None:
             target, items = connection, [b"tracking-redir-broken", self.modes[connection].redirect]
         session = target.get_session()
         if target.output.protocol == 2:
-            if target is not connection and session.is_resp2_subscriber:
-                push({target: None}, [b"message", _CHANNEL, keys])
-        elif target.pipeline.count == 0 or session.is_muted or session.is_skipping:
+            if not (is_redirected and session.is_resp2_subscriber):
+                return
+            items = [b"message", _CHANNEL, keys]
+        if target.pipeline.count == 0 or session.is_muted or session.is_skipping:
             push({target: None}, items)
         elif len(target.pipeline.hooks or ()) < _WAITING_COUNT_MAX:
             target.reply(Push(items))
