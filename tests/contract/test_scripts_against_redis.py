@@ -27,6 +27,8 @@ return cjson.encode{a = {1, nil, 2.5}, b = '/\0\127\255"', c = {}, [1] = 2^53, i
 local t = cjson.decode('{"a":[null,1e3,"\\u00e9\255[["],"b":2,"c":3}') return {t.a, t.a[1] == cjson.null, cjson.encode(t)}
 return cmsgpack.pack(1, -33, 2^40, 0.5, 0.1, 1e300, 1/0, ('\255'):rep(40), ('x'):rep(300), {1, {a = true}}, {}, nil)
 return {cmsgpack.unpack(cmsgpack.pack(-1, -200, 70000, ('\255'):rep(300), {('x'):rep(20):byte(1, -1)}))}
+local s, one = cmsgpack.pack({1, 2}, 'a'), cmsgpack.unpack_one return {{one(s)}, {one(s, 3)}, {one(s, 5)}, (pcall(one, s, 6))}
+return {redis.REPL_NONE, redis.REPL_AOF, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_ALL, redis.set_repl(redis.REPL_ALL)}
 local s = struct.pack('>hI3<dsBc0', -2, 70000, 2, 'ab', 2, 'cd') return {s, struct.size('hl'), struct.unpack('>hI3<dsBc0', s)}
 return {bit.band(-1, 255), bit.bnot(0), bit.lshift(1, 31), bit.arshift(-8, 1), bit.rol(5, 31), bit.ror(5, 0), bit.tohex(255, -4)}"""
 

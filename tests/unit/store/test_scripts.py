@@ -52,6 +52,7 @@ def script(source, *arguments, name="EVAL"):
         ("rawset({}, cjson.null, 1)", "table key"),
         ("error('not enough memory', 0)", "memory."),
         ("redis.call('select', 16)", "out of range"),
+        ("redis.set_repl(redis.REPL_NONE)", "use REPL_ALL"),
         ("redis.call('quorate.tick')", "not allowed"),
         ("redis.call('eval', 'return 1', 0)", "not allowed"),
         ("redis.call('set', ('k'):rep(500), 1)", "ERR TOOLARGE"),
@@ -104,6 +105,17 @@ def test_an_expensive_script_is_stopped_and_its_writes_remain(drive, source):
     reply = driven.send(script(f"redis.call('set', 'k', 1) {source}", "x" * 100_000))
     assert str(reply).startswith("ERR script stopped")
     assert driven.send(script("return redis.call('get', 'k')")) == b"1"
+
+
+@pytest.mark.parametrize(
+    ("source", "count"),
+    [
+        ("return select(2, ('ab '):rep(8000):gsub('%s+', ''))", 8_000),
+        ("""return #cjson.decode('[' .. ('{"id":1234,"n":"ab"},'):rep(9999) .. '{}]')""", 10_000),
+    ],
+)
+def test_the_budget_allows_the_documented_work(driven, source, count):
+    assert driven.send(script(source)) == count
 
 
 def test_a_command_may_have_as_many_arguments_as_unpack_returns(driven):

@@ -114,9 +114,15 @@ def _read(data: BytesIO, size_bytes: int) -> bytes:
     return piece
 
 
-def _from_msgpack(spend: Callable[[int], None], packed: bytes) -> tuple[Any, ...]:
-    """Decode all values. Unlike in msgspec, strings may hold any bytes, and the nesting has a fixed limit."""
+def _from_msgpack(spend: Callable[[int], None], packed: bytes, offset: int = 0) -> Iterator[tuple[int, Any]]:
+    """Yield the offset after each value, or -1 after the last one, and the value.
+
+    Unlike in msgspec, strings may hold any bytes, and the nesting has a fixed limit.
+    """
+    if not 0 <= offset <= len(packed):
+        raise ScriptError(f"offset must be between 0 and {len(packed)}, got {offset}")
     data = BytesIO(packed)
+    data.seek(offset)
 
     def one(depth: int) -> Any:
         spend(4)
@@ -136,10 +142,9 @@ def _from_msgpack(spend: Callable[[int], None], packed: bytes) -> tuple[Any, ...
             return [one(depth + 1) for _ in range(number)]
         return number if 0xCA <= tag <= 0xD3 else _read(data, number)
 
-    values = []
     while data.tell() < len(packed):
-        values.append(one(0))
-    return tuple(values)
+        value = one(0)
+        yield data.tell() if data.tell() < len(packed) else -1, value
 
 
 _FIELD_BYTES: Final = {"b": 1, "h": 2, "i": 4, "l": 8, "t": 8, "f": 4, "d": 8, "c": 1, "s": 0}
@@ -216,7 +221,8 @@ def library_functions(spend: Callable[[int], None]) -> dict[bytes, Callable[...,
         b"cjson.encode": _to_json,
         b"cjson.decode": partial(_from_json, spend),
         b"cmsgpack.pack": lambda *values: b"".join(map(_to_msgpack, values)),
-        b"cmsgpack.unpack": partial(_from_msgpack, spend),
+        b"cmsgpack.unpack": lambda packed: tuple(value for _, value in _from_msgpack(spend, packed)),
+        b"cmsgpack.unpack_one": lambda packed, offset=0: next(_from_msgpack(spend, packed, int(offset or 0)), -1),
         b"struct.pack": partial(_pack, spend),
         b"struct.unpack": partial(_unpack, spend),
         b"struct.size": lambda layout: sum(size for _, size, _ in _fields(spend, layout)),

@@ -101,6 +101,10 @@ local libraries = {
   redis = {
     LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3, REDIS_VERSION = "7.0.15",
     REDIS_VERSION_NUM = 0x7000f, replicate_commands = function() return true end,
+    REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+    set_repl = function(flags)
+      if flags ~= 3 then error("Invalid replication flags. Every write is replicated; use REPL_ALL.", 2) end
+    end,
   },
 }
 for name, library, field in string.gmatch(host_names, "((%w+)%.(%S+))") do
