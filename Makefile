@@ -72,4 +72,4 @@ sim: $(STAMP)
 HOURS ?= 1
 soak: $(STAMP)
 	@$(BIN)/quorate sim --seeds 0 --hours $(HOURS) --level both --first $$(date +%s)
-	@$(BIN)/python -m pytest -q -m soak -o faulthandler_timeout=0 tests/broken tests/checkers tests/sim
+	@$(BIN)/python -m pytest -q -m soak -o faulthandler_timeout=0 tests/broken tests/checkers tests/sim tests/unit

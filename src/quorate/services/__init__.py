@@ -26,7 +26,7 @@ from quorate.services.running import run_function
 from quorate.services.streams.consumer import Consumer
 from quorate.services.streams.events import Event, StoredEvent
 from quorate.services.streams.stream import GroupCounts, Stream
-from quorate.services.values import Span
+from quorate.services.values import Span, decode, encode
 from quorate.services.workflows import Run, Undo, Workflow, step, workflow
 
 __all__ = [
@@ -65,6 +65,8 @@ __all__ = [
     "Worker",
     "Workflow",
     "check_label",
+    "decode",
+    "encode",
     "fence_sql",
     "health_check",
     "run_function",

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from quorate.kernel.errors import UsageError
-from quorate.services.values import decode, encode
+from quorate.services import decode, encode
 
 _Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 # The global through which the compiled code reaches its `Process`.
