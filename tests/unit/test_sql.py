@@ -2,6 +2,7 @@
 
 import random
 import re
+from concurrent.futures import ThreadPoolExecutor
 from itertools import product
 from pathlib import Path
 
@@ -150,6 +151,19 @@ def test_refused_statements_name_the_reason_and_change_nothing(shop, auto):
 
 def test_an_index_is_not_used_with_another_collation(auto):
     assert list(auto.execute("SELECT id FROM t WHERE mail = 'B' COLLATE NOCASE")) == [(2,)]
+
+
+def test_another_thread_cannot_use_a_connection(auto):
+    with ThreadPoolExecutor(1) as pool:
+        for call in (auto.commit, auto.rollback, lambda: auto.execute("DELETE FROM t")):
+            with pytest.raises(sql.ProgrammingError, match="another thread"):
+                pool.submit(call).result()
+
+
+@pytest.mark.parametrize("parameters", [{"a": object()}, {"b": 1}])
+def test_wrong_parameters_are_programming_errors(auto, parameters):
+    with pytest.raises(sql.ProgrammingError):
+        auto.execute("SELECT :a", parameters)
 
 
 def test_cursors_and_scripts(auto):

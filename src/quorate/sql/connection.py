@@ -1,6 +1,7 @@
 """Connections and cursors. SQLite never sees BEGIN, COMMIT or savepoints: they act on a transaction of the keyspace."""
 
 import re
+import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import islice
@@ -31,6 +32,8 @@ _ERRORS: Final[dict[type[Exception], type[errors.Error]]] = {
     apsw.ConstraintError: errors.IntegrityError,
     apsw.MismatchError: errors.IntegrityError,
     apsw.Error: errors.ProgrammingError,
+    TypeError: errors.ProgrammingError,  # a parameter that SQLite cannot store
+    KeyError: errors.ProgrammingError,  # a missing named parameter
 }
 
 
@@ -62,6 +65,7 @@ class Connection:
         # Names and marks. The first one began the transaction; it has no name unless it is a savepoint.
         self._savepoints: list[tuple[str | None, int]] = []
         self._is_closed = False
+        self._thread = threading.current_thread()
 
     @property
     def in_transaction(self) -> bool:
@@ -90,6 +94,7 @@ class Connection:
 
     def rollback(self) -> None:
         """Discard the open transaction, if there is one. It holds nothing on the nodes."""
+        self._require_own_thread()
         self._work = None
 
     def close(self) -> None:
@@ -104,8 +109,14 @@ class Connection:
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.commit() if kind is None else self.rollback()
 
+    def _require_own_thread(self) -> None:
+        # Threads would share one transaction, so the rollback of one would discard the writes of another.
+        if threading.current_thread() is not self._thread:
+            raise errors.ProgrammingError("the connection belongs to another thread; open one in each thread")
+
     @contextmanager
     def _calling(self) -> Iterator[None]:
+        self._require_own_thread()
         if self._is_closed:
             raise errors.InterfaceError("the connection is closed")
         try:
@@ -176,6 +187,8 @@ class Connection:
 
 class Cursor:
     """Runs statements, and holds all rows of the last one."""
+
+    lastrowid = None
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
