@@ -122,7 +122,8 @@ class Interpreter:
         self._spend_steps(step_count)
         reply = to_reply(self._from_lua(result), self._protocol)
         if isinstance(reply, ReplyError):
-            return ReplyError("ERR", str(reply)) if reply.code in ("TOOLARGE", "OVERLOADED") else reply
+            is_definite = reply.code in ("TOOLARGE", "OVERLOADED")
+            return ReplyError("ERR", f"{reply}; earlier writes of the script remain") if is_definite else reply
         return reply if is_ok else error_of(b"ERR " + (reply if isinstance(reply, bytes) else b"unknown error"))
 
     def _host(self, name: bytes, *values: Any) -> tuple[Any, ...]:
