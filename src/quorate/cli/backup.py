@@ -59,8 +59,9 @@ def _parse_time(text: str | None) -> int | None:
     if text is None:
         return None
     try:
-        return int(text) if text.isdigit() else (datetime.fromisoformat(text) - _EPOCH) // timedelta(microseconds=1)
-    except (TypeError, ValueError):
+        moment = _EPOCH + timedelta(microseconds=int(text)) if text.isdigit() else datetime.fromisoformat(text)
+        return (moment - _EPOCH) // timedelta(microseconds=1)
+    except (TypeError, ValueError, OverflowError):
         raise UsageError(f"expected {_TIME}, got {text!r}") from None
 
 
