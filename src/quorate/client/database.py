@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
@@ -33,6 +34,7 @@ TRANSACTION_BYTES_MAX = 2_000_000
 
 
 _FOLLOW_AGAIN_S = 0.2
+_log = logging.getLogger(__name__)
 
 
 class Versioned(NamedTuple):
@@ -372,6 +374,8 @@ class Transaction:
         if replies is None or isinstance(replies, NilArray):
             raise Conflict("a key that was read has changed; nothing was applied")
         self.replies, self._has_ended = list(replies), True
+        if failed := [reply for reply in replies if isinstance(reply, QuorateError)]:
+            _log.error("a transaction was applied without %d of its commands: %s", len(failed), failed[0])
         return self.replies
 
     async def __aenter__(self) -> Self:

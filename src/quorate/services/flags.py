@@ -45,6 +45,8 @@ class Flags:
     async def set(self, name: str, value: object, *rules: FlagRule) -> None:
         """Define a flag. The first rule that applies gives its value; otherwise it has `value`."""
         check_name(name, "the name of a flag")
+        if isinstance(value, FlagRule):
+            raise UsageError(f"give the usual value of {name!r} before its rules")
         for rule in rules:
             if not isinstance(rule, FlagRule) or not _fits(rule.value, value):
                 raise UsageError(f"a rule must be a FlagRule with a value of the same type as {value!r}, got {rule!r}")

@@ -57,6 +57,9 @@ class QuorateProvider(AbstractProvider):
         context = evaluation_context or EvaluationContext()
         attributes = {**context.attributes, "subject": context.targeting_key}
         value, reason = self._flags.evaluate(flag_key, default_value, attributes)
+        if reason == "TYPE_MISMATCH" and isinstance(default_value, dict | list):  # both are objects in OpenFeature
+            other = self._flags.evaluate(flag_key, [] if isinstance(default_value, dict) else {}, attributes)
+            value, reason = (value, reason) if other.reason == reason else other
         if reason in ErrorCode.__members__:
             return FlagResolutionDetails(value, ErrorCode[reason], reason=Reason.ERROR)
         return FlagResolutionDetails(float(value) if isinstance(default_value, float) else value, reason=Reason[reason])

@@ -19,7 +19,7 @@ class ClusterRate:
 
     Args:
         db: Stores the bucket.
-        name: Clients with the same name share the limit.
+        name: Clients with the same name and rate share the limit.
         count: Tokens that are added in the span `per`.
         per: See `count`.
         burst: Tokens that the bucket holds; None: `count`.
@@ -49,7 +49,9 @@ class ClusterRate:
         return await self._reserve("", 1, patience)
 
     async def _reserve(self, key: str, cost: int, patience: float) -> float:
-        bucket, wait_ms = f"quorate:rate:{self._name}\t{key}", int(min(self._wait_s, patience) * 1000)
+        # A bucket stores a time, which has no meaning at another rate.
+        bucket = f"quorate:rate:{self._name}\t{self._token_ns}\t{key}"
+        wait_ms = int(min(self._wait_s, patience) * 1000)
         with observe("rate.acquire", self._name):
             try:
                 async with asyncio.timeout(min(_REQUEST_S_MAX, patience)):

@@ -276,3 +276,27 @@ def test_synchronous_actors_keep_their_state_from_host_to_host() -> None:
         for expected in (2, 4):
             with db.host_actors(Plain, drain=0):
                 assert db.actor(Plain, "a").add(2) == expected
+
+
+class Careless(Actor):
+    counts: dict = {}  # noqa: RUF012
+
+    async def count(self, key: int | str, result: Any = 0) -> int:
+        self.counts[key] = 1
+        if result == "cancel":
+            raise asyncio.CancelledError
+        return result
+
+    async def size(self) -> int:
+        return len(self.counts)
+
+
+def test_a_call_fails_if_its_state_or_result_would_not_arrive() -> None:
+    async def main(db: Client, _fleet: Fleet) -> None:
+        async with db.host_actors(Careless, host=here().ip, sigterm=False):
+            for args, reason in [((1,), "other types"), (("a", None), "BadPayload"), (("a", "cancel"), "Cancelled")]:
+                with pytest.raises(RemoteError, match=reason):
+                    await db.actor(Careless, "a").count(*args)
+            assert await db.actor(Careless, "a").size() == 0
+
+    run(main, host_count=0)

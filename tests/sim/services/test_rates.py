@@ -22,6 +22,15 @@ async def count_grants(limit: ClusterRate, key: str = "", cost: int = 1) -> int:
     )
 
 
+def test_a_higher_rate_applies_at_once() -> None:
+    async def main(db: Client) -> None:
+        assert await count_grants(db.rate_limit("plan", 1, per="1h")) == 1
+        assert await count_grants(db.rate_limit("plan", 1000, per="1m")) == 9
+
+    with World(1) as world:
+        Fleet(world).run(main)
+
+
 def test_all_clients_together_stay_within_the_limit_through_faults() -> None:
     grants = []
 
@@ -58,7 +67,7 @@ def test_costs_waits_clock_jumps_and_outages() -> None:
             assert await count_grants(limit) == at_once
             await asyncio.sleep(2.1)
             assert await count_grants(limit) == 2
-        assert await db.get("quorate:rate:api\tann") is None
+        assert await db.execute("KEYS", "quorate:rate:api*ann") == []
         await asyncio.sleep(7)
         assert await count_grants(limit) == 4
         began = now()

@@ -293,7 +293,13 @@ async def a_long_history_fails_the_run():
         await echo(1)
 
 
+async def a_wrong_result_fails_the_run() -> float:
+    await book("a")
+    return float("inf")
+
+
 CASES = {
+    a_wrong_result_fails_the_run: ("BadPayload", "a -a"),
     a_failed_step_is_undone_too: ("OSError: sold out", "a bad bad -bad -a"),
     a_caught_failure_undoes_nothing: ("ok", "bad bad"),
     undo_waits_for_running_steps_and_does_not_retry_them: ("Undo: late", "bad slow -bad -slow"),

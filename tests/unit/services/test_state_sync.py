@@ -79,3 +79,5 @@ def test_openfeature_gets_values_reasons_and_events(db: SyncDatabase, request: p
         assert (details.value, (details.error_code or details.reason).name) == expected
     flags.delete("size")
     assert {events.get(timeout=10), events.get(timeout=10)} == {"READY", "CONFIGURATION_CHANGED"}
+    flags.set("sizes", [1])
+    assert client.get_object_value("sizes", {}) == [1]

@@ -48,12 +48,26 @@ def test_a_handler_that_expects_the_payload_is_refused() -> None:
         db.queue("orders").worker()(ship)  # type: ignore[arg-type]
 
 
+def test_a_payload_type_that_cannot_be_read_is_refused_at_the_start() -> None:
+    def ship(job: quorate.sync.SyncJob[Order | Basket]) -> None: ...
+
+    with quorate.sync.open(":memory:") as db, pytest.raises(UsageError, match="cannot be read"):
+        db.queue("orders").worker()(ship)
+
+
 def test_a_transaction_refuses_writes_after_its_block() -> None:
     with quorate.sync.open(":memory:") as db:
         with db.transaction() as tx:
             tx.put("a", 1)
         with pytest.raises(UsageError, match="has ended"):
             tx.put("b", 1)
+
+
+def test_a_failed_command_of_a_transaction_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    with quorate.sync.open(":memory:") as db, db.transaction() as tx:
+        tx.put("a", "text")
+        tx.execute("INCR", "a")
+    assert "without 1 of its commands" in caplog.text
 
 
 def test_other_objects_are_refused() -> None:

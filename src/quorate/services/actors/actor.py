@@ -121,5 +121,7 @@ class ActorClass:
                 raise UsageError(f"{name} would not be stored; annotate it in the class, or name it _{name}")
         state = {name: msgspec.Raw(encode(getattr(actor, name), name)) for name in self._fields}
         for name, data in state.items():
-            decode(data, self._fields[name], name)
+            value, restored = getattr(actor, name), decode(data, self._fields[name], name)
+            if restored != value and repr(restored) != repr(value):
+                raise UsageError(f"{name} would be restored with other types; annotate it fully, like dict[int, str]")
         return state

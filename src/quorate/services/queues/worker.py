@@ -91,7 +91,10 @@ def payload_type(handler: Callable[..., object]) -> Any:
         and kind not in (Any, object, job.empty)
     ):
         raise UsageError(f"the handler gets a job or an event, not its payload; annotate it like Job[{kind.__name__}]")
-    return (*typing.get_args(job.annotation), Any)[0]
+    try:
+        return msgspec.json.Decoder((*typing.get_args(job.annotation), Any)[0]).type
+    except TypeError as cause:
+        raise UsageError(f"the payload of {handler!r} cannot be read from JSON: {cause}") from cause
 
 
 class Worker:

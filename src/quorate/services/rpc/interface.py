@@ -1,5 +1,6 @@
 """Turns the public methods of a class into calls and back. Annotations decide how values are decoded."""
 
+import asyncio
 import functools
 import inspect
 import logging
@@ -116,12 +117,15 @@ class Interface(Generic[T]):
         except TypeError as cause:
             raise BadPayload(f"the arguments do not fit {call.method}: {cause}") from cause
         try:
-            return encode(
-                await run_function(limited(getattr(instance, call.method), threads), **arguments), "the result"
-            )
+            result = await run_function(limited(getattr(instance, call.method), threads), **arguments)
+            decode(data := encode(result, "the result"), method.types.get("return", Any), "the result")
         except _NoThread as cause:
             raise Overloaded(str(cause)) from None
-        except Exception as cause:
+        except (Exception, asyncio.CancelledError) as cause:
+            # The method may have awaited another task that was cancelled.
+            if not isinstance(cause, Exception) and (task := asyncio.current_task()) and task.cancelling():
+                raise
             # Also for a definite error: it describes one step of the method, and earlier steps may have had effects.
             log.warning("%s of %s failed", call.method, call.target, exc_info=True)
             raise RemoteError(f"{type(cause).__name__}: {cause}") from cause
+        return data

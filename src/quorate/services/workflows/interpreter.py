@@ -355,7 +355,10 @@ class Interpreter:
         except Exception as error:
             self._report(type(error).__name__, str(error))
             raise
-        return to_data(await workflow.function(*args), f"the result of {workflow.name!r}")
+        what = f"the result of {workflow.name!r}"
+        result = to_data(await workflow.function(*args), what)
+        decode(result, workflow.result_type, what)  # a run whose result cannot be read must not succeed
+        return result
 
     async def _run_saga(self) -> None:
         """Wait for the workflow. If it fails, undo every step that has started, newest first."""
