@@ -95,7 +95,7 @@ class Lock:
             raise UsageError("a lock object is used only once; call db.lock() again")
         try:
             epoch, ends_at = await self._obtain()
-        except BaseException:
+        except (Exception, asyncio.CancelledError):  # not GeneratorExit: then no loop could run the release
             self._release_later()
             raise
         if not epoch:
