@@ -15,8 +15,16 @@ from quorate.lab.museum import BUGS, Bug, bug_named, planted
 from quorate.lab.museum.bug import CHECKERS
 from quorate.protocols.raft import Raft
 
-_QUICK = [bug for bug in BUGS.values() if not bug.is_slow]
-_SLOW = [bug for bug in BUGS.values() if bug.is_slow]
+# These hunts take as long as all other quick ones together.
+_LONG = {
+    "answer-before-the-repair",
+    "halves-never-meet-again",
+    "hint-dropped-when-sent",
+    "lease-from-the-answer",
+    "new-owners-alone",
+}
+_SLOW = [bug for bug in BUGS.values() if bug.is_slow or bug.name in _LONG]
+_QUICK = [bug for bug in BUGS.values() if bug not in _SLOW]
 
 
 def _check(bug: Bug) -> None:

@@ -126,6 +126,7 @@ class RealCluster:
         for node in self.nodes.values():
             node.start()
         self.wait_for_leader()
+        self.wait(lambda: all(node.status() for node in self.nodes.values()), "answer from every node")
 
     def wait(self, is_so: Callable[[], Any], what: str, timeout: float = START_TIMEOUT_S) -> Any:
         deadline = time.monotonic() + timeout
