@@ -1,4 +1,4 @@
-"""The contract of all protocols that put commands into one order on all nodes: Raft now, others to follow.
+"""The contract of all protocols that put commands into one order on all nodes; `designs.py` lists them.
 
 A host calls `Propose`, `Read`, `Compact` and the others, and receives outputs. Whatever is built on this package
 (groups, snapshots, servers, simulations, comparisons) works with every protocol that keeps these rules:
@@ -15,6 +15,7 @@ A host calls `Propose`, `Read`, `Compact` and the others, and receives outputs. 
 Source      Junqueira, Reed & Serafini 2011, section III (rule 3, primary order); Schneider 1990 (rules 1 and 2).
 """
 
+from quorate.protocols.ordering.basic import BasicReplicator, first_entries
 from quorate.protocols.ordering.calls import (
     Campaign,
     Compact,
@@ -26,6 +27,7 @@ from quorate.protocols.ordering.calls import (
     SnapshotSent,
     TransferLeadership,
 )
+from quorate.protocols.ordering.designs import DESIGNS, Design
 from quorate.protocols.ordering.entries import (
     COMMAND,
     CONFIGURATION,
@@ -53,11 +55,13 @@ from quorate.protocols.ordering.outputs import (
     Transferred,
 )
 from quorate.protocols.ordering.replicator import Replicator
+from quorate.protocols.ordering.settings import Options, Promises, Settings
 
 __all__ = [
-    "COMMAND", "CONFIGURATION", "CONFIGURATIONS", "EMPTY", "Campaign", "Committed", "Compact", "Configuration",
-    "DeliveredOrder", "EntriesLost", "Entry", "Epoch", "Index", "InstallSnapshot", "InvariantBroken", "PeerLost",
-    "Propose", "Proposed", "Read", "ReadFailed", "ReadReady", "Reconfigure", "Reconfigured", "Refused",
-    "Replicator", "RoleChanged", "SendSnapshot", "SnapshotMarker", "SnapshotReceived", "SnapshotRefused",
-    "SnapshotSent", "TransferLeadership", "Transferred",
+    "COMMAND", "CONFIGURATION", "CONFIGURATIONS", "DESIGNS", "EMPTY", "BasicReplicator", "Campaign", "Committed",
+    "Compact", "Configuration", "DeliveredOrder", "Design", "EntriesLost", "Entry", "Epoch", "Index",
+    "InstallSnapshot", "InvariantBroken", "Options", "PeerLost", "Promises", "Propose", "Proposed", "Read",
+    "ReadFailed", "ReadReady", "Reconfigure", "Reconfigured", "Refused", "Replicator", "RoleChanged", "SendSnapshot",
+    "Settings", "SnapshotMarker", "SnapshotReceived", "SnapshotRefused", "SnapshotSent", "TransferLeadership",
+    "Transferred", "first_entries",
 ]  # fmt: skip

@@ -1,10 +1,13 @@
 """The machine that every ordered replication protocol provides."""
 
 from abc import abstractmethod
-from typing import Any, ClassVar
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import Any, ClassVar, Self
 
 from quorate.kernel import Codec, LogIndex, Machine, NodeId, Record
 from quorate.protocols.ordering.entries import Configuration, SnapshotMarker
+from quorate.protocols.ordering.settings import Options, Promises, Settings
 
 
 class Replicator(Machine):
@@ -12,9 +15,33 @@ class Replicator(Machine):
 
     MESSAGES: ClassVar[Codec[Any]]
     RECORDS: ClassVar[Codec[Any]]
+    # The protocol's own options, with their defaults.
+    OPTIONS: ClassVar[Options] = {}
+    # The usual size of a cluster, and a larger one.
+    NODE_COUNTS: ClassVar[tuple[int, int]] = (3, 5)
+    # Records that promise something about epochs, not entries. Simulations aim other faults at them.
+    VOTES: ClassVar[tuple[type[Record], ...]] = ()
 
     node: NodeId
     commit_index: LogIndex
+
+    @classmethod
+    @abstractmethod
+    def create(cls, settings: Settings, records: Sequence[Record], rng: Random) -> Self:
+        """Return a machine, restored from its records.
+
+        If the host's checkpoint is ahead of the records, the host has added a `SnapshotMarker` for it.
+        """
+
+    @classmethod
+    @abstractmethod
+    def promises(cls, nodes: tuple[NodeId, ...], options: Options, /) -> Promises:
+        """Return what the protocol claims; raise ConfigError with the reason if nodes and options are not safe."""
+
+    @classmethod
+    def checker(cls) -> Callable[[Sequence[Any]], None]:
+        """Return a check of the protocol's own invariants over the running machines of one simulated group."""
+        return lambda _machines: None
 
     @property
     @abstractmethod
@@ -24,7 +51,7 @@ class Replicator(Machine):
     @property
     @abstractmethod
     def leader(self) -> NodeId | None:
-        """The leader of this epoch; None if there is none or this node does not know it."""
+        """The node that accepts proposals in this epoch; None if unknown. Without leaders, this node itself."""
 
     @property
     @abstractmethod

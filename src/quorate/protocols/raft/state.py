@@ -2,8 +2,8 @@
 
 import random
 from collections import deque
-from collections.abc import Iterable
-from typing import assert_never
+from collections.abc import Iterable, Sequence
+from typing import Self, assert_never
 
 from quorate.kernel import (
     CancelTimer,
@@ -27,11 +27,14 @@ from quorate.protocols.ordering import (
     Committed,
     Configuration,
     Entry,
+    Options,
+    Promises,
     ReadFailed,
     Reconfigured,
     Refused,
     Replicator,
     RoleChanged,
+    Settings,
     SnapshotMarker,
     SnapshotRefused,
     Transferred,
@@ -87,6 +90,34 @@ class RaftState(Replicator):
         self._read_number = rng.getrandbits(48)
         self._announced: tuple[str, int, NodeId | None] = ("follower", self.term, None)
         self._use_configuration()
+
+    @classmethod
+    def create(cls, settings: Settings, records: Sequence[Record], rng: random.Random, **switches: bool) -> Self:
+        """Return a machine with the common settings, and with switches of `RaftConfig`."""
+        config = RaftConfig(
+            node=settings.node,
+            configuration=settings.configuration,
+            election_timeout=settings.election_timeout,
+            heartbeat_interval=settings.heartbeat_interval,
+            trailing_entry_count=settings.trailing_entry_count,
+            append_bytes_max=settings.message_bytes_max,
+            inflight_count_max=settings.inflight_count_max,
+            **switches,
+        )
+        return cls(config, records, rng)
+
+    @classmethod
+    def promises(cls, nodes: tuple[NodeId, ...], _options: Options) -> Promises:
+        """Return the claims of majorities: one round trip to all peers for a write or a read."""
+        peer_count = len(nodes) - 1
+        return Promises(
+            crash_count=peer_count // 2,
+            copy_count=len(nodes) // 2 + 1,
+            write_delay_count=2,
+            write_message_count=2 * peer_count,
+            read_delay_count=2,
+            read_message_count=2 * peer_count,
+        )
 
     def __eq__(self, other: object) -> bool:
         """Return whether two machines have the same state, and so behave the same from now on."""
