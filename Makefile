@@ -21,7 +21,7 @@ demo: $(STAMP)
 	@$(BIN)/quorate trial
 
 test: $(STAMP)
-	@$(BIN)/python -m pytest -n auto -q
+	@$(BIN)/python -m pytest -n auto -q --dist worksteal --repeat-real
 
 # The complete test suites of other projects; `make test` runs their short parts.
 acceptance: $(STAMP)

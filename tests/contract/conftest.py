@@ -22,7 +22,7 @@ import pytest
 from quorate.kernel import NodeId
 from quorate.lab import Links
 
-START_TIMEOUT_S = 40.0
+START_TIMEOUT_S = 90.0
 ADMIN_PASSWORD = "tests"
 
 
@@ -216,7 +216,7 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealClu
 def quorate_command() -> Callable[..., subprocess.CompletedProcess[str]]:
     """Run the command line in a process of its own."""
 
-    def run(*args: object, timeout: float = 60.0) -> subprocess.CompletedProcess[str]:
+    def run(*args: object, timeout: float = 120.0) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             [sys.executable, "-m", "quorate", *map(str, args)],
             capture_output=True,

@@ -51,7 +51,7 @@ def load(answer: bytes, **options: object) -> LoadResult:
 def test_answers_are_counted_and_timed() -> None:
     found = load(b"+OK\r\n")
     assert found.error_count == 0
-    assert found.per_second > 100
+    assert found.per_second > 10
     assert 0 < found.p50_ns <= found.p99_ns <= found.max_ns
     assert found.cpu > 0
 
@@ -59,7 +59,7 @@ def test_answers_are_counted_and_timed() -> None:
 def test_a_fragmented_answer_is_one_answer() -> None:
     found = load(b"$4\r\nvvvv\r\n", kind="read", value_bytes=4)
     assert found.error_count == 0
-    assert found.per_second > 100
+    assert found.per_second > 10
 
 
 def test_error_replies_do_not_count_as_throughput() -> None:

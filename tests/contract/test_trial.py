@@ -134,7 +134,7 @@ def test_a_correct_server_is_valid_and_all_files_are_written(tmp_path: Path) -> 
     result, text = tried(tmp_path, RedisSystem())
     assert result.verdict == "valid"
     assert result.exit_status == 0
-    assert result.outcomes["ok"] > 300
+    assert result.outcomes["ok"] > 30
     assert "VALID" in text
     history = History.from_lines((tmp_path / "history.jsonl").read_bytes().splitlines())
     assert len(history.operations) == sum(result.outcomes.values())

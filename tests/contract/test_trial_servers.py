@@ -62,7 +62,7 @@ def test_zookeeper_without_sync_has_stale_reads_but_ordered_writes(tmp_path: Pat
             duration=seconds(4.5),
             faults=("partition-halves",),
             fault_duration=seconds(2.2),
-            # A worker of the isolated server blocks at its first write, this many are needed for a late read.
+            # A worker of the isolated server blocks at its first write. A late read needs many workers.
             worker_count=48,
             key_count=4,
             seed=seed,

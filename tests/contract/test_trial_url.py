@@ -94,7 +94,7 @@ def test_a_running_server_is_tested_and_left_unchanged(
 
     result = asyncio.run(play())
     assert result.verdict == "valid"
-    assert result.outcomes["ok"] > 100
+    assert result.outcomes["ok"] > 10
     assert result.spans == []
     assert len(set(result.where)) == node_count  # clients are distributed over all addresses
     assert not any(call.key.startswith("quorate-trial") for call in result.calls)

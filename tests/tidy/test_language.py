@@ -30,6 +30,8 @@ PHRASES = {
     r"\b(has|have|had|is|are|was|were) to be told\b": "must be informed",
     r"\bit is said\b": "is reported",
 }
+# Every phrase starts at a word; one search for all of them skips most files quickly.
+ANY_PHRASE = re.compile(rf"\b(?=[a-z])(?:{'|'.join(PHRASES)})")
 FIRST_WORDS = re.compile(r'^[rbf]*"""(Let|Say|Learn|Hear)\b')
 
 
@@ -38,6 +40,8 @@ def _texts(path: Path) -> Iterator[tuple[int, str]]:
     source = path.read_text(encoding="utf-8")
     if path.suffix == ".md":
         yield from enumerate(source.splitlines(), 1)
+        return
+    if not ANY_PHRASE.search(source) and not re.search(FIRST_WORDS.pattern.removeprefix("^[rbf]*"), source):
         return
     prose = {tokenize.COMMENT, tokenize.STRING, getattr(tokenize, "FSTRING_MIDDLE", tokenize.STRING)}
     for token in tokenize.generate_tokens(io.StringIO(source).readline):

@@ -29,10 +29,17 @@ def named(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
-def functions(path: Path) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in ast.walk(tree_of(path)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            yield node
+def statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield all nested statements; `ast.walk` would also visit every expression."""
+    for field in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for inner in getattr(node, field, ()):
+            yield inner
+            yield from statements(inner)
+
+
+@cache
+def functions(path: Path) -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
+    return [node for node in statements(tree_of(path)) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
 
 
 def test_files_stay_small_enough_to_be_seen_as_one_thing() -> None:
@@ -102,7 +109,7 @@ def test_packages_are_imported_by_their_front_door() -> None:
         own = path.relative_to(SOURCE).parts[0]
         if path.relative_to(SOURCE).parts[:2] == ("lab", "museum"):
             continue  # it plants bugs in private parts of other packages
-        for node in ast.walk(tree_of(path)):
+        for node in statements(tree_of(path)):
             if isinstance(node, ast.ImportFrom) and node.module and node.module.startswith("quorate."):
                 parts = node.module.split(".")[1:]
                 depth = 2 if parts[0] in {"protocols", "doors", "lab"} else 1
@@ -161,7 +168,7 @@ def test_every_test_can_fail() -> None:
     for path in sorted((ROOT / "tests").rglob("test_*.py")):
         judges: set[str] = set()
         for _ in range(3):  # judges may call judges
-            judges |= {node.name for node in functions(path) if asserts(node, judges)}
+            judges |= {node.name for node in functions(path) if node.name not in judges and asserts(node, judges)}
         found += [
             f"{named(path)}:{node.lineno} {node.name}"
             for node in functions(path)

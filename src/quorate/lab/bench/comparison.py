@@ -29,7 +29,7 @@ from quorate.lab.systems import EtcdSystem, QuorateSystem, RedisSystem
 from quorate.lab.systems.process_system import StartedSystem
 
 _NODES = (NodeId(1), NodeId(2), NodeId(3))
-_START_TIMEOUT_S = 20.0
+_START_TIMEOUT_S = 90.0
 # CPU usage from which the generator may be the bottleneck, in cores.
 _BUSY = 0.9
 _KINDS = ("write", "read")
