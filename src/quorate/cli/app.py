@@ -48,6 +48,7 @@ _COMMANDS: dict[str, Callable[..., None]] = {
     "ranges": keyspaces.ranges,
     "sql": sql.sql,
     "trial": laboratory.trial,
+    "show": laboratory.show,
     "bench": laboratory.bench,
     "check": check.check,
     "explore": check.explore,

@@ -88,3 +88,16 @@ def _counts(clients: str) -> tuple[int, ...]:
     if min(counts) < 1:
         raise UsageError(f"--clients: expected numbers above 0 separated by commas, got {clients!r}")
     return counts
+
+
+def show(
+    name: Annotated[str, typer.Argument(help="A demonstration. Without one, all are listed.")] = "",
+    arguments: Annotated[list[str] | None, typer.Argument(help="For 2pl: a schedule, then a level.")] = None,
+) -> None:
+    """Run one mechanism step by step, such as two-phase locking or a deadlock."""
+    from quorate.lab.show import DEMONSTRATIONS, demonstrate
+
+    if name:
+        typer.echo(demonstrate(name, *(arguments or ())))
+    else:
+        typer.echo("\n".join(f"{known:16} {words}" for known, (_, words) in DEMONSTRATIONS.items()))

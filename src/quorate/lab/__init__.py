@@ -12,6 +12,7 @@ compare     `quorate compare`: replication designs under the same faults
 elections, membership, locks   experiments on leaders, on failure detection and on locks
 prove       `quorate prove`: a user's own code with a fault at every await
 explore     `quorate explore`: every state of a small scope
+show        `quorate show`: one mechanism, step by step
 maelstrom   nodes and tests that speak Maelstrom's protocol
 jobs        runs any of this on other processes and machines
 charts      pictures of results, as SVG and as text

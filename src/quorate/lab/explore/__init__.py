@@ -6,7 +6,7 @@ from quorate.lab.explore.catalogue import filled, make_explorable
 from quorate.lab.explore.exploration import list_systems, run_exploration
 from quorate.lab.explore.options import ExploreOptions
 from quorate.lab.explore.pool import Workers
-from quorate.lab.explore.transcripts import replay_transcript
+from quorate.lab.explore.transcripts import draw_commands, replay_transcript
 
 SYSTEMS = (raft, elections, detectors, members, leaderless, published)
 """The modules that define the systems."""
@@ -15,6 +15,7 @@ __all__ = [
     "SYSTEMS",
     "ExploreOptions",
     "Workers",
+    "draw_commands",
     "filled",
     "list_systems",
     "make_explorable",

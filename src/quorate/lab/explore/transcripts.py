@@ -20,6 +20,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
 from rich.console import Console
 
 from quorate.check import explore as x
@@ -231,6 +232,26 @@ def render_transcript(text: str) -> str:
         UsageError: it does not begin as a transcript, or contains unknown names.
     """
     return "\n\n".join(_read(text)[1]) + "\n"
+
+
+def draw_commands(header: str, commands: str) -> str:
+    """Run commands of a transcript on machines; return a diagram with their outputs, and the violated properties.
+
+    Args:
+        header: the first line of a transcript.
+        commands: separated by semicolons; each must be possible.
+    """
+    reading = _Reading(header)
+    outputs = []
+    for command in commands.split(";"):
+        before = reading.state.nodes
+        reading.run(command.strip())
+        assert not reading.is_over, f"{command!r} is possible"
+        nodes = zip(before, reading.state.nodes, strict=True)
+        outputs.append("".join(f" ⇒ {seen}" for old, new in nodes for seen in new.seen[len(old.seen) :]))
+    rows = x.rows_of(reading.made.system, reading.example())
+    rows = [msgspec.structs.replace(row, text=row.text + output) for row, output in zip(rows, outputs, strict=True)]
+    return "\n".join([x.draw_text(rows), *(f"violated: {name}" for name in reading.broken)])
 
 
 def replay_transcript(path: Path, console: Console, *, is_simulated: bool = False) -> int:

@@ -1,0 +1,31 @@
+"""`quorate show`: deterministic demonstrations of one mechanism each, step by step.
+
+A demonstration is a function that yields text. Its parameters are optional words of the command line.
+"""
+
+import inspect
+import pkgutil
+from typing import Final
+
+from quorate.kernel.errors import UsageError
+
+DEMONSTRATIONS: Final = {
+    "dirty-read": ("locking:dirty_read", "read uncommitted returns a write that is later undone"),
+    "2pl": ("locking:two_phase_locking", "two-phase locking: growing, lock point, shrinking"),
+    "deadlock": ("locking:deadlock", "a cycle in the wait-for graph, and its victim"),
+}
+"""Name → its function in this package, which is imported when it runs, and a description."""
+
+
+def demonstrate(name: str, *arguments: str) -> str:
+    """Run a demonstration and return its text; raise UsageError for an unknown name or wrong arguments."""
+    if name not in DEMONSTRATIONS:
+        raise UsageError(f"the demonstration must be one of {', '.join(DEMONSTRATIONS)}, got {name!r}")
+    run = pkgutil.resolve_name(f"{__name__}.{DEMONSTRATIONS[name][0]}")
+    words = [f"[{parameter.upper()}]" for parameter in inspect.signature(run).parameters]
+    if len(arguments) > len(words):
+        raise UsageError(f"{name} takes {' '.join(words) or 'no arguments'}, got {list(arguments)}")
+    return "\n".join(run(*arguments))
+
+
+__all__ = ["DEMONSTRATIONS", "demonstrate"]
