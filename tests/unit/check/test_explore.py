@@ -19,8 +19,6 @@ from quorate.check.explore import (
     agrees,
     always,
     canonical,
-    draw_html,
-    draw_text,
     eventually,
     explore,
     is_consistent,
@@ -48,6 +46,7 @@ from quorate.kernel import (
     SetTimer,
     Started,
     TimerFired,
+    spacetime,
 )
 
 
@@ -351,15 +350,15 @@ def test_a_run_is_drawn_with_its_messages():
     system = pair()
     example = Example(0, (Choice("call", NodeId(1)), Choice("deliver", NodeId(2), NodeId(1), Number(7))))
     rows = rows_of(system, example)
-    assert draw_text(rows).splitlines() == [
-        "     node 1         node 2",
-        "  0  ●              │               call Begin(number=7) at 1",
-        "  1  └─────────────▶●               deliver 1→2 Number(number=7) (sent at 0)",
+    assert spacetime.to_text(rows).splitlines() == [
+        "   node 1  node 2",
+        "0  ●       │  call Begin(number=7) at 1",
+        "1  └──────▶●  deliver 1→2 Number(number=7) (sent at 0)",
     ]
-    page = draw_html(rows, title="one <message>")
+    page = spacetime.to_page("one <message>", spacetime.to_svg(rows))
     assert "one &lt;message&gt;" in page
     assert page.count('class="message ') == 1
-    assert "http" not in page
+    assert "src=" not in page
 
 
 def test_harm_is_drawn_as_harm():
@@ -367,10 +366,10 @@ def test_harm_is_drawn_as_harm():
     system = pair(lose_count=1, crash_count=1)
     lost = Choice("lose", NodeId(2), NodeId(1), Number(7))
     rows = rows_of(system, Example(0, (Choice("call", NodeId(1)), lost, Choice("crash", NodeId(2)))))
-    assert [line[5:21] for line in draw_text(rows).splitlines()[2:]] == ["└─────────────✗│", "│              ✗"]
-    page = draw_html(rows, title="harm")
+    assert [line[3:12] for line in spacetime.to_text(rows).splitlines()[2:]] == ["└──────✗│", "│       ✗"]
+    page = spacetime.to_svg(rows)
     assert 'class="message lost"' in page
-    assert 'class="down"' in page
+    assert 'class="fault"' in page
 
 
 def test_consensus_of_two_is_safe_and_may_never_end():
@@ -382,7 +381,7 @@ def test_consensus_of_two_is_safe_and_may_never_end():
     states = replay(system, example)
     assert states[example.loop] == states[-1]
     assert set(example.choices[example.loop :]) == {0, 1}
-    assert "from here forever" in draw_text(rows_of(system, example))
+    assert "from here forever" in spacetime.to_text(rows_of(system, example))
 
 
 def test_symmetry_merges_renamed_managers_and_nothing_else():

@@ -46,15 +46,15 @@ def test_unknown_actors_and_events_are_rejected() -> None:
             make()
 
 
-def test_the_text_diagram_names_messages_at_both_ends() -> None:
+def test_the_text_diagram_says_where_each_message_was_sent() -> None:
     graph, _ = diamond()
     assert to_text(graph).splitlines() == [
-        "a                  b                  c",
-        "● ask m1→          │                  │",
-        "│                  ● →m1 left m2→     │",
-        "│                                     ● →m1 right m3→",
-        "● →m2 both",
-        "● →m3 all",
+        "   a     b     c",
+        "0  ●     │     │  ask",
+        "1  └────▶●     │  left (sent at 0)",
+        "2  └──────────▶●  right (sent at 0)",
+        "3  ●◀────┘     │  both (sent at 1)",
+        "4  ●◀──────────┘  all (sent at 2)",
     ]
 
 

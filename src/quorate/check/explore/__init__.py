@@ -2,7 +2,7 @@
 
 from quorate.check.explore.canonical import Name, Still, canonical
 from quorate.check.explore.cluster import Cluster
-from quorate.check.explore.diagram import Row, draw_html, draw_text, rows_of
+from quorate.check.explore.diagram import rows_of
 from quorate.check.explore.examples import (
     AgreementState,
     TwoPhaseCommit,
@@ -34,7 +34,6 @@ __all__ = [
     "Pool",
     "Progress",
     "Property",
-    "Row",
     "Scope",
     "Search",
     "Still",
@@ -47,8 +46,6 @@ __all__ = [
     "agrees",
     "always",
     "canonical",
-    "draw_html",
-    "draw_text",
     "eventually",
     "expand_share",
     "explore",

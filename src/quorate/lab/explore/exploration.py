@@ -6,6 +6,7 @@ from typing import Any
 from rich.console import Console
 
 from quorate.check import explore as x
+from quorate.kernel import spacetime
 from quorate.kernel.errors import UsageError
 from quorate.lab.explore.catalogue import EXPLORABLE, filled, make_explorable, refuse_unused
 from quorate.lab.explore.options import Explorable, ExploreOptions
@@ -91,11 +92,11 @@ def _show_example(
         return
     loop = "" if example.loop is None else f"; from choice {example.loop + 1} on it repeats forever"
     console.print(f"does not hold: {name} ({len(rows)} choices{loop})", style="bold red", highlight=False)
-    console.print(x.draw_text(rows), highlight=False, markup=False, soft_wrap=True)
+    console.print(spacetime.to_text(rows), highlight=False, markup=False, soft_wrap=True)
     title = f"{options.name}: {name} does not hold"
     if options.html is not None:
         path = _numbered(options.html, number)
-        path.write_text(x.draw_html(rows, title=title), "utf-8")
+        path.write_text(spacetime.to_page(title, spacetime.to_svg(rows)), "utf-8")
         console.print(f"drawn in {path}", highlight=False)
     if options.transcript is not None:
         path = _numbered(options.transcript, number)
