@@ -41,6 +41,7 @@ class Channel:
         self.name = name
         # The default level of the keyspace; empty before `prepare`.
         self.isolation = ""
+        self.has_commit_wait = False
         # The latest time in any response, so that later reads include it; and the last one, with its arrival.
         self.seen = self.time = self._heard_at = 0
 
@@ -76,7 +77,8 @@ class Channel:
     async def prepare(self) -> None:
         """Fetch the settings and the time of the cluster, unless they are recent."""
         if not self.isolation or self.executor.env.clock.now() - self._heard_at > _TIME_VALID_FOR:
-            self.isolation = (await self.ask(Describe())).isolation
+            description = await self.ask(Describe())
+            self.isolation, self.has_commit_wait = description.isolation, description.has_commit_wait
 
     def new_id(self) -> bytes:
         """Return an id, after `prepare`. It does not depend on the wall clock of this process."""

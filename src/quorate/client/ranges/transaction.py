@@ -217,7 +217,8 @@ class RangeTransaction:
 
     async def _commit(self) -> None:
         compared = self._compared()
-        if not self._writes and not (compared and self.isolation == "strict-serializable"):
+        needs_check = self.isolation == "strict-serializable" and not self._channel.has_commit_wait
+        if not self._writes and not (compared and needs_check):
             return
         key_count = max(len(compared), len(self._writes))
         if key_count > KEY_COUNT_MAX or (compared.spans and self._scanned_count > SCANNED_COUNT_MAX):

@@ -1,5 +1,6 @@
 """The state of keyspaces in ranges: versions of keys, votes on transactions, and the messages about them."""
 
+from quorate.protocols.transactions.coordinator import Coordinator
 from quorate.protocols.transactions.machine import STATES, RangeMachine, RangeState, decide
 from quorate.protocols.transactions.messages import (
     BATCHES,
@@ -64,6 +65,7 @@ __all__ = [
     "Check",
     "Claim",
     "Commit",
+    "Coordinator",
     "Describe",
     "Description",
     "Forget",

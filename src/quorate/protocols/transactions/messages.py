@@ -258,6 +258,8 @@ class Description(Tagged):
 
     isolation: str
     ranges: list[RangeInfo]
+    # Whether every snapshot includes all acknowledged commits, so that it needs no `Check`.
+    has_commit_wait: bool = False
 
 
 Request: TypeAlias = Get | Scan | Check | Claim | Commit | Describe

@@ -75,6 +75,16 @@ def _only_for_ranges(keyspace: Keyspace) -> Iterator[Refusal]:
         yield Refusal("placement", 'split_mb, split_requests_per_s, split_at and keep_together need by = "range"')
     if placement.by != "range" and keyspace.history_s != Keyspace().history_s:
         yield Refusal("history_s", 'only keyspaces with placement.by = "range" keep old versions')
+    error_ms = keyspace.clock_error_ms
+    if keyspace.time not in ("hybrid", "interval"):
+        yield Refusal("time", f"must be hybrid or interval, got {keyspace.time!r}")
+    elif keyspace.time == "hybrid":
+        if error_ms:
+            yield Refusal("clock_error_ms", 'needs time = "interval"')
+    elif placement.by != "range":
+        yield Refusal("time", 'interval needs placement.by = "range"')
+    elif not 0.001 <= error_ms <= 250:
+        yield Refusal("clock_error_ms", f"interval time needs the error of the clocks, 0.001 to 250 ms, got {error_ms}")
 
 
 def keyspace_problems(config: Config) -> Iterator[tuple[str, Refusal]]:

@@ -115,6 +115,11 @@ class Keyspace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     acknowledge: bool = True
     # How long ranges keep old versions, seconds. It limits `as_of` and the length of transactions.
     history_s: int = 600
+    # Commit times of ranges: hybrid (no guarantee depends on clocks), or interval (commits wait for twice
+    # `clock_error_ms`, and every snapshot includes all acknowledged commits).
+    time: str = "hybrid"
+    # With interval time: how far the wall clock of any node can be from true time, milliseconds.
+    clock_error_ms: float = 0.0
 
     @property
     def kind(self) -> str:

@@ -80,19 +80,27 @@ class RangeClock:
 
     While it is ahead of the wall clock it runs at 7/8 of the normal rate. So it returns to the wall clock, and history
     is still collected after a clock has jumped far ahead. Safety does not depend on it surviving a restart.
+
+    With `error_us`, a bound on the error of the wall clock, it is never behind true time (Corbett et al. 2012). It then
+    stands still while it is ahead, because commits wait for the difference.
     """
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, error_us: int = 0) -> None:
+        self.error_us = error_us
         self._clock = clock
         self._latest = 0
         self._offset = -self._elapsed()
 
     def _elapsed(self) -> int:
-        return self._clock.now() * 7 // 8_000
+        return 0 if self.error_us else self._clock.now() * 7 // 8_000
 
     def wall(self) -> int:
-        """Return the time of the wall clock."""
-        return self._clock.wall_ns() // 1_000
+        """Return the time of the wall clock, plus its error."""
+        return self._clock.wall_ns() // 1_000 + self.error_us
+
+    def earliest(self) -> int:
+        """Return the time of the wall clock, minus its error."""
+        return self.wall() - 2 * self.error_us
 
     def now(self) -> int:
         """Return the time; it never decreases."""
@@ -138,8 +146,14 @@ class Pace:
 class Exchange:
     """Sends notes to nodes, including this one, best effort; matches answers to requests."""
 
-    def __init__(self, context: PartContext, group: GroupId, deliver: Callable[[NodeId, int, Note], None]) -> None:
-        self.clock = RangeClock(context.env.clock)
+    def __init__(
+        self,
+        context: PartContext,
+        group: GroupId,
+        deliver: Callable[[NodeId, int, Note], None],
+        clock_error_us: int = 0,
+    ) -> None:
+        self.clock = RangeClock(context.env.clock, clock_error_us)
         self.pace = Pace(context.env.clock)
         self._context = context
         self._node = context.env.node

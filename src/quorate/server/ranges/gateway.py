@@ -8,26 +8,25 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.kernel import NodeId, marks
-from quorate.kernel.errors import DiskFull, HistoryCollected, TimedOut, TooLarge, Unreachable
+from quorate.kernel.errors import Conflict, DiskFull, HistoryCollected, TimedOut, TooLarge, Unreachable
 from quorate.protocols.transactions import (
     DONE,
     READ_BYTES_MAX,
+    SECOND_US,
     Check,
     Claim,
     Commit,
+    Coordinator,
     Description,
     Forget,
     Get,
     Keys,
-    Prepare,
-    Query,
     Request,
-    Resolve,
     Response,
     Rows,
     Scan,
     Vote,
-    decide,
+    make_id,
 )
 from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import Ask, Question, Result
@@ -68,7 +67,7 @@ class Gateway:
         if request.with_ranges:
             await self._shared.context.until(lambda: bool(directory.complete()), "some ranges have no reachable node")
         ranges = [report.to_info() for report in directory.reports] if request.with_ranges else []
-        return Description(self._shared.keyspace.isolation or "serializable", ranges)
+        return Description(self._shared.keyspace.isolation or "serializable", ranges, self.clock.error_us > 0)
 
     # -- routing --------
 
@@ -125,14 +124,35 @@ class Gateway:
     async def get(self, get: Get) -> Rows:
         """Read sorted keys from one snapshot."""
         keys = Keys(get.keys)
-        at = 0 if get.is_latest else get.at or self._recent(keys, get.staleness_us)
+        at = 0 if get.is_latest and not self.clock.error_us else get.at or self._recent(keys, get.staleness_us)
         pages = await self._read(keys, lambda to: Get(keys.within(to.start, to.end).points, at))
         if not at and len(pages) > 1:
-            return await self.get(Get(get.keys, max(page.at for page in pages)))
+            return await self._get_across(keys, max(page.at for page in pages))
         rows = [row for page in pages for row in page.rows]
         if sum([len(row[2] or b"") for row in rows]) > READ_BYTES_MAX:
             raise TooLarge(f"the values of one read may have at most {READ_BYTES_MAX:,} bytes; read fewer keys at once")
+        if self.clock.error_us:  # the gateway of the writer may still be waiting
+            await self._outlast(max(row[1] for row in rows))
         return Rows(pages[0].at, rows)
+
+    async def _get_across(self, keys: Keys, at: int) -> Rows:
+        """Read keys of several ranges at a time that includes their acknowledged commits.
+
+        Of two unrelated commits during the read, the later one can have the lower time, and only that one is seen. A
+        strictly serializable keyspace therefore checks the snapshot, and after a conflict keeps writers away.
+        """
+        context, claim = self._shared.context, None
+        deadline = self._shared.now() + context.config.request_timeout
+        rows = await self.get(Get(keys.points, at))
+        while self._shared.keyspace.isolation == "strict-serializable" and await self.run(Check(keys, rows.at)) != DONE:
+            if self._shared.now() > deadline:
+                raise Conflict("other clients kept changing the keys of this read; nothing was changed")
+            claim = claim or Claim(make_id(at, context.env.rng.getrandbits(64)), keys.points)
+            await self.claim(claim)
+            rows = await self.get(Get(keys.points))
+        if claim is not None:
+            await self.claim(replace(claim, is_release=True))
+        return rows
 
     def _recent(self, keys: Keys, staleness_us: int) -> int:
         """Return the latest time at which the copies on this node can be read if it is recent enough, or else now."""
@@ -147,7 +167,10 @@ class Gateway:
     async def scan(self, scan: Scan) -> Rows:
         """Read one page, from the range of the first key."""
         at = scan.at or self.clock.now()
-        return (await self._read(Keys([scan.start]), lambda to: replace(scan, end=min(scan.end, to.end), at=at)))[0]
+        pages = await self._read(Keys([scan.start]), lambda to: replace(scan, end=min(scan.end, to.end), at=at))
+        if self.clock.error_us:  # a page does not show the times of deletions
+            await self._outlast(at)
+        return pages[0]
 
     async def _read(self, keys: Keys, make: Callable[[Report], Question]) -> list[Rows]:
         pages = await self._scatter(keys, make)
@@ -169,24 +192,33 @@ class Gateway:
         """Return the outcome of a transaction after one round of consensus. It may be repeated on any node."""
         keys = commit.keys
         self._check_space(commit, keys)
-        is_cut = False
-
-        def prepare(to: Report) -> Prepare:
-            nonlocal is_cut
-            if keys.within(to.start, to.end) == keys:
-                return Prepare(commit, None)
-            is_cut = True
-            return Prepare(commit.within(to.start, to.end), keys)
-
+        coordinator = Coordinator(commit.id, keys, commit)
         try:
-            outcome = decide(await self._scatter(keys, prepare))
+            needs_resolve = await self._round(coordinator)
         except Unreachable:
             raise TimedOut("a range did not vote in time; the transaction may have committed") from None
+        outcome = coordinator.outcome
+        assert outcome is not None, "the first round decides"
         self.counts["commits" if outcome.time else "aborts"] += 1
         self.clock.observe(outcome.time)
-        if is_cut and not self._shared.context.env.buggify("ranges: the gateway does not resolve"):
-            self._shared.spawn(self._resolve(commit.id, keys, outcome))
+        if needs_resolve and not self._shared.context.env.buggify("ranges: the gateway does not resolve"):
+            self._shared.spawn(self._resolve(coordinator))
+        if self.clock.error_us:
+            await self._outlast(outcome.time, is_commit=True)
         return outcome
+
+    async def _round(self, coordinator: Coordinator) -> bool:
+        votes = await self._scatter(coordinator.keys, lambda to: coordinator.question(to.start, to.end))
+        return coordinator.advance(votes)
+
+    async def _outlast(self, time: int, *, is_commit: bool = False) -> None:
+        """Wait until a time has certainly passed, so that any later snapshot includes it (Spanner's commit wait)."""
+        while (early_us := time + 1 - self.clock.earliest()) > 0:
+            if early_us * 1_000 > self._shared.context.config.request_timeout:
+                why = f"a commit time is {early_us / SECOND_US:,.1f} s ahead, so a clock has exceeded clock_error_ms"
+                raise TimedOut(f"{why}; the transaction has committed") if is_commit else Unreachable(why)
+            marks.hit("ranges: commit wait")
+            await asyncio.sleep(early_us / SECOND_US)
 
     def _check_space(self, commit: Commit, keys: Keys) -> None:
         context = self._shared.context
@@ -195,12 +227,11 @@ class Gateway:
                 if 2 * sum(map(context.space.is_short_at, report.voters)) >= len(report.voters):
                     raise DiskFull(MAJORITY_SHORT.format(context.config.storage.free_bytes_min))
 
-    async def _resolve(self, transaction: bytes, keys: Keys, outcome: Vote) -> None:
+    async def _resolve(self, coordinator: Coordinator) -> None:
         with contextlib.suppress(Unreachable):  # the leaders of the ranges call `recover`
-            await self._scatter(keys, lambda _to: Resolve(transaction, outcome.time))
-            if outcome.time:
-                for report in self._shared.directory.cover(keys) or ():
-                    self._settled.setdefault(report.start, []).append(transaction)
+            if await self._round(coordinator):
+                for report in self._shared.directory.cover(coordinator.keys) or ():
+                    self._settled.setdefault(report.start, []).append(coordinator.id)
 
     async def recover(self, transaction: bytes, keys: Keys) -> None:
         """Finish a transaction whose gateway may have failed. This is safe even if it has not."""
@@ -209,9 +240,8 @@ class Gateway:
             self.counts["recoveries"] += 1
             marks.hit("ranges: recovered a transaction")
             with contextlib.suppress(Unreachable):
-                await self._resolve(
-                    transaction, keys, decide(await self._scatter(keys, lambda _to: Query(transaction)))
-                )
+                if await self._round(coordinator := Coordinator(transaction, keys)):
+                    await self._resolve(coordinator)
             del self._recovering[transaction]
 
     def look(self) -> None:

@@ -44,7 +44,7 @@ class RangesPart(KeyspacePart):
     def __init__(self, context: PartContext, name: str, keyspace: Keyspace, base: Base) -> None:
         super().__init__(context, name, keyspace, base)
         self.copies = Copies(base, context.wal, self.group_id)
-        self.exchange = Exchange(context, self.group_id, self._deliver)
+        self.exchange = Exchange(context, self.group_id, self._deliver, round(keyspace.clock_error_ms * 1_000))
         self.shared = Shared(context, keyspace, self.copies, self.exchange, self._spawn)
         self.replicas: dict[int, RangeReplica] = {}
         self.upkeeps: dict[int, Upkeep] = {}
