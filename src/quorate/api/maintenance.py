@@ -14,7 +14,7 @@ from rich.markup import escape
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import Corrupt, QuorateError, StorageError, UsageError
 from quorate.protocols.leaderless import canonical
-from quorate.protocols.ordering import SnapshotMarker
+from quorate.protocols.ordering import Design, SnapshotMarker
 from quorate.protocols.raft import RECORDS, Append, HardState
 from quorate.runtime import lock_directory, read_identity, real_env, worker
 from quorate.server import (
@@ -27,6 +27,8 @@ from quorate.server import (
     meta_at_rest,
     open_state,
     records_at_rest,
+    replayable,
+    written_by,
 )
 from quorate.storage import REMEDY, LMDBBase, inspect_lmdb
 
@@ -79,6 +81,8 @@ def examine(directory: Path, console: Console) -> bool:
                     console.print(f"keyspace {group}: in the log {kinds['Stored']:,} cells, {kinds['Hinted']:,} hints")
                 elif is_in_ranges(group):
                     console.print(f"ranges {group}: in the log {len(records):,} records")
+                elif (label := written_by(records)[0]) != "raft":
+                    console.print(f"group {group}: {len(records):,} records of {label}", markup=False)
                 else:
                     _print_records(console, group, [RECORDS.decode(record) for _ordinal, record in records])
         except StorageError as cause:
@@ -91,8 +95,12 @@ def examine(directory: Path, console: Console) -> bool:
                 state = open_state(base)
                 counts = state.key_count
                 console.print(f"group {group}: checkpoint at index {state.applied_index}, {counts:,} keys")
-                entries = [RECORDS.decode(record) for _ordinal, record in logged.get(group, [])]
-                initial_records(group, entries, mark_of(state), state.applied_index)
+                label, data = written_by(logged.get(group, []))
+                if label == "raft":
+                    initial_records(group, list(map(RECORDS.decode, data)), mark_of(state), state.applied_index)
+                else:
+                    design = Design.parse(label.partition(" on nodes")[0])
+                    replayable(design, group, data, mark_of(state), state.applied_index)
                 base.close()
             except QuorateError as cause:
                 is_sound = False

@@ -18,7 +18,7 @@ museum = typer.Typer(help="Known bugs of other systems: plant one and find it.",
 _ON_HELP = "local, local:N, dask://HOST:PORT, ray://HOST:PORT, dask://local, ray://local."
 _RESULTS_HELP = "Save results in this file; the same command resumes from it."
 _LEVEL_HELP = (
-    "loop: whole servers; core: Raft alone; leaderless: its machines alone; ranges; both (the first two); all."
+    "loop: whole servers; core: the protocol alone; leaderless: its machines alone; ranges; both (the first two); all."
 )
 
 
@@ -47,6 +47,7 @@ def sim(
     seed: Annotated[int | None, typer.Option(help="Replay this one seed instead.")] = None,
     first: Annotated[int, typer.Option(help="The first seed.", min=0)] = 1,
     level: Annotated[str, typer.Option(help=_LEVEL_HELP)] = "loop",
+    design: Annotated[str, typer.Option(help="The protocol, such as multipaxos:write=2.")] = "raft",
     nodes: Annotated[int, typer.Option(help="Number of nodes; 0: random.", min=0, max=9)] = 0,
     span: Annotated[
         float, typer.Option(help="Simulated seconds of faults; 0: default of the level.", min=0, max=86_400)
@@ -68,17 +69,25 @@ def sim(
     Exit status 0: all runs passed; 1: some failed; 3: none failed, but a required coverage mark was missed.
     """
     from quorate.kernel import seconds
-    from quorate.lab.campaigns import CampaignOptions, SimOptions
+    from quorate.lab.campaigns import CampaignOptions, SimOptions, check_design
 
+    check_design(design, _levels(level), nodes, bug)
     if seed is not None:
         options = SimOptions(
-            seed=seed, level=_levels(level)[0], node_count=nodes, span=seconds(span), bug=bug, faults=None
+            seed=seed,
+            level=_levels(level)[0],
+            design=design,
+            node_count=nodes,
+            span=seconds(span),
+            bug=bug,
+            faults=None,
         )
         raise typer.Exit(_replay(options, trace=trace, schedule=schedule, save=save, shrunk=shrunk))
     campaign = CampaignOptions(
         first_seed=first,
         seed_count=seeds or 1 << 40,
         levels=_levels(level),
+        design=design,
         node_count=nodes,
         span=seconds(span),
         bug=bug,
@@ -94,10 +103,7 @@ def sim(
 
 def _campaign(options: "CampaignOptions") -> int:
     from quorate.lab.campaigns import CampaignDisplay, print_result, run_campaign
-    from quorate.lab.museum import bug_named
 
-    if options.bug is not None:
-        bug_named(options.bug)
     console = Console()
     with CampaignDisplay(console, options) as display:
         result = run_campaign(options, display.on_shard)

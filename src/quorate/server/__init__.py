@@ -21,6 +21,7 @@ from quorate.server.config import (
     parse_address,
     to_keyspaces,
 )
+from quorate.server.journals import replayable, written_by
 from quorate.server.leaderless.backup_shares import (
     Joined,
     Share,
@@ -84,6 +85,8 @@ __all__ = [
     "parse",
     "parse_address",
     "records_at_rest",
+    "replayable",
     "share_chunks",
     "to_keyspaces",
+    "written_by",
 ]

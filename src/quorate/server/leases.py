@@ -25,8 +25,8 @@ class Leases:
         self._clock = clock
         self._group = group
         self._state = state
-        # The epoch that this node leads; 0 while it does not lead.
-        self._epoch = 0
+        # The epoch that this node leads; None while it does not lead.
+        self._epoch: int | None = None
         # Key → end of its lease and index of the renewal; and the same in the order of the ends, with outdated ones.
         self._ends: dict[Key, tuple[Instant, int]] = {}
         self._queue: list[tuple[Instant, int, Key]] = []
@@ -35,7 +35,7 @@ class Leases:
         """Note renewals, and propose the end of overdue leases. Complexity: O(renewals + ends), amortized."""
         renewals, self._state.renewals = self._state.renewals, {}
         if not self._group.is_leader:
-            self._epoch = 0
+            self._epoch = None
             return
         if self._epoch != self._group.epoch:
             self._epoch = self._group.epoch

@@ -233,6 +233,7 @@ class Members:
 
     async def add(self, node: NodeId, peer: str, redis: str) -> None:
         """Add a running node."""
+        self._require_changeable()
         if node < 1:
             raise Refused("node ids must be 1 or more")
         for text in (peer, redis):
@@ -250,6 +251,7 @@ class Members:
 
     async def remove(self, node: NodeId) -> None:
         """Remove a node permanently, after its data has moved to other nodes."""
+        self._require_changeable()
         first, parts = self.first, tuple(self._parts.values())
         if node not in self.addresses() and node not in first.configuration.members:
             raise Refused(f"node {node} is not a member")
@@ -272,6 +274,11 @@ class Members:
         for part in parts:
             await part.remove_member(node)
         await self._set(node, _REMOVED)
+
+    def _require_changeable(self) -> None:
+        name = self._config.design.name
+        if name != "raft":
+            raise Refused(f"{name} cannot change its members; restore a backup into a new cluster instead")
 
     async def _set(self, node: NodeId, addresses: str) -> None:
         await self.run([b"HSET", _KEY, str(node).encode(), addresses.encode()])

@@ -63,7 +63,9 @@ class Node:
         self.env = env
         self.config = config
         self.turn = Turn(env.clock)
-        self.links = Links(env, self.turn, cluster=config.cluster, server_tls=server_tls, client_tls=client_tls)
+        # Nodes with different designs refuse each other, like nodes of different clusters.
+        cluster = config.cluster if config.design.name == "raft" else f"{config.cluster} ({config.design_label})"
+        self.links = Links(env, self.turn, cluster=cluster, server_tls=server_tls, client_tls=client_tls)
         self.peer_address = Address("", 0)
         self.on_publish: Callable[[bytes, bytes], int] | None = None
         # Called when watchers may have missed changes.

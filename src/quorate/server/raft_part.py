@@ -1,32 +1,34 @@
-"""Replica: the Raft machine, state and checkpoints of one group on one node."""
+"""Replica: the machine, state and checkpoints of one group on one node, for Raft or another ordered protocol."""
 
 import asyncio
 import logging
-from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final
 
 import msgspec
 
-from quorate.kernel import Call, GroupId, LogIndex, NodeId, Output, Record, marks, milliseconds, seconds
+from quorate.kernel import Call, GroupId, LogIndex, NodeId, Output, Record, marks, seconds
 from quorate.kernel.errors import DefiniteError, NotLeader, Refused, StorageError, TimedOut
 from quorate.protocols.ordering import (
     COMMAND,
+    Committed,
     Compact,
     Configuration,
     PeerLost,
     Reconfigure,
+    Replicator,
     RoleChanged,
     SendSnapshot,
     SnapshotMarker,
     SnapshotSent,
     TransferLeadership,
 )
-from quorate.protocols.raft import MESSAGES, RECORDS, Append, Leader, Raft, RaftConfig
+from quorate.protocols.raft import Raft
 from quorate.replication import PIECES, STAMP, Group, GroupConfig, Host, Kind, Sink, Snapshots, Source, Vocabulary
+from quorate.server.journals import Journal, RaftJournal
 from quorate.server.leases import Leases
 from quorate.server.part import Lanes, Part, PartContext
-from quorate.server.raft_recovery import SYSTEM_DB, Mark, initial_records, mark_of, open_state
+from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
 from quorate.server.space import DISK_FULL, MAJORITY_SHORT
 from quorate.storage import Base
 from quorate.store import BATCHES, NEEDS_LOG, Batch, Caller, Command, KeyValueStore, Reply, ReplyError, needs_space
@@ -35,14 +37,13 @@ log = logging.getLogger("quorate.replica")
 
 _SNAPSHOT_RETRY_AFTER: Final = seconds(5)
 _CATCH_UP_TIMEOUT: Final = seconds(60)
-_REWRITE_BYTES_MAX: Final = 4 << 20
 _ELEMENTS_PER_ENTRY: Final = 10
 _TOKEN_MIN: Final = 1 << 62
 """Tokens of administrative requests are greater, so that they differ from those of `Group`."""
 
 
 class Replica(Part):
-    """Connects the parts of one group: log records, Raft machine, request handling, state and checkpoints."""
+    """Connects the parts of one group: log records, machine, request handling, state and checkpoints."""
 
     host: Host
 
@@ -52,16 +53,15 @@ class Replica(Part):
         self._lock = asyncio.Lock()
         # The last leader written to the program's log, and its term.
         self._seen_leadership: tuple[NodeId, int] | None = None
-        self._log_bytes = 0  # payload bytes appended since the last checkpoint
+        self._log_bytes = 0  # payload bytes committed since the last checkpoint
         self._checkpointed_index = self.state.applied_index
-        # First index and ordinal of every Append in the log, oldest first; used to release log files after a
-        # checkpoint.
-        self._appends: deque[tuple[int, int]] = deque()
         # Administrative requests to the machine in flight, by token. Smaller tokens belong to `Group`.
         self._asked: dict[int, asyncio.Future[None]] = {}
         self._token = _TOKEN_MIN
         self.group = self._make_group()
-        self._recovered = [(ordinal, RECORDS.decode(data)) for ordinal, data in context.wal.recovered(group_id)]
+        design = context.config.design
+        self._copy_count = design.promises(context.config.node_ids).copy_count
+        self._journal = (RaftJournal if design.name == "raft" else Journal)(context, group_id)
         self.machine = self.make_machine()
         mark = self.mark
         self.group.configuration = mark.configuration if mark is not None else Configuration(context.config.founders)
@@ -69,7 +69,7 @@ class Replica(Part):
             context.env,
             self.machine,
             group=group_id,
-            messages=MESSAGES,
+            messages=self.machine.MESSAGES,
             log=context.wal,
             links=context.links,
             on_output=self._on_output,
@@ -125,29 +125,9 @@ class Replica(Part):
             base, cache_bytes_max=config.limits.cache_bytes_max, group=self.group_id, group_count=config.group_count
         )
 
-    def make_machine(self) -> Raft:
+    def make_machine(self) -> Replicator:
         """Return the machine, restored from its persisted records."""
-        context, config = self.context, self.context.config
-        for ordinal, record in self._recovered:
-            if isinstance(record, Append):
-                self._appends.append((record.entries[0].index, ordinal))
-        logged = [record for _ordinal, record in self._recovered]
-        records, missing = initial_records(self.group_id, logged, self.mark, self.state.applied_index)
-        if missing:
-            context.wal.append(self.group_id, [RECORDS.encode(record) for record in missing])
-        return Raft(
-            RaftConfig(
-                node=context.env.node,
-                configuration=Configuration(config.founders),
-                election_timeout=milliseconds(config.timing.election_timeout_ms),
-                heartbeat_interval=milliseconds(config.timing.heartbeat_interval_ms),
-                trailing_entry_count=config.storage.trailing_entry_count,
-                lease_reads=config.lease_reads,
-                notify_commit=False,
-            ),
-            records,
-            context.env.rng,
-        )
+        return self._journal.recover(self.mark, self.state.applied_index)
 
     @property
     def mark(self) -> Mark | None:
@@ -158,7 +138,6 @@ class Replica(Part):
 
     def start(self) -> None:
         """Start the machine."""
-        self._recovered = []
         mark = self.mark
         if mark is not None:
             self.group.applied_epoch = mark.term
@@ -183,7 +162,7 @@ class Replica(Part):
 
     def logged_commands(self, word: bytes) -> Iterator[Command]:
         """Yield the commands in the log whose entries contain a word, whether or not they are committed."""
-        for entry in self.machine.log.entries:
+        for entry in self.machine.held_entries():
             if entry.kind == COMMAND and word in entry.payload:
                 yield from BATCHES.decode(memoryview(entry.payload)[STAMP.size :]).commands
 
@@ -230,23 +209,26 @@ class Replica(Part):
 
     def _on_output(self, output: Output) -> None:
         self.group.on_output(output)
-        if isinstance(output, RoleChanged) and output.leader is not None:
+        if isinstance(output, Committed):
+            self._log_bytes += sum(len(entry.payload) for entry in output.entries)
+        elif isinstance(output, RoleChanged) and output.leader is not None:
             leadership = (output.leader, output.epoch)
             if leadership != self._seen_leadership:
                 self._seen_leadership = leadership
                 log.info("group %d: node %d leads in term %d", self.group_id, *leadership)
 
     def _on_persist(self, records: tuple[Record, ...], ordinal: int) -> None:
-        for record in records:
-            if isinstance(record, Append):
-                self._appends.append((record.entries[0].index, ordinal))
-                self._log_bytes += sum(len(entry.payload) for entry in record.entries)
+        self._journal.note(records, ordinal)
 
     def adapt_to_space(self) -> None:
         """Set which writes the group accepts on this node, and transfer leadership if another voter has space."""
-        context, group, quorum = self.context, self.group, self.machine.quorum
-        with_space = [voter for voter in quorum.voters if not context.space.is_short_at(voter)]
-        is_short = quorum.voters != () and not quorum.has(with_space)
+        context, group, machine = self.context, self.group, self.machine
+        voters = machine.quorum.voters if isinstance(machine, Raft) else machine.configuration.voters
+        with_space = [voter for voter in voters if not context.space.is_short_at(voter)]
+        if isinstance(machine, Raft):
+            is_short = voters != () and not machine.quorum.has(with_space)
+        else:
+            is_short = len(with_space) < self._copy_count
         if context.wal.is_full:
             group.write_refusal, group.is_exempt = ("DISKFULL", DISK_FULL), lambda _command: False
         elif is_short:
@@ -300,39 +282,8 @@ class Replica(Part):
         self._release(is_whole=True)
 
     def _release(self, *, is_whole: bool = False) -> None:
-        """Release the part of the log that a restart does not need, after writing the hard state and marker again.
-
-        Args:
-            is_whole: Also write the remaining entries again if they are few, so that all older records can go. They are
-                in one frame, so after a crash either all or none of them are in the log.
-        """
-        records = self.machine.recovery_records()
-        held = [record for record in records if isinstance(record, Append)]
-        held_bytes = sum(len(entry.payload) for record in held for entry in record.entries)
-        is_whole = is_whole and held_bytes <= _REWRITE_BYTES_MAX
-        if not is_whole:
-            records = tuple(record for record in records if not isinstance(record, Append))
-        encoder = msgspec.msgpack.Encoder()
-        ordinal = self.context.wal.append(self.group_id, [encoder.encode(record) for record in records])
-        needed = ordinal
-        if is_whole:
-            marks.hit("replica: an idle group wrote its log again, so that old files can go")
-            self._appends = deque((record.entries[0].index, ordinal) for record in held)
-        else:
-            self._forget_appends()
-            if self._appends:
-                needed = min(needed, self._appends[0][1])
-        self.context.wal.release(self.group_id, needed)
+        self._journal.release(is_whole=is_whole)
         self.context.turn.ask()
-
-    def _forget_appends(self) -> None:
-        """Drop appends from the list whose entries are all before the machine's log."""
-        first_index = self.machine.log.base_index + 1
-        while self._appends and self._appends[0][0] < first_index:
-            oldest = self._appends.popleft()
-            if not self._appends or self._appends[0][0] > first_index:
-                self._appends.appendleft(oldest)
-                break
 
     # -- snapshots --------
 
@@ -345,7 +296,7 @@ class Replica(Part):
         self.context.env.clock.call_after(_SNAPSHOT_RETRY_AFTER, lambda: self.host.call(later))
 
     async def _open_source(self) -> tuple[SnapshotMarker, Source]:
-        if self.mark is None or self._checkpointed_index < self.machine.log.base_index:
+        if self.mark is None or self._checkpointed_index < self.machine.snapshot.index:
             await self.checkpoint()
         async with self._lock:
             mark = self.mark
@@ -435,9 +386,7 @@ class Replica(Part):
 
     def match_index_of(self, node: NodeId) -> LogIndex:
         """Return the highest log index that a peer is known to have; 0 if this node is not the leader."""
-        role = self.machine.role
-        progress = role.progress.get(node) if isinstance(role, Leader) else None
-        return progress.match_index if progress is not None else LogIndex(0)
+        return self.machine.match_index_of(node)
 
     async def _wait_for_learner(self, node: NodeId) -> None:
         """Wait until a learner has nearly caught up. Raise TimedOut if it does not within a minute."""

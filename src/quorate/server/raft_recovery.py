@@ -90,6 +90,22 @@ def mark_of(state: KeyValueStore) -> Mark | None:
     return _MARKS.decode(state.host_bytes) if state.host_bytes else None
 
 
+def require_complete(
+    group: GroupId, mark: Mark | None, *, has_records: bool, marker_index: int, applied_index: LogIndex
+) -> None:
+    """Raise Corrupt if the log is missing, or if the state ends before the log's last marker."""
+    if mark is not None and mark.has_log and not has_records:
+        raise Corrupt(
+            f"group {group}: the log is empty, but this node has run before, so log files are missing. "
+            f"Without them it could contradict its earlier votes. {REMEDY}"
+        )
+    if marker_index > applied_index:
+        raise Corrupt(
+            f"group {group}: the log continues from index {marker_index}, but the state ends at index "
+            f"{applied_index}, so its files are missing or too old. {REMEDY}"
+        )
+
+
 def initial_records(
     group: GroupId, logged: Sequence[RaftRecord], mark: Mark | None, applied_index: LogIndex
 ) -> tuple[list[RaftRecord], list[RaftRecord]]:
@@ -104,22 +120,13 @@ def initial_records(
     """
     records = canonical(logged)
     known = next((record.index for record in records if isinstance(record, SnapshotMarker)), None)
-    if mark is not None and mark.has_log and not records:
-        raise Corrupt(
-            f"group {group}: the log is empty, but this node has run before, so log files are missing. "
-            f"Without them it could contradict its earlier votes. {REMEDY}"
-        )
     first = next((record.entries[0].index for record in records if isinstance(record, Append)), None)
     if first is not None and first > (known or 0) + 1:
         raise Corrupt(
             f"group {group}: the log continues from index {known or 0}, but its next entry is {first}, "
             f"so log files are missing. {REMEDY}"
         )
-    if known is not None and known > applied_index:
-        raise Corrupt(
-            f"group {group}: the log continues from index {known}, but the state ends at index "
-            f"{applied_index}, so its files are missing or too old. {REMEDY}"
-        )
+    require_complete(group, mark, has_records=bool(records), marker_index=known or 0, applied_index=applied_index)
     if mark is None or (known is not None and known >= applied_index):
         return records, []
     hard = next((record for record in records if isinstance(record, HardState)), HardState(0, None))

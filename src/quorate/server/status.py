@@ -12,7 +12,7 @@ def design_of(keyspace: Keyspace, config: Config) -> str:
     if keyspace.kind == "ranges":
         return f"raft in ranges, N={keyspace.replication.replicas or min(3, len(config.peers))}"
     if not keyspace.is_leaderless:
-        return f"{keyspace.replication.by} on {len(config.peers)} nodes"
+        return f"{config.design} on {len(config.peers)} nodes"
     counts = replica_counts(keyspace, config.node_ids, config.sites)
     copies = "+".join(f"{count}({name})" if name else str(count) for name, count in counts.items())
     write = level_word(keyspace.replication.write) if keyspace.acknowledge else "NONE"

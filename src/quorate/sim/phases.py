@@ -21,9 +21,9 @@ class NoProgress(SimulationError):
     code = "NOPROGRESS"
 
 
-def choose_quorum(nodes: Sequence[int], dice: Stream) -> list[int]:
-    """Return a bare majority, drawn and sorted."""
-    return sorted(shuffled(nodes, dice)[: len(nodes) // 2 + 1])
+def choose_quorum(nodes: Sequence[int], dice: Stream, count: int = 0) -> list[int]:
+    """Return `count` nodes, drawn and sorted; 0: a bare majority."""
+    return sorted(shuffled(nodes, dice)[: count or len(nodes) // 2 + 1])
 
 
 def demand_progress(

@@ -1,6 +1,6 @@
 """Deterministic campaigns: run the shipped server, or only its protocol machines, in a simulated world with faults."""
 
-from quorate.lab.campaigns.campaign import CampaignOptions, run_one
+from quorate.lab.campaigns.campaign import CampaignOptions, check_design, run_one
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.lab.campaigns.display import CampaignDisplay, print_failure, print_result
 from quorate.lab.campaigns.fleet import Fleet
@@ -16,6 +16,7 @@ __all__ = [
     "Outcome",
     "SimCluster",
     "SimOptions",
+    "check_design",
     "print_failure",
     "print_result",
     "run_campaign",

@@ -7,9 +7,11 @@ from typing import Any, assert_never
 import msgspec
 
 from quorate.kernel import Duration
-from quorate.lab.campaigns.marks import ENOUGH_SEEDS, MARKS
+from quorate.kernel.errors import UsageError
+from quorate.lab.campaigns.marks import ENOUGH_SEEDS, MARKS, marks_of
 from quorate.lab.campaigns.options import Level, Outcome, SimOptions
 from quorate.lab.museum import bug_named, planted
+from quorate.protocols.ordering import Design
 
 
 class CampaignOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -18,6 +20,7 @@ class CampaignOptions(msgspec.Struct, frozen=True, kw_only=True):
     first_seed: int = 1
     seed_count: int = 500
     levels: tuple[Level, ...] = ("loop",)
+    design: str = "raft"
     node_count: int = 0
     span: Duration = Duration(0)
     bug: str | None = None
@@ -79,6 +82,7 @@ def shard_of(outcome: Outcome) -> Shard:
 class CampaignResult(Shard, kw_only=True):
     """The results of a campaign so far."""
 
+    design: str = "raft"
     wall_s: float = 0.0
     # Shrunk failures: (level, seed) → the shrunk run.
     shrunk: dict[tuple[Level, int], Outcome] = msgspec.field(default_factory=dict)
@@ -96,9 +100,9 @@ class CampaignResult(Shard, kw_only=True):
         """Return the marks that no run reached, for the levels that had any run."""
         return [
             f"{mark} ({level} level)"
-            for level, marks in MARKS.items()
+            for level in MARKS
             if level in self.run_counts
-            for mark in marks
+            for mark in marks_of(level, self.design)
             if not self.marks[level].get(mark)
         ]
 
@@ -120,6 +124,18 @@ class CampaignResult(Shard, kw_only=True):
 def _sum(totals: dict[Any, int], more: Mapping[Any, int]) -> None:
     for name, count in more.items():
         totals[name] = totals.get(name, 0) + count
+
+
+def check_design(text: str, levels: tuple[Level, ...], node_count: int, bug: str | None) -> None:
+    """Raise UsageError or ConfigError unless a design can run at these levels, on this many nodes, with this bug."""
+    if bug is not None and bug_named(bug).design.partition(":")[0] != text.partition(":")[0]:
+        raise UsageError(f"{bug} needs --design {bug_named(bug).design}, got {text}")
+    design = Design.parse(text)
+    if design.name != "raft" and not set(levels) <= {"loop", "core"}:
+        raise UsageError(f"--design {text} needs --level loop, core or both, got {', '.join(levels)}")
+    node_count = node_count or (bug_named(bug).conditions.get("node_count", 0) if bug else 0)
+    for count in (node_count,) if node_count else design.machine.NODE_COUNTS:
+        design.promises(range(1, count + 1))
 
 
 def run_one(options: SimOptions, *, trace: bool = False, is_planted: bool = True) -> Outcome:

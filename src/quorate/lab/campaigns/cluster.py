@@ -7,6 +7,7 @@ from quorate.client import Connection, RemoteExecutor
 from quorate.env import Address, Env
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import QuorateError, StorageError, SyncFailed
+from quorate.protocols.ordering import Design
 from quorate.server import Config, Keyspace, Limits, Listen, Node, Replica, Server, Storage, Timing
 from quorate.services import Client
 from quorate.sim import Host, World
@@ -33,8 +34,10 @@ class SimCluster:
         keyspaces: Mapping[str, Keyspace] | None = None,
         founder_count: int | None = None,
         name: str = "node",
+        design: str = "raft",
     ) -> None:
         self.world = world
+        self.design = Design.parse(design)
         self.hosts: list[Host] = [world.host(f"{name}-{number}", node=number) for number in range(1, node_count + 1)]
         # The running server of each node; absent while it is down.
         self.servers: dict[NodeId, Server] = {}
@@ -72,6 +75,7 @@ class SimCluster:
             cluster="sim",
             admin_password=ADMIN_PASSWORD,
             group_count=self._group_count,
+            replication={"by": self.design.name, **self.design.options},
             lease_reads=self._lease_reads,
             peers={int(other): f"{host.ip}:{PEER_PORT}" for other, host in hosts.items()},
             redis={int(other): f"{host.ip}:{REDIS_PORT}" for other, host in hosts.items()},
@@ -127,8 +131,8 @@ class SimCluster:
         best: tuple[int, NodeId] | None = None
         for node, server in self.live().items():
             machine = server.node.first.machine
-            if machine.role_name == "leader" and (best is None or machine.term > best[0]):
-                best = (machine.term, node)
+            if machine.role_name == "leader" and (best is None or machine.epoch > best[0]):
+                best = (machine.epoch, node)
         return best[1] if best is not None else None
 
     def live(self) -> dict[NodeId, Server]:

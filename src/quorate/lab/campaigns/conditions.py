@@ -11,6 +11,7 @@ import msgspec
 
 from quorate.kernel import MICROSECOND, MILLISECOND, Duration
 from quorate.lab.campaigns.exercises import NAMES
+from quorate.protocols.ordering import Design
 from quorate.sim import Atlas, Choices, DiskPolicy, LinkPolicy, Mix, Stream
 
 MISFORTUNES = ("crash", "tear", "pause", "partition", "clog", "skew", "stall")
@@ -73,7 +74,9 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True):
         return Atlas(down_max=self.down_max, damaged_max=self.damaged_max, drift_ppb_max=self.drift_ppb_max)
 
 
-def draw_conditions(choices: Choices, aims: tuple[str, ...], fixed: dict[str, Any], node_count: int = 0) -> Conditions:
+def draw_conditions(
+    choices: Choices, aims: tuple[str, ...], fixed: dict[str, Any], node_count: int = 0, design: str = "raft"
+) -> Conditions:
     """Draw the conditions of a run.
 
     Args:
@@ -81,10 +84,11 @@ def draw_conditions(choices: Choices, aims: tuple[str, ...], fixed: dict[str, An
         aims: the names of all aims.
         fixed: fields that are not drawn, and parts of links and disks (see below).
         node_count: 0: drawn.
+        design: the protocol.
     """
     dice = choices.stream("conditions")
     # Drawn even if it is given: shrinking fixes it, and all later draws must stay the same.
-    drawn_count = 5 if dice.chance(0.3) else 3
+    drawn_count = Design.parse(design).machine.NODE_COUNTS[dice.chance(0.3)]
     nodes = node_count or fixed.get("node_count", drawn_count)
     weights: dict[str, Any] = {name: dice.below(6) if dice.chance(0.7) else 0 for name in MISFORTUNES}
     drawn_exercises = tuple(name for name in NAMES if dice.chance(0.2))
@@ -94,7 +98,7 @@ def draw_conditions(choices: Choices, aims: tuple[str, ...], fixed: dict[str, An
     if not any(weights.values()):
         weights["partition"] = 1
     gap = Duration(dice.between(50, 800) * MILLISECOND)
-    damaged_max = int(dice.chance(0.1))
+    damaged_max = int(dice.chance(0.1) and Design.parse(design).promises(range(1, nodes + 1)).crash_count > 0)
     mix = Mix(
         **weights,
         rot=3 * damaged_max,
@@ -116,7 +120,7 @@ def draw_conditions(choices: Choices, aims: tuple[str, ...], fixed: dict[str, An
         "operations_per_second": dice.between(60, 160),
         "checkpoint_entry_count": dice.between(15, 80),
         "trailing_entry_count": 0 if dice.chance(0.25) else dice.between(1, 30),
-        "lease_reads": dice.chance(0.25),
+        "lease_reads": dice.chance(0.25) and design == "raft",
         "has_chores": dice.chance(0.5),
         "has_operator": dice.chance(0.5),
         "pre_vote": not dice.chance(0.2),

@@ -1,4 +1,4 @@
-"""One run at core level: only Raft machines, with the same conditions and aims, so that many seeds can be run.
+"""One run at core level: only a protocol's machines, with the same conditions and aims, so that many seeds can run.
 
 After every step the invariants are checked over all running machines. Clients use a small state machine of registers
 and counters through commits and read barriers, and their histories are checked.
@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from random import Random
+from typing import cast
 
 from quorate.kernel import (
     MILLISECOND,
@@ -29,7 +30,7 @@ from quorate.kernel.errors import TimedOut, Unreachable
 from quorate.lab.campaigns.aims import AIM_NAMES, Aimer
 from quorate.lab.campaigns.conditions import Conditions, draw_conditions
 from quorate.lab.campaigns.derived import check_derived, check_marker
-from quorate.lab.campaigns.invariants import step_line
+from quorate.lab.campaigns.invariants import moments_of, step_line
 from quorate.lab.campaigns.options import Failed, Kind, Outcome, SimOptions
 from quorate.lab.campaigns.outcome import conclude, require_linearizable
 from quorate.lab.campaigns.server_run import KEY_COUNT, OPERATIONS_PER_KEY_MAX
@@ -38,21 +39,21 @@ from quorate.lab.load import Call, Intent, Recorder, Workload
 from quorate.protocols.ordering import (
     CONFIGURATION,
     Configuration,
+    Design,
     EntriesLost,
     InstallSnapshot,
     InvariantBroken,
     Reconfigure,
+    Replicator,
     RoleChanged,
+    Settings,
+    SnapshotMarker,
     TransferLeadership,
 )
 from quorate.protocols.raft import (
-    MESSAGES,
     Append,
     ClusterHistory,
-    HardState,
-    Leader,
     Raft,
-    RaftConfig,
     TimeoutNow,
     check_cluster,
 )
@@ -77,6 +78,8 @@ class CoreRun:
         self.world = world
         self.conditions = conditions
         self.recorder = Recorder(lambda: world.now)
+        self.design = Design.parse(options.design)
+        self._check = self.design.machine.checker()
         self.history = ClusterHistory()
         self.workload = Workload(
             world.choices.random("workload"), key_count=KEY_COUNT, operation_count_max=OPERATIONS_PER_KEY_MAX
@@ -87,7 +90,12 @@ class CoreRun:
         numbers = range(1, conditions.node_count + 1)
         self.founders = Configuration(tuple(NodeId(node) for node in numbers))
         self.cluster = OrderedCluster(
-            world, self._make, self.founders, codec=MESSAGES, config=_GROUP, on_output=self._on_output
+            world,
+            self._make,
+            self.founders,
+            codec=self.design.machine.MESSAGES,
+            config=_GROUP,
+            on_output=self._on_output,
         )
         self.nodes = list(self.cluster.nodes)
         self.hosts = self.cluster.core.hosts
@@ -115,24 +123,21 @@ class CoreRun:
         # Index of an open call → its client's process, and what the client does next.
         self._then: dict[int, tuple[dict[str, int], Callable[[Call], None]]] = {}
 
-    def _make(self, node: NodeId, records: list[Record], rng: Random) -> Raft:
+    def _make(self, node: NodeId, records: list[Record], rng: Random) -> Replicator:
         conditions = self.conditions
-        return Raft(
-            RaftConfig(
-                node=node,
-                configuration=self.founders,
-                election_timeout=300 * MILLISECOND,  # type: ignore[arg-type]
-                heartbeat_interval=60 * MILLISECOND,  # type: ignore[arg-type]
-                trailing_entry_count=conditions.trailing_entry_count,
-                lease_reads=conditions.lease_reads,
-                pre_vote=conditions.pre_vote,
-                check_quorum=conditions.check_quorum,
-                append_bytes_max=conditions.append_bytes_max,
-                inflight_count_max=conditions.inflight_count_max,
-            ),
-            records,
-            rng,
+        settings = Settings(
+            node=node,
+            configuration=self.founders,
+            election_timeout=milliseconds(300),
+            heartbeat_interval=milliseconds(60),
+            trailing_entry_count=conditions.trailing_entry_count,
+            message_bytes_max=conditions.append_bytes_max,
+            inflight_count_max=conditions.inflight_count_max,
         )
+        if self.design.name != "raft":
+            return self.design.make(settings, records, rng)
+        switches = {name: getattr(conditions, name) for name in ("lease_reads", "pre_vote", "check_quorum")}
+        return Raft.create(settings, records, rng, **switches)
 
     # -- watching -----------------------------------------------------------------------------------------------------
 
@@ -141,28 +146,35 @@ class CoreRun:
             self.broken = Failed(kind, sentence)
         raise self.broken
 
-    def _after_step(self, host: CoreHost[Raft], _event: Event) -> None:
-        machine, log = host.machine, host.machine.log
+    def _after_step(self, host: CoreHost[Replicator], _event: Event) -> None:
+        try:
+            if self.design.name == "raft":
+                self._check_raft(cast("Raft", host.machine))
+            else:
+                self._check(self.cluster.machines)
+        except Failed as cause:
+            self._break(cause.kind, cause.sentence)
+        except InvariantBroken as cause:
+            self._break("invariant", str(cause))
+
+    def _check_raft(self, machine: Raft) -> None:
+        """Check Raft's invariants and its derived state, if the step can have changed them."""
+        log = machine.log
         now = (machine.role_name, machine.term, machine.commit_index, log.last_index, log.last_term, log.snapshot.index)
-        was = self._was.get(host.node)
+        was = self._was.get(machine.node)
         if was != now:
-            self._was[host.node] = now
-            try:
-                check_cluster(self.cluster.machines, self.history)
-                check_derived(machine)
-                if was is None or was[-1] != now[-1]:
-                    check_marker(machine, self.history.committed)
-            except Failed as cause:
-                self._break(cause.kind, cause.sentence)
-            except InvariantBroken as cause:
-                self._break("invariant", str(cause))
+            self._was[machine.node] = now
+            check_cluster(cast("list[Raft]", self.cluster.machines), self.history)
+            check_derived(machine)
+            if was is None or was[-1] != now[-1]:
+                check_marker(machine, self.history.committed)
 
     def _applied(self, index: LogIndex, replies: list[Reply]) -> None:
         known = self.replies.setdefault(index, replies)
         if known != replies:
             self._break("divergence", f"entry {index} was answered with {replies!r}, on another node with {known!r}")
 
-    def _on_output(self, host: CoreHost[Raft], output: Output) -> None:
+    def _on_output(self, host: CoreHost[Replicator], output: Output) -> None:
         match output:
             case RoleChanged(role) if role == "leader":
                 self.aimer.happened("led", host.node)
@@ -173,22 +185,18 @@ class CoreRun:
             case _:
                 pass
 
-    def _on_step(self, host: CoreHost[Raft], event: Event, effects: list[Effect]) -> None:
+    def _on_step(self, host: CoreHost[Replicator], event: Event, effects: list[Effect]) -> None:
         """Report the records that a node writes, and the step if the run is traced."""
         machine, happened, node = host.machine, self.aimer.happened, host.node
         for effect in effects:
             if type(effect) is Persist:
-                is_leader = isinstance(machine.role, Leader)
+                is_leader = machine.role_name == "leader"
                 for record in effect.records:
-                    if isinstance(record, Append):
-                        if is_leader and record.entries[-1].kind == CONFIGURATION:
-                            happened("changed members", node)
-                        happened("proposed" if is_leader else "took entries", node)
-                    elif isinstance(record, HardState):
-                        if record.voted_for is not None:
-                            happened("voted", node)
-                        if machine.voted_for not in {None, node}:
-                            happened("granted", node)
+                    if isinstance(record, Append) and is_leader and record.entries[-1].kind == CONFIGURATION:
+                        happened("changed members", node)
+                    if not isinstance(record, SnapshotMarker):  # `_checkpoints` reports those
+                        for moment in moments_of(machine, record):
+                            happened(moment, node)
             elif type(effect) is Send and type(effect.message) is TimeoutNow:
                 happened("handed over", node)
         if self._is_traced:
@@ -311,12 +319,13 @@ class CoreRun:
                 raise Failed("too costly", f"node {node} made {steps} steps in an idle second")
 
     def _choose_kept(self) -> list[NodeId]:
-        """Return the nodes to keep: a majority of the voters, and of both configurations during a change of members."""
+        """Return the nodes to keep: as few as the design claims to need, or all during a change of members."""
         dice = self.world.choices.stream("quorum")
         # Stopped nodes count too: their logs contain the configuration of their last run.
         configurations = {host.machine.configuration for host in self.hosts.values()}
         if configurations == {self.founders}:
-            return [NodeId(node) for node in choose_quorum(self.nodes, dice)]
+            needed_count = len(self.nodes) - self.design.promises(self.nodes).crash_count
+            return [NodeId(node) for node in choose_quorum(self.nodes, dice, needed_count)]
         # Members are being exchanged, or some node has not received the last change: keep all nodes.
         return self.nodes
 
@@ -353,7 +362,7 @@ def run_core(options: SimOptions, fixed: dict[str, object] | None = None, *, tra
     began = time.process_time()
     marks.reset()
     world = World(options.seed, trace=trace)
-    conditions = draw_conditions(world.choices, AIM_NAMES, dict(fixed or {}), options.node_count)
+    conditions = draw_conditions(world.choices, AIM_NAMES, dict(fixed or {}), options.node_count, options.design)
     world.links.policy, world.disk_policy = conditions.link, conditions.disk
     with world:
         run = CoreRun(options, world, conditions, is_traced=trace)

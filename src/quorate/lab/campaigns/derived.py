@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from quorate.kernel import LogIndex
 from quorate.lab.campaigns.options import Failed
-from quorate.protocols.ordering import CONFIGURATION, CONFIGURATIONS, Entry
+from quorate.protocols.ordering import CONFIGURATION, CONFIGURATIONS, Entry, Replicator
 from quorate.protocols.quorums import JointQuorum
 from quorate.protocols.raft import Leader, Raft
 
@@ -27,11 +27,13 @@ def check_marker(machine: Raft, committed: Mapping[LogIndex, Entry]) -> None:
             return
 
 
-def check_derived(machine: Raft) -> None:
+def check_derived(machine: Replicator) -> None:
     """Compare term, quorum, a leader's peers and its count of uncommitted bytes with the log; raise Failed.
 
     Complexity: O(entries kept).
     """
+    if not isinstance(machine, Raft):
+        return
     log = machine.log
     newest = next((entry for entry in reversed(log.entries) if entry.kind == CONFIGURATION), None)
     configuration = log.snapshot.configuration

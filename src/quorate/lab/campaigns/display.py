@@ -12,7 +12,7 @@ from rich.text import Text
 from quorate.kernel import SECOND
 from quorate.lab.campaigns.campaign import CampaignOptions, CampaignResult, Shard
 from quorate.lab.campaigns.failures import Failures, grouped
-from quorate.lab.campaigns.marks import MARKS
+from quorate.lab.campaigns.marks import marks_of
 from quorate.lab.campaigns.options import LEVELS, Outcome
 from quorate.lab.campaigns.shrink import schedule_lines, shrink_run
 
@@ -160,11 +160,11 @@ def smaller_lines(outcome: Outcome, smaller: Outcome) -> list[str]:
 def _marks_table(result: CampaignResult) -> Table:
     levels = [level for level in LEVELS if level in result.run_counts]
     table = Table("sometimes", *levels, box=None, pad_edge=False)
-    for mark in dict.fromkeys(mark for level in levels for mark in MARKS[level]):
+    for mark in dict.fromkeys(mark for level in levels for mark in marks_of(level, result.design)):
         cells = []
         for level in levels:
             count = result.marks[level].get(mark, 0)
-            wanted = mark in MARKS[level]
+            wanted = mark in marks_of(level, result.design)
             cells.append(f"{count:,}" if count else ("[red]never[/]" if wanted else "-"))
         table.add_row(mark, *cells)
     return table

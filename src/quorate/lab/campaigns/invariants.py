@@ -1,6 +1,6 @@
 """Checks every node of a simulated cluster during the run: invariants across nodes, and equal state machines.
 
-Two properties are checked at every step that could break them. First, the five safety properties of Raft, over all
+Two properties are checked at every step that could break them. First, the protocol's safety properties, over all
 machines. Second, an entry has the same effect wherever and whenever it is applied, on each replica, after a restart or
 after a snapshot: the same replies, revision, time and number of keys.
 """
@@ -13,8 +13,16 @@ from typing import Any
 from quorate.kernel import Event, GroupId, Instant, LogIndex, NodeId, Output, Record
 from quorate.lab.campaigns.derived import check_derived
 from quorate.lab.campaigns.options import Failed
-from quorate.protocols.ordering import Committed, InvariantBroken, RoleChanged, SnapshotMarker
-from quorate.protocols.raft import Append, ClusterHistory, HardState, Leader, Raft, check_cluster
+from quorate.protocols.ordering import (
+    Committed,
+    DeliveredOrder,
+    Entry,
+    InvariantBroken,
+    Replicator,
+    RoleChanged,
+    SnapshotMarker,
+)
+from quorate.protocols.raft import HardState
 from quorate.replication import Sink
 from quorate.server import Replica
 from quorate.storage import Base
@@ -35,7 +43,7 @@ class Watcher:
 
     def __init__(
         self,
-        machines: Callable[[GroupId], Sequence[Raft]],
+        machines: Callable[[GroupId], Sequence[Replicator]],
         moment: Callable[[str, NodeId], None],
         trace: Callable[[NodeId, str], None] | None = None,
     ) -> None:
@@ -44,14 +52,18 @@ class Watcher:
         # The first failed check. A program may catch the exception, but the run still fails.
         self.broken: Failed | None = None
         self._machines = machines
-        self._histories: dict[GroupId, ClusterHistory] = {}
+        self._checks: dict[GroupId, tuple[Callable[[Sequence[Any]], None], DeliveredOrder]] = {}
         self._effects: dict[tuple[GroupId, LogIndex], tuple[Effect, NodeId]] = {}
 
-    def check(self, group: GroupId) -> None:
-        """Check the invariants of a group over all nodes that run."""
-        history = self._histories.setdefault(group, ClusterHistory())
+    def check(self, group: GroupId, machine: Replicator, delivered: Sequence[Entry] = ()) -> None:
+        """Check the invariants of a group over all nodes that run, and the entries that one machine delivers."""
+        if group not in self._checks:
+            self._checks[group] = (machine.checker(), DeliveredOrder())
+        check, order = self._checks[group]
         try:
-            check_cluster(self._machines(group), history)
+            check(self._machines(group))
+            for entry in delivered:
+                order.delivered(machine.node, entry, after=LogIndex(entry.index - 1))
         except InvariantBroken as cause:
             self._break(Failed("invariant", str(cause)))
 
@@ -118,7 +130,7 @@ class Watcher:
                 state.apply = apply  # type: ignore[method-assign]
                 return state
 
-            def make_machine(self) -> Raft:
+            def make_machine(self) -> Replicator:
                 machine = super().make_machine()
                 check_derived(machine)
                 if watcher.trace is not None:
@@ -127,28 +139,20 @@ class Watcher:
 
             def _on_persist(self, records: tuple[Record, ...], ordinal: int) -> None:
                 super()._on_persist(records, ordinal)
-                is_leader = isinstance(self.machine.role, Leader)
                 for record in records:
-                    match record:
-                        case HardState(_, voted_for) if voted_for is not None:
-                            watcher.moment("voted", self.context.env.node)
-                            if voted_for != self.context.env.node:
-                                watcher.moment("granted", self.context.env.node)
-                        case Append():
-                            watcher.moment("proposed" if is_leader else "took entries", self.context.env.node)
-                        case SnapshotMarker():
-                            watcher.moment("marked", self.context.env.node)
+                    for moment in moments_of(self.machine, record):
+                        watcher.moment(moment, self.context.env.node)
 
             def _on_output(self, output: Output) -> None:
                 super()._on_output(output)
                 match output:
                     case RoleChanged(role):
-                        watcher.check(self.group.group)
+                        watcher.check(self.group.group, self.machine)
                         check_derived(self.machine)
                         if role == "leader":
                             watcher.moment("led", self.context.env.node)
-                    case Committed():
-                        watcher.check(self.group.group)
+                    case Committed(entries):
+                        watcher.check(self.group.group, self.machine, entries)
 
             async def checkpoint(self) -> LogIndex:
                 watcher.moment("checkpoint", self.context.env.node)
@@ -161,12 +165,23 @@ class Watcher:
         return Watched
 
 
+def moments_of(machine: Replicator, record: Record) -> tuple[str, ...]:
+    """Return the moments for aimed faults at which a machine is when it writes a record."""
+    if isinstance(record, SnapshotMarker):
+        return ("marked",)
+    if isinstance(record, HardState):
+        return {None: (), machine.node: ("voted",)}.get(record.voted_for, ("voted", "granted"))
+    if isinstance(record, machine.VOTES):
+        return ("voted", "granted")
+    return ("proposed" if machine.role_name == "leader" else "took entries",)
+
+
 def _limit_sessions(state: KeyValueStore, count_max: int) -> None:
     state.limits = dataclasses.replace(state.limits, session_count_max=count_max)
     state.reload()
 
 
-def traced(machine: Raft, tell: Callable[[NodeId, str], None]) -> Callable[..., list[Any]]:
+def traced(machine: Replicator, tell: Callable[[NodeId, str], None]) -> Callable[..., list[Any]]:
     """Return a machine's step, wrapped to report role, term, event and effects."""
     inner = machine.step
 
@@ -178,6 +193,6 @@ def traced(machine: Raft, tell: Callable[[NodeId, str], None]) -> Callable[..., 
     return step
 
 
-def step_line(machine: Raft, event: Event, effects: Sequence[Any]) -> str:
+def step_line(machine: Replicator, event: Event, effects: Sequence[Any]) -> str:
     """Return one step as columns: role, term, event, effects."""
-    return f"{machine.role_name:<13} {machine.term:>4}  {event!r}  →  {'  '.join(map(repr, effects)) or 'nothing'}"
+    return f"{machine.role_name:<13} {machine.epoch:>4}  {event!r}  →  {'  '.join(map(repr, effects)) or 'nothing'}"

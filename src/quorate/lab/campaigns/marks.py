@@ -85,5 +85,13 @@ MARKS: Final[dict[Level, tuple[str, ...]]] = {
 }
 """Level → the marks that its campaigns must reach."""
 
+DESIGN_MARKS: Final[dict[str, tuple[str, ...]]] = {}
+"""Name of a design other than Raft → the marks that its campaigns must reach."""
+
 ENOUGH_SEEDS: Final = 300
 """A campaign with at least this many seeds of a level must reach all its marks; a smaller one only reports them."""
+
+
+def marks_of(level: Level, design: str) -> tuple[str, ...]:
+    """Return the marks that the campaigns of a design must reach at a level."""
+    return MARKS[level] if design == "raft" else DESIGN_MARKS.get(design.partition(":")[0], ())

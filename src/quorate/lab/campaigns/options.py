@@ -1,5 +1,6 @@
 """The inputs of one simulated run, and its result."""
 
+import shlex
 from typing import Literal
 
 import msgspec
@@ -49,6 +50,7 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
         seed: the source of every choice.
         level: loop runs the whole shipped server on its own event loop, core runs only Raft's machines, leaderless only
             those of a leaderless keyspace, ranges the whole server with transactions over ranges.
+        design: the protocol at loop and core level, such as `multipaxos:write=2`.
         node_count: 0: drawn.
         span: time under faults, before the second phase; 0: the default of the level.
         bug: a planted bug of the museum, by name.
@@ -57,6 +59,7 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     seed: int
     level: Level = "loop"
+    design: str = "raft"
     node_count: int = 0
     span: Duration = Duration(0)
     bug: str | None = None
@@ -71,6 +74,8 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
     def command(self) -> str:
         """The shell command that replays this run."""
         parts = [f"quorate sim --seed {self.seed} --level {self.level}"]
+        if self.design != "raft":
+            parts.append(f"--design {shlex.quote(self.design)}")
         if self.node_count:
             parts.append(f"--nodes {self.node_count}")
         if self.span:

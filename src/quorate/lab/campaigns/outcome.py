@@ -9,6 +9,7 @@ from quorate.check import History, check
 from quorate.kernel import SECOND, marks
 from quorate.kernel.errors import QuorateError
 from quorate.lab.campaigns.options import Failed, Kind, Outcome, SimOptions
+from quorate.protocols.ordering import InvariantBroken
 from quorate.sim import FaultSchedule, Nemesis, ProgramFailed, SimulationError, World
 from quorate.store import DEFECT
 
@@ -77,6 +78,8 @@ def explain(cause: BaseException, broken: Failed | None, *, now_ns: int = 0) -> 
     inner = cause.__cause__ if isinstance(cause, ProgramFailed) else cause
     if isinstance(inner, Failed):
         return inner.kind, inner.sentence
+    if isinstance(inner, InvariantBroken):
+        return "invariant", str(inner)
     node = _node_of(cause)
     if inner is None or node == 0:
         return "exception", f"{type(cause).__name__}: {cause}"

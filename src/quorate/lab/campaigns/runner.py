@@ -42,6 +42,7 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True):
     node_count: int
     span: Duration
     bug: str | None
+    design: str = "raft"
 
 
 def run_seeds(conditions: Conditions, first_seed: int, seed_count: int) -> Shard:
@@ -52,6 +53,7 @@ def run_seeds(conditions: Conditions, first_seed: int, seed_count: int) -> Shard
             options = SimOptions(
                 seed=seed,
                 level=level,
+                design=conditions.design,
                 node_count=conditions.node_count,
                 span=conditions.span,
                 bug=conditions.bug,
@@ -95,7 +97,7 @@ class _Driving:
         self.options = options
         self.results = results
         self.on_shard = on_shard
-        self.result = CampaignResult()
+        self.result = CampaignResult(design=options.design)
         self.seeds_per_job = options.seeds_per_job or _seeds_per_job(options)
         if results is not None:
             self.seeds_per_job = results.head.seeds_per_job
@@ -132,7 +134,11 @@ class _Driving:
         """Yield the jobs. All campaigns split the seeds equally, so a longer one reuses a shorter one's results."""
         options, step = self.options, self.seeds_per_job
         conditions = Conditions(
-            levels=options.levels, node_count=options.node_count, span=options.span, bug=options.bug
+            levels=options.levels,
+            design=options.design,
+            node_count=options.node_count,
+            span=options.span,
+            bug=options.bug,
         )
         seed, end = options.first_seed, options.first_seed + options.seed_count
         while seed < end:

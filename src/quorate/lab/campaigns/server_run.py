@@ -25,7 +25,7 @@ from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
 from quorate.lab.campaigns.outcome import conclude, require_linearizable
 from quorate.lab.load import Bucket, Intent, Recorder, Worker, Workload, final_reads
 from quorate.lab.systems import Client
-from quorate.protocols.raft import Raft
+from quorate.protocols.ordering import Replicator
 from quorate.server import Keyspace, Storage
 from quorate.sim import (
     FaultSchedule,
@@ -76,6 +76,7 @@ class LoopRun:
             ),
             group_count=conditions.group_count,
             lease_reads=conditions.lease_reads,
+            design=options.design,
             keyspaces=self._keyspaces(),
         )
         hosts = {host.number: host for host in self.cluster.hosts}
@@ -100,7 +101,7 @@ class LoopRun:
     def _keyspaces(self) -> dict[str, Keyspace]:
         return {}
 
-    def _machines(self, group: GroupId) -> Sequence[Raft]:
+    def _machines(self, group: GroupId) -> Sequence[Replicator]:
         return [server.node.replicas[group].machine for server in self.cluster.live().values()]
 
     def _tell(self, node: NodeId, text: str) -> None:
@@ -203,7 +204,9 @@ class LoopRun:
         self.kept = kept
 
     def _survivors(self, sound: list[int]) -> Sequence[int]:
-        return choose_quorum(sound, self.world.choices.stream("quorum"))
+        nodes = sorted(self.nemesis.targets)
+        needed_count = len(nodes) - self.cluster.design.promises(nodes).crash_count
+        return choose_quorum(sound, self.world.choices.stream("quorum"), needed_count)
 
     async def _prove_progress(self) -> None:
         recorder = self.recorder
@@ -282,7 +285,7 @@ def run_loop(
     began = time.process_time()
     marks.reset()
     world = World(options.seed, tcp=TCPPolicy(retransmit_max=SECOND), trace=trace, buggify=True)
-    conditions = draw_conditions(world.choices, AIM_NAMES, dict(fixed or {}), options.node_count)
+    conditions = draw_conditions(world.choices, AIM_NAMES, dict(fixed or {}), options.node_count, options.design)
     world.links.policy, world.disk_policy = conditions.link, conditions.disk
     with _silence(), _yields_take_time(world.choices.stream("yields")), world:
         run = kind(options, world, conditions, is_traced=trace)

@@ -42,7 +42,7 @@ def hunt(bug: Bug, *, first_seed: int = 1, seed_count_max: int = 500) -> Hunt:
     began = time.process_time()
     kind, caught = "", None
     for count in range(1, seed_count_max + 1):
-        outcome = run_one(SimOptions(seed=first_seed + count - 1, level=bug.level, bug=bug.name))
+        outcome = run_one(SimOptions(seed=first_seed + count - 1, level=bug.level, design=bug.design, bug=bug.name))
         if outcome.kind in bug.caught_by:
             kind, caught = outcome.kind, outcome
             break

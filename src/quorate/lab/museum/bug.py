@@ -47,6 +47,8 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
     caught_by: tuple[str, ...]
     # The level of `lab.campaigns` at which it is run.
     level: Literal["loop", "core", "leaderless", "ranges"]
+    # The protocol with which it is run.
+    design: str = "raft"
     # Production class or function → its replacement.
     plants: tuple[tuple[Any, Any], ...]
     # Conditions that are fixed; all others are drawn from the seed.

@@ -39,7 +39,7 @@ from quorate.protocols.ordering.entries import (
     Index,
     SnapshotMarker,
 )
-from quorate.protocols.ordering.order import DeliveredOrder, InvariantBroken
+from quorate.protocols.ordering.order import DeliveredOrder, InvariantBroken, in_primary_order
 from quorate.protocols.ordering.outputs import (
     Committed,
     EntriesLost,
@@ -64,4 +64,5 @@ __all__ = [
     "ReadFailed", "ReadReady", "Reconfigure", "Reconfigured", "Refused", "Replicator", "RoleChanged", "SendSnapshot",
     "Settings", "SnapshotMarker", "SnapshotReceived", "SnapshotRefused", "SnapshotSent", "TransferLeadership",
     "Transferred", "first_entries",
+    "in_primary_order",
 ]  # fmt: skip

@@ -74,6 +74,10 @@ class BasicReplicator(Replicator):
         """The index before the first entry in `committed`; a peer that is further behind needs a snapshot."""
         return LogIndex(self.commit_index - len(self.committed))
 
+    def held_entries(self) -> Sequence[Entry]:
+        """Return the committed entries in memory."""
+        return self.committed
+
     def _on_event(self, event: Event) -> None:
         match event:
             case Received(sender, message):

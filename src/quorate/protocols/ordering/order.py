@@ -1,7 +1,18 @@
-"""Checks the order of delivered entries over all nodes of a group and all their lives."""
+"""The order of delivered entries: a filter that establishes it, and a check over all nodes and all their lives."""
 
 from quorate.kernel import LogIndex, NodeId
-from quorate.protocols.ordering.entries import Entry
+from quorate.protocols.ordering.entries import COMMAND, EMPTY, Entry
+
+
+def in_primary_order(entry: Entry, previous_epoch: int) -> Entry:
+    """Return what to deliver for an entry of a log whose slots are decided independently, so that rule 3 holds.
+
+    A leader has an even epoch, and proposes an EMPTY entry followed by its commands, in consecutive slots. A command
+    is delivered only while that run is unbroken. Anything else is replaced by an EMPTY entry with an odd epoch, which
+    ends the run. The epoch of the previous delivered entry is the only state, and every checkpoint contains it.
+    """
+    is_in_order = entry.epoch == previous_epoch if entry.kind == COMMAND else entry.epoch > previous_epoch
+    return entry if is_in_order else Entry(entry.index, previous_epoch | 1, EMPTY, b"")
 
 
 class InvariantBroken(AssertionError):

@@ -6,7 +6,7 @@ from random import Random
 from typing import Any, ClassVar, Self
 
 from quorate.kernel import Codec, LogIndex, Machine, NodeId, Record
-from quorate.protocols.ordering.entries import Configuration, SnapshotMarker
+from quorate.protocols.ordering.entries import Configuration, Entry, SnapshotMarker
 from quorate.protocols.ordering.settings import Options, Promises, Settings
 
 
@@ -71,3 +71,11 @@ class Replicator(Machine):
     @abstractmethod
     def recovery_records(self) -> tuple[Record, ...]:
         """Return records that, replayed alone, reproduce what this node has persisted or asked to persist."""
+
+    def held_entries(self) -> Sequence[Entry]:
+        """Return entries after the checkpoint, committed or not, to find replaced directories right after a restart."""
+        return ()
+
+    def match_index_of(self, _peer: NodeId, /) -> LogIndex:
+        """Return the highest index that a peer is known to have, for the status; 0 if it is not known."""
+        return LogIndex(0)

@@ -20,7 +20,8 @@ Deviations  1. AppendEntries is also the heartbeat, probe, read round and commit
 Limits      Tested to 5 voters; see RaftConfig for every bound.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, ClassVar, assert_never
 
 from quorate.kernel import (
@@ -51,6 +52,7 @@ from quorate.protocols.ordering import (
 )
 from quorate.protocols.raft.elections import Elections
 from quorate.protocols.raft.follower import Following
+from quorate.protocols.raft.invariants import ClusterHistory, check_cluster
 from quorate.protocols.raft.membership import Membership
 from quorate.protocols.raft.messages import (
     MESSAGES,
@@ -109,6 +111,11 @@ class Raft(Elections, Membership, Reads, Following):
     }
     # Pre-votes carry a term that has not begun, so the handlers of votes check terms themselves.
     _CHECKED_BY_HANDLER: ClassVar[frozenset[type[Message]]] = frozenset({RequestVote, VoteResult})
+
+    @classmethod
+    def checker(cls) -> Callable[[Sequence[Any]], None]:
+        """Return a check of the five safety properties."""
+        return partial(check_cluster, history=ClusterHistory())
 
     def _on_event(self, event: Event) -> None:
         match event:

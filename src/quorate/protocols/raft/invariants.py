@@ -9,15 +9,15 @@ import msgspec
 
 from quorate.kernel import LogIndex, NodeId
 from quorate.protocols.ordering import Entry, InvariantBroken
-from quorate.protocols.raft.core import Raft
 from quorate.protocols.raft.roles import Leader
+from quorate.protocols.raft.state import RaftState
 
 
 class Seen(msgspec.Struct):
     """How far the log of one node has been checked."""
 
     # Compared by identity: a restarted node has a new machine, whose commit index may be lower.
-    machine: Raft
+    machine: RaftState
     last_index: LogIndex
     last_term: int
     commit_index: LogIndex
@@ -36,7 +36,7 @@ class ClusterHistory(msgspec.Struct):
     seen: dict[NodeId, Seen] = msgspec.field(default_factory=dict)
 
 
-def check_cluster(machines: Sequence[Raft], history: ClusterHistory) -> None:
+def check_cluster(machines: Sequence[RaftState], history: ClusterHistory) -> None:
     """Check the five safety properties over the running nodes, and update the history.
 
     Args:
@@ -62,13 +62,13 @@ def check_cluster(machines: Sequence[Raft], history: ClusterHistory) -> None:
             _check_leader_completeness(machine, history)
 
 
-def _check_election_safety(machine: Raft, history: ClusterHistory) -> None:
+def _check_election_safety(machine: RaftState, history: ClusterHistory) -> None:
     first = history.leaders.setdefault(machine.term, machine.node)
     if first != machine.node:
         raise InvariantBroken(f"election safety: {first} and {machine.node} both lead term {machine.term}")
 
 
-def _check_log_matching(machine: Raft, seen: Seen, history: ClusterHistory) -> None:
+def _check_log_matching(machine: RaftState, seen: Seen, history: ClusterHistory) -> None:
     log = machine.log
     first = LogIndex(log.base_index + 1)
     if first <= seen.last_index and log.has(seen.last_index, seen.last_term):
@@ -88,7 +88,7 @@ def _check_log_matching(machine: Raft, seen: Seen, history: ClusterHistory) -> N
     seen.last_index, seen.last_term = log.last_index, log.last_term
 
 
-def _check_committed(machine: Raft, seen: Seen, history: ClusterHistory) -> None:
+def _check_committed(machine: RaftState, seen: Seen, history: ClusterHistory) -> None:
     """Check state machine safety, and that a committed prefix never changes or shrinks."""
     log = machine.log
     if machine.commit_index < seen.commit_index:
@@ -114,7 +114,7 @@ def _check_committed(machine: Raft, seen: Seen, history: ClusterHistory) -> None
     history.last_committed = max(history.last_committed, machine.commit_index)
 
 
-def _check_leader_completeness(machine: Raft, history: ClusterHistory) -> None:
+def _check_leader_completeness(machine: RaftState, history: ClusterHistory) -> None:
     """Check that a leader has all committed entries; by log matching, checking the last one is enough."""
     last = history.committed.get(history.last_committed)
     if last is None or machine.term < last.epoch or last.index <= machine.log.base_index:

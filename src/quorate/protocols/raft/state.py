@@ -175,6 +175,15 @@ class RaftState(Replicator):
             return head
         return (*head, Append(tuple(self.log.entries)))
 
+    def held_entries(self) -> Sequence[Entry]:
+        """Return the entries in the log."""
+        return self.log.entries
+
+    def match_index_of(self, peer: NodeId) -> LogIndex:
+        """Return the highest index that a peer is known to have; 0 if this node is not the leader."""
+        progress = self.role.progress.get(peer) if isinstance(self.role, Leader) else None
+        return progress.match_index if progress is not None else LogIndex(0)
+
     # Disk.
 
     def _replay(self, record: Record) -> None:

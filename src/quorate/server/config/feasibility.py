@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from quorate.kernel import NodeId
 from quorate.protocols.leaderless import LEVELS, REPLICA_COUNT_MAX
+from quorate.protocols.ordering import DESIGNS
 from quorate.protocols.transactions import KEY_BYTES_MAX
 from quorate.server.config.keyspaces import (
     DATABASE_COUNT,
@@ -64,6 +65,8 @@ def refusals(keyspace: Keyspace, *, nodes: tuple[NodeId, ...], sites: Mapping[No
             found = _ranges(keyspace, nodes) if keyspace.kind == "ranges" else _raft(keyspace, nodes)
         case "leaderless":
             found = _leaderless(keyspace, nodes, dict(sites))
+        case other if other in DESIGNS:
+            return [Refusal("replication.by", f"{other} is chosen for a whole cluster: move the line to the top level")]
         case other:
             return [Refusal("replication.by", f"{other!r} is not known; known are raft, leaderless")]
     return [*_unknown_words(keyspace), *found, *_only_for_ranges(keyspace)]

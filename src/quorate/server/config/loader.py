@@ -107,6 +107,7 @@ def check(config: Config, *, name: str = "configuration") -> None:
         raise ConfigError(f"{name}: timing: heartbeat_interval_ms must be at most a third of election_timeout_ms")
     if not 1 <= config.group_count <= 1024:
         raise ConfigError(f"{name}: group_count: must be from 1 to 1024")
+    _check_design(config, name)
     check_keyspaces(config, name=name)
     files = (config.tls.certificate, config.tls.key, config.tls.authority)
     if any(files) and not all(files):
@@ -118,6 +119,16 @@ def check(config: Config, *, name: str = "configuration") -> None:
                 raise ConfigError(f"{name}: {key}: must be from {least} to {most}, got {value}")
     if config.tls.redis and not config.tls.certificate:
         raise ConfigError(f"{name}: tls.redis: certificate, key and authority are needed")
+
+
+def _check_design(config: Config, name: str) -> None:
+    try:
+        config.design.promises(config.node_ids)
+    except ConfigError as cause:
+        raise ConfigError(f"{name}: replication: {cause}") from cause
+    for key in ("join", "lease_reads"):
+        if getattr(config, key) and config.design.name != "raft":
+            raise ConfigError(f"{name}: {key}: only raft supports it, but replication.by is {config.design.name!r}")
 
 
 def check_keyspaces(config: Config, *, name: str = "configuration") -> None:

@@ -5,6 +5,7 @@ import msgspec
 from quorate.env import Address
 from quorate.kernel import Duration, NodeId, milliseconds
 from quorate.kernel.errors import ConfigError
+from quorate.protocols.ordering import Design
 from quorate.server.config.keyspaces import Keyspace, Site
 
 
@@ -103,6 +104,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     join: bool = False
     # Number of Raft groups over which the keys are spread, by hash slot; fixed when the cluster is created.
     group_count: int = 1
+    # The protocol of these groups and its options, such as { by = "multipaxos", write = 2 }; fixed when the cluster is
+    # created. Default: Raft, the only one that can change members.
+    replication: dict[str, int | str] = {}
     # Password that clients must send with AUTH; "" for none.
     password: str = ""
     # Password of the user `admin`, the same on all nodes. Only this user may change members, leadership and settings
@@ -146,6 +150,17 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def founders(self) -> tuple[NodeId, ...]:
         """The first members of a new cluster; empty for a node that joins a running one."""
         return () if self.join else self.node_ids
+
+    @property
+    def design(self) -> Design:
+        """The protocol of the groups that all nodes share."""
+        options = dict(self.replication)
+        return Design(str(options.pop("by", "raft")), options)
+
+    @property
+    def design_label(self) -> str:
+        """What all nodes and their directories must agree on: the design, and its members if they are fixed."""
+        return "raft" if self.design.name == "raft" else f"{self.design} on nodes {list(self.node_ids)}"
 
     @property
     def sites(self) -> dict[NodeId, Site]:

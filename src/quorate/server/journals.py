@@ -1,0 +1,156 @@
+"""The records of one group in the node's log: how its machine is recovered from them, and when they are released."""
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from quorate.kernel import GroupId, LogIndex, Record, marks, milliseconds
+from quorate.kernel.errors import ForeignData
+from quorate.protocols.ordering import Configuration, Design, Replicator, Settings, SnapshotMarker
+from quorate.protocols.raft import RECORDS, Append, Raft
+from quorate.server.part import PartContext
+from quorate.server.raft_recovery import Mark, initial_records, require_complete
+
+_REWRITE_BYTES_MAX: Final = 4 << 20
+_HEADER: Final = b"\xc1"
+"""Begins a record that names a design. No other record begins with it, because MessagePack does not use this byte."""
+
+
+def written_by(logged: Sequence[tuple[int, bytes]]) -> tuple[str, list[bytes]]:
+    """Return the `Config.design_label` of a group's log, and the records after its last header."""
+    records = [data for _ordinal, data in logged]
+    for place in reversed(range(len(records))):
+        if records[place].startswith(_HEADER):
+            return records[place][1:].decode(), records[place + 1 :]
+    return "raft", records
+
+
+def replayable(
+    design: Design, group: GroupId, logged: Sequence[bytes], mark: Mark | None, applied_index: LogIndex
+) -> list[Record]:
+    """Return the records of a machine, with a marker if the checkpoint is ahead. Raise Corrupt for missing files."""
+    records = list(map(design.machine.RECORDS.decode, logged))
+    known = max((record.index for record in records if isinstance(record, SnapshotMarker)), default=0)
+    require_complete(group, mark, has_records=bool(records), marker_index=known, applied_index=applied_index)
+    if mark is not None and known < applied_index:
+        records.append(SnapshotMarker(applied_index, mark.term, mark.configuration))
+    return records
+
+
+class Journal:
+    """The journal of any protocol: each release writes a header and all that the machine needs, in one frame.
+
+    Raises:
+        ForeignData: the log was written with another protocol, other options or other members.
+    """
+
+    machine: Replicator
+
+    def __init__(self, context: PartContext, group: GroupId) -> None:
+        self._context = context
+        self._group = group
+        self._logged = context.wal.recovered(group)
+        found, wanted = written_by(self._logged)[0], context.config.design_label
+        if self._logged and found != wanted:
+            raise ForeignData(
+                f"the data directory was written by {found}, but the configuration has {wanted}. "
+                "Change the configuration back, or restore a backup into a new cluster"
+            )
+
+    def _settings(self) -> Settings:
+        config = self._context.config
+        return Settings(
+            node=self._context.env.node,
+            configuration=Configuration(config.founders),
+            election_timeout=milliseconds(config.timing.election_timeout_ms),
+            heartbeat_interval=milliseconds(config.timing.heartbeat_interval_ms),
+            trailing_entry_count=config.storage.trailing_entry_count,
+        )
+
+    def recover(self, mark: Mark | None, applied_index: LogIndex) -> Replicator:
+        """Return the machine, given the last checkpoint of the state."""
+        design = self._context.config.design
+        records = replayable(design, self._group, written_by(self._logged)[1], mark, applied_index)
+        if not self._logged:
+            self._rewrite(records)
+        elif records and isinstance(records[-1], SnapshotMarker):  # it may not be in the log yet
+            self._context.wal.append(self._group, [design.machine.RECORDS.encode(records[-1])])
+        self._logged = []
+        self.machine = design.make(self._settings(), records, self._context.env.rng)
+        return self.machine
+
+    def note(self, records: Sequence[Record], ordinal: int) -> None:
+        """Handle records that the machine has appended to the log."""
+
+    def release(self, *, is_whole: bool) -> None:
+        """Release the part of the log that a restart does not need."""
+        self._context.wal.release(self._group, self._rewrite(self.machine.recovery_records()))
+
+    def _rewrite(self, records: Sequence[Record]) -> int:
+        config = self._context.config
+        encoded = map(config.design.machine.RECORDS.encode, records)
+        return self._context.wal.append(self._group, [_HEADER + config.design_label.encode(), *encoded])
+
+
+class RaftJournal(Journal):
+    """Raft's journal has no header, and usually keeps entries where they are instead of writing them again."""
+
+    machine: Raft
+
+    def recover(self, mark: Mark | None, applied_index: LogIndex) -> Raft:
+        """Return the machine, given the last checkpoint of the state."""
+        context = self._context
+        logged = [(ordinal, RECORDS.decode(data)) for ordinal, data in self._logged]
+        self._logged = []
+        # First index and ordinal of every Append in the log, oldest first.
+        self._appends: deque[tuple[int, int]] = deque()
+        for ordinal, record in logged:
+            self.note((record,), ordinal)
+        records, missing = initial_records(self._group, [record for _ordinal, record in logged], mark, applied_index)
+        if missing:
+            context.wal.append(self._group, [RECORDS.encode(record) for record in missing])
+        self.machine = Raft.create(
+            self._settings(), records, context.env.rng, lease_reads=context.config.lease_reads, notify_commit=False
+        )
+        return self.machine
+
+    def note(self, records: Sequence[Record], ordinal: int) -> None:
+        """Remember where entries are in the log."""
+        for record in records:
+            if isinstance(record, Append):
+                self._appends.append((record.entries[0].index, ordinal))
+
+    def release(self, *, is_whole: bool) -> None:
+        """Release the part of the log that a restart does not need, after writing the hard state and marker again.
+
+        Args:
+            is_whole: Also write the remaining entries again if they are few, so that all older records can go. They are
+                in one frame, so after a crash either all or none of them are in the log.
+        """
+        records = self.machine.recovery_records()
+        held = [record for record in records if isinstance(record, Append)]
+        held_bytes = sum(len(entry.payload) for record in held for entry in record.entries)
+        is_whole = is_whole and held_bytes <= _REWRITE_BYTES_MAX
+        if not is_whole:
+            records = tuple(record for record in records if not isinstance(record, Append))
+        ordinal = self._context.wal.append(self._group, [msgspec.msgpack.encode(record) for record in records])
+        needed = ordinal
+        if is_whole:
+            marks.hit("replica: an idle group wrote its log again, so that old files can go")
+            self._appends = deque((record.entries[0].index, ordinal) for record in held)
+        else:
+            self._forget_appends()
+            if self._appends:
+                needed = min(needed, self._appends[0][1])
+        self._context.wal.release(self._group, needed)
+
+    def _forget_appends(self) -> None:
+        """Drop appends from the list whose entries are all before the machine's log."""
+        first_index = self.machine.log.base_index + 1
+        while self._appends and self._appends[0][0] < first_index:
+            oldest = self._appends.popleft()
+            if not self._appends or self._appends[0][0] > first_index:
+                self._appends.appendleft(oldest)
+                break
