@@ -28,7 +28,7 @@ _QUICK = [bug for bug in BUGS.values() if bug not in _SLOW]
 
 
 def _check(bug: Bug) -> None:
-    found = hunt(bug, first_seed=1, seed_count_max=bug.seeds_max)
+    found = hunt(bug, first_seed=bug.first_seed, seed_count_max=bug.seeds_max)
     assert found.caught is not None, f"{bug.name} was not caught in {found.seed_count} seeds: the campaign is too weak"
     assert found.caught.kind in bug.caught_by
     options = found.caught.options

@@ -1,6 +1,7 @@
 """`quorate explore NAME` visits exactly the states that are documented, and every machine of `protocols` has a scope."""
 
 import importlib
+import inspect
 import pkgutil
 
 import pytest
@@ -66,4 +67,6 @@ def test_every_machine_of_protocols_can_be_explored():
 
 def _is_part(kind):
     """A class with subclasses outside of `protocols` only is still a machine; one with a covered subclass is a part."""
-    return any(sub.__module__.startswith("quorate.protocols.") for sub in kind.__subclasses__())
+    return inspect.isabstract(kind) or any(
+        sub.__module__.startswith("quorate.protocols.") for sub in kind.__subclasses__()
+    )

@@ -14,13 +14,12 @@ from rich.markup import escape
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import Corrupt, QuorateError, StorageError, UsageError
 from quorate.protocols.leaderless import canonical
-from quorate.protocols.ordering import Design, SnapshotMarker
+from quorate.protocols.ordering import SnapshotMarker
 from quorate.protocols.raft import RECORDS, Append, HardState
 from quorate.runtime import lock_directory, read_identity, real_env, worker
 from quorate.server import (
     check_cells,
     decoded,
-    initial_records,
     is_in_ranges,
     is_leaderless,
     mark_of,
@@ -81,7 +80,7 @@ def examine(directory: Path, console: Console) -> bool:
                     console.print(f"keyspace {group}: in the log {kinds['Stored']:,} cells, {kinds['Hinted']:,} hints")
                 elif is_in_ranges(group):
                     console.print(f"ranges {group}: in the log {len(records):,} records")
-                elif (label := written_by(records)[0]) != "raft":
+                elif (label := written_by(records)) != "raft":
                     console.print(f"group {group}: {len(records):,} records of {label}", markup=False)
                 else:
                     _print_records(console, group, [RECORDS.decode(record) for _ordinal, record in records])
@@ -95,12 +94,8 @@ def examine(directory: Path, console: Console) -> bool:
                 state = open_state(base)
                 counts = state.key_count
                 console.print(f"group {group}: checkpoint at index {state.applied_index}, {counts:,} keys")
-                label, data = written_by(logged.get(group, []))
-                if label == "raft":
-                    initial_records(group, list(map(RECORDS.decode, data)), mark_of(state), state.applied_index)
-                else:
-                    design = Design.parse(label.partition(" on nodes")[0])
-                    replayable(design, group, data, mark_of(state), state.applied_index)
+                records = logged.get(group, [])
+                replayable(group, records, written_by(records), mark_of(state), state.applied_index)
                 base.close()
             except QuorateError as cause:
                 is_sound = False

@@ -18,25 +18,37 @@ _HEADER: Final = b"\xc1"
 """Begins a record that names a design. No other record begins with it, because MessagePack does not use this byte."""
 
 
-def written_by(logged: Sequence[tuple[int, bytes]]) -> tuple[str, list[bytes]]:
-    """Return the `Config.design_label` of a group's log, and the records after its last header."""
-    records = [data for _ordinal, data in logged]
-    for place in reversed(range(len(records))):
-        if records[place].startswith(_HEADER):
-            return records[place][1:].decode(), records[place + 1 :]
-    return "raft", records
+Logged = Sequence[tuple[int, bytes]]
+"""The ordinals and records of a group."""
+
+
+def written_by(logged: Logged) -> str:
+    """Return the `Config.design_label` of a group's log."""
+    return next((data[1:].decode() for _ordinal, data in logged if data.startswith(_HEADER)), "raft")
 
 
 def replayable(
-    design: Design, group: GroupId, logged: Sequence[bytes], mark: Mark | None, applied_index: LogIndex
-) -> list[Record]:
-    """Return the records of a machine, with a marker if the checkpoint is ahead. Raise Corrupt for missing files."""
-    records = list(map(design.machine.RECORDS.decode, logged))
+    group: GroupId, logged: Logged, label: str, mark: Mark | None, applied_index: LogIndex
+) -> tuple[Sequence[Record], Sequence[Record]]:
+    """Return the initial records of a machine, and those that the log lacks; raise Corrupt for missing files."""
+    codec = Design.parse(label.partition(" on nodes")[0]).machine.RECORDS
+    records = []
+    for _ordinal, data in logged:
+        if not data.startswith(_HEADER):
+            records.append(codec.decode(data))
+        elif codec is not RECORDS:
+            records.clear()
+    if codec is RECORDS:
+        return initial_records(group, records, mark, applied_index)
     known = max((record.index for record in records if isinstance(record, SnapshotMarker)), default=0)
-    require_complete(group, mark, has_records=bool(records), marker_index=known, applied_index=applied_index)
-    if mark is not None and known < applied_index:
-        records.append(SnapshotMarker(applied_index, mark.term, mark.configuration))
-    return records
+    require_complete(group, mark, has_records=bool(logged), marker_index=known, applied_index=applied_index)
+    ahead = [SnapshotMarker(applied_index, mark.term, mark.configuration)] if mark and known < applied_index else []
+    return records + ahead, ahead
+
+
+def open_journal(context: PartContext, group: GroupId) -> "Journal":
+    """Return the journal of a group for the configured design."""
+    return (RaftJournal if context.config.design.machine.RECORDS is RECORDS else Journal)(context, group)
 
 
 class Journal:
@@ -52,7 +64,7 @@ class Journal:
         self._context = context
         self._group = group
         self._logged = context.wal.recovered(group)
-        found, wanted = written_by(self._logged)[0], context.config.design_label
+        found, wanted = written_by(self._logged), context.config.design_label
         if self._logged and found != wanted:
             raise ForeignData(
                 f"the data directory was written by {found}, but the configuration has {wanted}. "
@@ -71,14 +83,19 @@ class Journal:
 
     def recover(self, mark: Mark | None, applied_index: LogIndex) -> Replicator:
         """Return the machine, given the last checkpoint of the state."""
-        design = self._context.config.design
-        records = replayable(design, self._group, written_by(self._logged)[1], mark, applied_index)
-        if not self._logged:
-            self._rewrite(records)
-        elif records and isinstance(records[-1], SnapshotMarker):  # it may not be in the log yet
-            self._context.wal.append(self._group, [design.machine.RECORDS.encode(records[-1])])
+        config, rng = self._context.config, self._context.env.rng
+        records, missing = replayable(self._group, self._logged, config.design_label, mark, applied_index)
+        if not self._logged and config.design.name != "raft":
+            self._rewrite(())
+        if missing:
+            self._context.wal.append(self._group, list(map(msgspec.msgpack.encode, missing)))
         self._logged = []
-        self.machine = design.make(self._settings(), records, self._context.env.rng)
+        if config.design.name == "raft":
+            self.machine = Raft.create(
+                self._settings(), records, rng, lease_reads=config.lease_reads, notify_commit=False
+            )
+        else:
+            self.machine = config.design.make(self._settings(), records, rng)
         return self.machine
 
     def note(self, records: Sequence[Record], ordinal: int) -> None:
@@ -89,32 +106,23 @@ class Journal:
         self._context.wal.release(self._group, self._rewrite(self.machine.recovery_records()))
 
     def _rewrite(self, records: Sequence[Record]) -> int:
-        config = self._context.config
-        encoded = map(config.design.machine.RECORDS.encode, records)
-        return self._context.wal.append(self._group, [_HEADER + config.design_label.encode(), *encoded])
+        label = self._context.config.design_label
+        header = [] if label == "raft" else [_HEADER + label.encode()]
+        return self._context.wal.append(self._group, [*header, *map(msgspec.msgpack.encode, records)])
 
 
 class RaftJournal(Journal):
-    """Raft's journal has no header, and usually keeps entries where they are instead of writing them again."""
+    """The journal of Raft's records, which usually keeps entries where they are instead of writing them again."""
 
     machine: Raft
 
-    def recover(self, mark: Mark | None, applied_index: LogIndex) -> Raft:
-        """Return the machine, given the last checkpoint of the state."""
-        context = self._context
-        logged = [(ordinal, RECORDS.decode(data)) for ordinal, data in self._logged]
-        self._logged = []
+    def __init__(self, context: PartContext, group: GroupId) -> None:
+        super().__init__(context, group)
         # First index and ordinal of every Append in the log, oldest first.
         self._appends: deque[tuple[int, int]] = deque()
-        for ordinal, record in logged:
-            self.note((record,), ordinal)
-        records, missing = initial_records(self._group, [record for _ordinal, record in logged], mark, applied_index)
-        if missing:
-            context.wal.append(self._group, [RECORDS.encode(record) for record in missing])
-        self.machine = Raft.create(
-            self._settings(), records, context.env.rng, lease_reads=context.config.lease_reads, notify_commit=False
-        )
-        return self.machine
+        for ordinal, data in self._logged:
+            if not data.startswith(_HEADER):
+                self.note((RECORDS.decode(data),), ordinal)
 
     def note(self, records: Sequence[Record], ordinal: int) -> None:
         """Remember where entries are in the log."""
@@ -135,7 +143,7 @@ class RaftJournal(Journal):
         is_whole = is_whole and held_bytes <= _REWRITE_BYTES_MAX
         if not is_whole:
             records = tuple(record for record in records if not isinstance(record, Append))
-        ordinal = self._context.wal.append(self._group, [msgspec.msgpack.encode(record) for record in records])
+        ordinal = self._rewrite(records)
         needed = ordinal
         if is_whole:
             marks.hit("replica: an idle group wrote its log again, so that old files can go")

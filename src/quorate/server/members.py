@@ -208,6 +208,7 @@ class Members:
             ],
             counters=first.counters(),
             write_refusal=refusal,
+            design=str(self._config.design),
         )
 
     # -- changes --------

@@ -25,7 +25,7 @@ from quorate.protocols.ordering import (
 )
 from quorate.protocols.raft import Raft
 from quorate.replication import PIECES, STAMP, Group, GroupConfig, Host, Kind, Sink, Snapshots, Source, Vocabulary
-from quorate.server.journals import Journal, RaftJournal
+from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
 from quorate.server.part import Lanes, Part, PartContext
 from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
@@ -59,9 +59,8 @@ class Replica(Part):
         self._asked: dict[int, asyncio.Future[None]] = {}
         self._token = _TOKEN_MIN
         self.group = self._make_group()
-        design = context.config.design
-        self._copy_count = design.promises(context.config.node_ids).copy_count
-        self._journal = (RaftJournal if design.name == "raft" else Journal)(context, group_id)
+        self._copy_count = context.config.design.promises(context.config.node_ids).copy_count
+        self._journal = open_journal(context, group_id)
         self.machine = self.make_machine()
         mark = self.mark
         self.group.configuration = mark.configuration if mark is not None else Configuration(context.config.founders)

@@ -88,6 +88,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     keyspaces: list[KeyspaceInfo] = []
     # Why this node refuses writes; None if it accepts them.
     write_refusal: str | None = None
+    # The protocol of the groups that all nodes share, with its options.
+    design: str = "raft"
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

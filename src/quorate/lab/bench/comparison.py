@@ -13,6 +13,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,8 +28,8 @@ from quorate.lab.bench.generator import LoadOptions, LoadResult
 from quorate.lab.processes import Links
 from quorate.lab.systems import EtcdSystem, QuorateSystem, RedisSystem
 from quorate.lab.systems.process_system import StartedSystem
+from quorate.protocols.ordering import DESIGNS
 
-_NODES = (NodeId(1), NodeId(2), NodeId(3))
 _START_TIMEOUT_S = 90.0
 # CPU usage from which the generator may be the bottleneck, in cores.
 _BUSY = 0.9
@@ -36,6 +37,7 @@ _KINDS = ("write", "read")
 # Name → adapter, program, and protocol of the load generator.
 _SYSTEMS: Mapping[str, tuple[Callable[[], StartedSystem], str, str]] = {
     "quorate": (QuorateSystem, sys.executable, "redis"),
+    **{name: (partial(QuorateSystem, design=name), sys.executable, "redis") for name in DESIGNS},
     "etcd": (EtcdSystem, "etcd", "grpc"),
     "redis": (RedisSystem, "redis-server", "redis-wait"),
 }
@@ -136,17 +138,19 @@ async def _run(options: BenchOptions, names: Sequence[str], console: Console) ->
 async def start_cluster(
     name: str, stack: contextlib.AsyncExitStack, system: StartedSystem | None = None
 ) -> StartedSystem:
-    """Start three nodes of a system and wait for a leader. The stack stops them."""
+    """Start three nodes of a system, or as many as its design needs, and wait for a leader. The stack stops them."""
     system = system or _SYSTEMS[name][0]()
+    node_count = system.design.machine.NODE_COUNTS[0] if isinstance(system, QuorateSystem) else 3
+    nodes = [NodeId(node) for node in range(1, node_count + 1)]
     stack.push_async_callback(system.close)
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"quorate-bench-{name}-")))
-    await system.setup(directory, _NODES, DirectLinks(_NODES, rng=random.Random(0)))
-    for node in _NODES:
+    await system.setup(directory, nodes, DirectLinks(nodes, rng=random.Random(0)))
+    for node in nodes:
         await system.start(node)
     try:
         async with asyncio.timeout(_START_TIMEOUT_S):
             # Polling is necessary, because the state is in other processes.
-            while len((seen := await system.leader()).answered) < len(_NODES) or seen.node is None:  # noqa: ASYNC110
+            while len((seen := await system.leader()).answered) < len(nodes) or seen.node is None:  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
     except TimeoutError as cause:
         raise errors.Unreachable(f"{name} had no leader within {_START_TIMEOUT_S:.0f} s") from cause
@@ -212,7 +216,7 @@ def _print_round(console: Console, result: BenchResult, kind: str, client_count:
 
 def print_result(console: Console, result: BenchResult) -> None:
     """Print the medians, and the ratios of the first system to each other system."""
-    title = f"{len(_NODES)} nodes, {result.options.value_bytes}-byte values, medians of the rounds"
+    title = f"{len(nodes)} nodes, {result.options.value_bytes}-byte values, medians of the rounds"
     table = Table(title=title, box=None, padding=(0, 2, 0, 0), header_style="dim", title_justify="left")
     ratio_heading = f"{result.systems[0]} / this, pair by pair"
     for name in ("", "clients", "system", "per s", "p50 ms", "p99 ms", "cpu", "load cpu", ratio_heading):

@@ -15,7 +15,7 @@ from quorate.kernel import MILLISECOND, SECOND, Seeds
 from quorate.lab.compare.pbs import Prediction, Round, predict
 from quorate.lab.compare.plan import RunPlan
 from quorate.lab.compare.results import Moment, RunResult, Service
-from quorate.lab.compare.spec import LeaderlessDesign, RaftDesign
+from quorate.lab.compare.spec import LeaderlessDesign, OrderedDesign
 from quorate.lab.compare.topology import detection_ms, preferences_of, speculative_delay_ms
 from quorate.lab.load import percentile
 
@@ -84,32 +84,33 @@ def model_of(plan: RunPlan, delays_ns: Sequence[int]) -> Prediction:
     def sync() -> float:
         return (network.sync_min + rng.random() * (network.sync_max - network.sync_min)) / MILLISECOND
 
-    if isinstance(plan.design, RaftDesign):
-        return _raft_model(plan, rng, link, sync)
+    if isinstance(plan.design, OrderedDesign):
+        return _ordered_model(plan.design, plan.node_count, rng, link, sync)
     return _leaderless_model(plan, plan.design, rng, link, sync)
 
 
 _Draw = Callable[[], float]
 
 
-def _raft_model(plan: RunPlan, rng: Random, link: _Draw, sync: _Draw) -> Prediction:
-    """Predict only latency, for requests through a random node: Raft is linearizable by construction."""
-    count = plan.node_count
-    others = count // 2
+def _ordered_model(design: OrderedDesign, count: int, rng: Random, link: _Draw, sync: _Draw) -> Prediction:
+    """Predict only latency, for requests through a random node: one log is linearizable by construction."""
+    promises = design.promises(count)
+
+    def wait(delay_count: int, disk: _Draw) -> float:
+        if delay_count != 2:
+            return sum([link() for _ in range(delay_count)]) + sum([disk() for _ in range(promises.sync_count)])
+        # One round trip to the fastest peers. The leader counts itself once its own disk has synced.
+        trips = [link() + disk() + link() for _ in range(count - 1)]
+        return heapq.nsmallest(promises.copy_count, [disk(), *trips])[-1]
+
+    # A read that needs more than a round trip, and as long as a write, goes through the log.
+    read_sync = sync if 2 < promises.read_delay_count == promises.write_delay_count else lambda: 0.0
     writes: list[float] = []
     reads: list[float] = []
-    assert isinstance(plan.design, RaftDesign), "the design must be Raft"
     for _ in range(TRIAL_COUNT):
-        is_leader = rng.randrange(count) == 0
-        there, back = (0.0, 0.0) if is_leader else (link(), link())
-        trips = [link() + sync() + link() for _ in range(count - 1)]
-        # The leader counts itself once its own disk has synced.
-        commit = heapq.nsmallest(others + 1, [sync(), *trips])[-1]
-        # The answering node must have the entry on its disk.
-        writes.append(there + max(commit + back, 0.0))
-        rounds = [link() + link() for _ in range(count - 1)]
-        quorum = 0.0 if plan.design.lease or not others else heapq.nsmallest(others, rounds)[-1]
-        reads.append(there + quorum + back)
+        detour = link() + link() if promises.is_forwarding and rng.randrange(count) else 0.0
+        writes.append(detour + wait(promises.write_delay_count, sync))
+        reads.append(detour + (0.0 if design.lease else wait(promises.read_delay_count, read_sync)))
     return Prediction(consistent_from=[0.0], write_latencies=sorted(writes), read_latencies=sorted(reads))
 
 
@@ -233,7 +234,7 @@ def _overlap(plan: RunPlan, calm: Sequence[RunResult]) -> Predicted:
     stale = sum([run.staleness.stale_count for run in calm])
     reads = sum([run.staleness.read_count for run in calm])
     design = plan.design
-    is_overlapping = isinstance(design, RaftDesign) or design.is_overlapping
+    is_overlapping = isinstance(design, OrderedDesign) or design.is_overlapping
     why = "majorities meet"
     if isinstance(design, LeaderlessDesign):
         sign = ">" if is_overlapping else "<="
@@ -313,9 +314,12 @@ def served_share(plan: RunPlan, nodes: Sequence[int], *, is_write: bool, with_st
         # Both directions must work: a request needs a response.
         return [other for other in living if other == node or frozenset((node, other)) not in cut]
 
-    if isinstance(plan.design, RaftDesign):
-        majority = plan.node_count // 2 + 1
-        return sum([len(reach(node)) >= majority for node in asked]) / len(asked)
+    if isinstance(plan.design, OrderedDesign):
+        # Node 1 leads, and needs only the copies of a write; a side without it needs an election.
+        promises = plan.design.promises(plan.node_count)
+        elect_count = plan.node_count - promises.crash_count
+        needed = {True: min(promises.copy_count, elect_count), False: elect_count}
+        return sum([len(reach(node)) >= needed[1 in reach(node)] for node in asked]) / len(asked)
     design = plan.design
     need = design.write_quorum if is_write else design.read_quorum
     keys = _registers(plan)
@@ -368,7 +372,7 @@ def _budget(plan: RunPlan, nodes: Sequence[int]) -> tuple[float, str]:
     is_leader_gone = 1 in (*scenario.killed, *scenario.unpowered) or (
         1 not in nodes and any(1 in pair for pair in scenario.cuts)
     )
-    if isinstance(plan.design, RaftDesign) and is_leader_gone:
+    if isinstance(plan.design, OrderedDesign) and is_leader_gone:
         return 2.0 * plan.design.election_ms + SETTLE_MS, f"2T until an election, {SETTLE_MS:.0f} ms for votes"
     if isinstance(plan.design, LeaderlessDesign) and plan.design.sloppy:
         return detection_ms(plan.node_count), "stand-ins step in after SWIM has declared all unreachable nodes dead"
@@ -391,7 +395,7 @@ def _balance(plan: RunPlan, calm: Sequence[RunResult]) -> Predicted:
     copies = [sum([run.observed.copies.get(node, 0) for run in calm]) for node in range(1, plan.node_count + 1)]
     total = max(1, sum(copies))
     measured = max(copies) * plan.node_count / total
-    if isinstance(plan.design, RaftDesign):
+    if isinstance(plan.design, OrderedDesign):
         shares = [1 / plan.node_count] * plan.node_count
         chance = 0.01
     else:

@@ -27,7 +27,7 @@ from quorate.lab.compare.measures import measure
 from quorate.lab.compare.plan import RunPlan
 from quorate.lab.compare.results import Observed, RunResult
 from quorate.lab.compare.scenarios import SLOW_JITTER, SLOW_LATENCY, zone_of
-from quorate.lab.compare.spec import Design, LeaderlessDesign, RaftDesign, check_fits
+from quorate.lab.compare.spec import Design, LeaderlessDesign, OrderedDesign, check_fits
 from quorate.lab.processes import Conditions, Links
 from quorate.lab.systems import Client, QuorateSystem
 
@@ -98,9 +98,10 @@ class _Real(Target):
         # The same link delays as in simulation, in addition to the machine's own.
         network = plan.network
         self.usual = Conditions(delay_s=network.latency / SECOND, jitter_s=network.jitter / SECOND)
-        has_leases = isinstance(plan.design, RaftDesign) and plan.design.lease
+        has_leases = isinstance(plan.design, OrderedDesign) and plan.design.lease
         self.system = QuorateSystem(
             settings="lease_reads = true\n" if has_leases else "",
+            design=plan.design.protocol if isinstance(plan.design, OrderedDesign) else "raft",
             extra=configuration_of(plan.design, plan.node_count),
             timeout_s=plan.load.timeout / SECOND,
         )

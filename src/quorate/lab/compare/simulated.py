@@ -7,11 +7,11 @@ from quorate.lab.compare.deployment import Deployment
 from quorate.lab.compare.leaderless_cluster import LeaderlessCluster
 from quorate.lab.compare.load import AUDIT_PAUSE, Clients
 from quorate.lab.compare.measures import measure
+from quorate.lab.compare.ordered_cluster import OrderedDeployment
 from quorate.lab.compare.plan import RunPlan
-from quorate.lab.compare.raft_cluster import RaftCluster
 from quorate.lab.compare.results import Observed, RunResult
 from quorate.lab.compare.scenarios import SKEW, SLOW_JITTER, SLOW_LATENCY
-from quorate.lab.compare.spec import RaftDesign, check_fits
+from quorate.lab.compare.spec import OrderedDesign, check_fits
 from quorate.lab.compare.wire import SampledLinks
 from quorate.sim import DiskPolicy, LinkPolicy, Partitions, TCPPolicy, World
 
@@ -40,8 +40,8 @@ def run_plan(plan: RunPlan) -> RunResult:
 
 def deploy(plan: RunPlan, world: World) -> Deployment:
     """Return the cluster for a design, not yet started."""
-    if isinstance(plan.design, RaftDesign):
-        return RaftCluster(plan.design, world, plan.node_count, plan.load.timeout)
+    if isinstance(plan.design, OrderedDesign):
+        return OrderedDeployment(plan.design, world, plan.node_count, plan.load.timeout)
     return LeaderlessCluster(plan.design, world, plan)
 
 

@@ -6,6 +6,7 @@ from typing import Any, Final, Literal, TypeAlias
 import msgspec
 
 from quorate.kernel.errors import UsageError
+from quorate.protocols import ordering
 from quorate.protocols.leaderless import LEVELS
 
 Repair = Literal["blocking", "background", "none"]
@@ -14,13 +15,19 @@ RULES: Final = ("lww", "siblings")
 MILLISECONDS_MAX: Final = 60_000
 
 
-class RaftDesign(msgspec.Struct, frozen=True, kw_only=True, tag="raft", omit_defaults=True):
-    """One leader orders all writes; every node has all data."""
+class OrderedDesign(msgspec.Struct, frozen=True, kw_only=True, tag="raft", omit_defaults=True):
+    """One log orders all writes; every node has all data."""
 
+    # A design of `protocols.ordering`, with its own options.
+    protocol: str = "raft"
     # Election timeout T, milliseconds. The heartbeat interval is T / 5.
     election_ms: int = 300
     # Serve reads under the leader's lease instead of after a round of heartbeats.
     lease: bool = False
+
+    def promises(self, node_count: int) -> ordering.Promises:
+        """Return what the protocol claims; raise ConfigError if it cannot run on this many nodes."""
+        return ordering.Design.parse(self.protocol).promises(range(1, node_count + 1))
 
 
 class LeaderlessDesign(msgspec.Struct, frozen=True, kw_only=True, tag="leaderless", omit_defaults=True):
@@ -62,7 +69,7 @@ class LeaderlessDesign(msgspec.Struct, frozen=True, kw_only=True, tag="leaderles
         return self.read_quorum + self.write_quorum > self.n and not (self.sloppy or self.w == "ANY")
 
 
-Design: TypeAlias = RaftDesign | LeaderlessDesign
+Design: TypeAlias = OrderedDesign | LeaderlessDesign
 
 
 def parse_design(text: str) -> Design:
@@ -79,8 +86,11 @@ def parse_design(text: str) -> Design:
         1
     """
     kind, _, rest = text.strip().partition(":")
+    if kind not in KINDS and kind in ordering.DESIGNS:
+        return OrderedDesign(protocol=str(ordering.Design.parse(text.strip())))
     if kind not in KINDS:
-        raise UsageError(f"a design is {' or '.join(KINDS)}, with options after a colon, not {text!r}")
+        known = " or ".join({**KINDS, **ordering.DESIGNS})
+        raise UsageError(f"a design is {known}, with options after a colon, not {text!r}")
     make, options = KINDS[kind]
     given: dict[str, Any] = {}
     for part in [part.strip() for part in rest.split(",") if part.strip()]:
@@ -103,10 +113,10 @@ def design_text(design: Design) -> str:
         >>> design_text(parse_design("leaderless:w=2, r=2,n=3"))
         'leaderless:n=3,r=2,w=2'
     """
-    if isinstance(design, RaftDesign):
+    if isinstance(design, OrderedDesign):
         parts = ["lease"] if design.lease else []
-        parts += [f"election={design.election_ms}"] if design.election_ms != RaftDesign().election_ms else []
-        return "raft" + (":" + ",".join(parts) if parts else "")
+        parts += [f"election={design.election_ms}"] if design.election_ms != OrderedDesign().election_ms else []
+        return design.protocol + (":" + ",".join(parts) if parts else "")
     plain = LeaderlessDesign()
     parts = [f"n={design.n}", f"r={design.r.lower()}", f"w={design.w.lower()}"]
     parts += ["sloppy"] if design.sloppy else []
@@ -119,7 +129,9 @@ def design_text(design: Design) -> str:
 
 
 def check_fits(design: Design, node_count: int) -> None:
-    """Raise UsageError if a design needs more nodes than there are."""
+    """Raise UsageError or ConfigError if a design needs more nodes than there are."""
+    if isinstance(design, OrderedDesign):
+        design.promises(node_count)
     if isinstance(design, LeaderlessDesign) and design.n > node_count:
         raise UsageError(
             f"{design_text(design)}: {design.n} copies need {design.n} nodes, but there are only {node_count}"
@@ -192,6 +204,6 @@ _LEADERLESS: Final[_Options] = {
 _FIELDS: Final = {"election": "election_ms", "anti-entropy": "anti_entropy"}
 
 KINDS: Final[dict[str, tuple[Callable[..., Design], _Options]]] = {
-    "raft": (RaftDesign, _RAFT),
+    "raft": (OrderedDesign, _RAFT),
     "leaderless": (LeaderlessDesign, _LEADERLESS),
 }

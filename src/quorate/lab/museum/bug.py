@@ -53,6 +53,8 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
     plants: tuple[tuple[Any, Any], ...]
     # Conditions that are fixed; all others are drawn from the seed.
     conditions: Mapping[str, Any] = {}
+    # The seed at which tests start to search: one that is known to fail saves time.
+    first_seed: int = 1
     # Must be caught within this many seeds; tests check it.
     seeds_max: int = 50
     # Finding it takes long, so only the long test runs do it.

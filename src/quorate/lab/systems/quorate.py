@@ -12,6 +12,7 @@ from quorate.lab.processes import Links, free_address
 from quorate.lab.systems.base import Client, Leadership
 from quorate.lab.systems.process_system import ASK_TIMEOUT_S, StartedSystem, newest_leader
 from quorate.lab.systems.redis_client import RedisClient
+from quorate.protocols.ordering import Design
 
 CARTS_DATABASE: Final = 1
 _ADMIN_PASSWORD: Final = "trial"
@@ -28,20 +29,32 @@ class QuorateSystem(StartedSystem):
     """`python -m quorate serve`, with the Python interpreter that runs the trial.
 
     Args:
+        design: the protocol, such as `multipaxos:write=2`.
         extra: TOML tables appended to every node's configuration.
         settings: top-level TOML keys inserted at the start of every node's configuration.
         timeout_s: client timeout, seconds.
         has_carts: whether to add the leaderless keyspace for the second act.
     """
 
-    def __init__(self, *, extra: str = "", settings: str = "", timeout_s: float = 1.0, has_carts: bool = False) -> None:
-        super().__init__("quorate", timeout_s=timeout_s)
+    def __init__(
+        self,
+        *,
+        design: str = "raft",
+        extra: str = "",
+        settings: str = "",
+        timeout_s: float = 1.0,
+        has_carts: bool = False,
+    ) -> None:
+        super().__init__("quorate" if design == "raft" else design, timeout_s=timeout_s)
         self._extra = extra + (CARTS if has_carts else "")
         self.has_carts = has_carts
-        self._settings = settings
+        self.design = Design.parse(design)
+        table = {"by": self.design.name, **self.design.options}
+        self._settings = settings + "".join(f"replication.{key} = {value!r}\n" for key, value in table.items())
 
     async def setup(self, directory: Path, nodes: Sequence[NodeId], links: Links) -> None:
         """Write one configuration per node. Every ordered pair of nodes has its own proxy."""
+        self.design.promises(nodes)
         self._directory = directory
         peers = {node: free_address() for node in nodes}
         self._addresses = {node: free_address() for node in nodes}
@@ -76,7 +89,10 @@ class QuorateSystem(StartedSystem):
         found = await self._ask_all(lambda client: client.info("quorate"))
         infos = {node: info for node, info in found.items() if info}
         terms = {node: int(info.get("quorate_term", 0)) for node, info in infos.items()}
-        return newest_leader(terms, [node for node in infos if infos[node].get("quorate_role") == "leader"])
+        leaders = [node for node in infos if infos[node].get("quorate_role") == "leader"]
+        if not self.design.promises(sorted(self._addresses)).is_forwarding:
+            leaders = (leaders or sorted(infos))[:1]  # every node accepts proposals
+        return newest_leader(terms, leaders)
 
     def client(self, process: int) -> Client:
         """Return a client of one node, which may be a leader or a follower."""

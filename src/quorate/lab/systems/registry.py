@@ -15,6 +15,7 @@ from quorate.lab.systems.redis import RedisSystem
 from quorate.lab.systems.sentinel import SentinelSystem
 from quorate.lab.systems.urls import is_url, parse_cluster_url
 from quorate.lab.systems.zookeeper import ZooKeeperSystem
+from quorate.protocols.ordering import DESIGNS
 
 _MAKERS: Mapping[str, Callable[[], System]] = {
     "quorate": QuorateSystem,
@@ -34,13 +35,15 @@ SYSTEM_NAMES: tuple[str, ...] = tuple(_MAKERS)
 
 
 def make_system(name: str) -> System:
-    """Return a new adapter for a system name, or for the URL of a running cluster.
+    """Return a new adapter for a system name, for a design of Quorate, or for the URL of a running cluster.
 
     Raises:
         UsageError: unknown system (the message suggests the closest name) or unsupported URL.
     """
     if is_url(name):
         return AttachedSystem(parse_cluster_url(name))
+    if name.partition(":")[0] in DESIGNS:
+        return QuorateSystem(design=name)
     maker = _MAKERS.get(name)
     if maker is None:
         near = difflib.get_close_matches(name, SYSTEM_NAMES, n=1)

@@ -44,3 +44,7 @@ class Promises(msgspec.Struct, frozen=True, kw_only=True):
     write_message_count: int
     read_delay_count: int
     read_message_count: int
+    # Writes to disk, one after another, for which a write waits.
+    sync_count: int = 1
+    # Whether requests at other nodes take one more round trip, to the leader.
+    is_forwarding: bool = True

@@ -5,14 +5,14 @@ import pytest
 from quorate.kernel.errors import UsageError
 from quorate.lab.compare import CompareOptions, parse_design
 from quorate.lab.compare.scenarios import SCENARIOS, scenario_named
-from quorate.lab.compare.spec import LeaderlessDesign, RaftDesign, design_text
+from quorate.lab.compare.spec import LeaderlessDesign, OrderedDesign, design_text
 
 
 @pytest.mark.parametrize(
     ("text", "design"),
     [
-        ("raft", RaftDesign()),
-        ("raft:lease,election=500", RaftDesign(lease=True, election_ms=500)),
+        ("raft", OrderedDesign()),
+        ("raft:lease,election=500", OrderedDesign(lease=True, election_ms=500)),
         ("leaderless", LeaderlessDesign()),
         ("leaderless:n=3,r=1,w=1", LeaderlessDesign(r="1", w="1")),
         ("leaderless:r=quorum, w=ALL, sloppy", LeaderlessDesign(r="QUORUM", w="ALL", sloppy=True)),

@@ -162,6 +162,7 @@ def _quorate(connection: Connection) -> Fields:
     info = connection.server.backend.info()
     fields: Fields = {
         "quorate_node_id": info.node,
+        "quorate_design": info.design,
         "quorate_role": info.role,
         "quorate_term": info.term,
         "quorate_leader_id": info.leader if info.leader is not None else "",

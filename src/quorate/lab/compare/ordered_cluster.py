@@ -1,4 +1,4 @@
-"""Raft deployment: the product's request layer, so any node accepts requests and forwards writes to the leader."""
+"""An ordered protocol with the product's request layer, so any node accepts requests."""
 
 from random import Random
 
@@ -6,10 +6,10 @@ from quorate.kernel import MILLISECOND, Duration, LogIndex, NodeId, Record, mill
 from quorate.kernel.errors import TimedOut, Unreachable
 from quorate.lab.clusters import Change, OrderedCluster, Reply
 from quorate.lab.compare.deployment import Deployment, Done
-from quorate.lab.compare.spec import RaftDesign
+from quorate.lab.compare.spec import OrderedDesign
 from quorate.lab.compare.wire import MeteredCodec
-from quorate.protocols.ordering import Configuration, TransferLeadership
-from quorate.protocols.raft import MESSAGES, Raft, RaftConfig
+from quorate.protocols.ordering import Campaign, Configuration, Design, Replicator, Settings, TransferLeadership
+from quorate.protocols.raft import Raft
 from quorate.replication import GroupConfig
 from quorate.sim import World
 
@@ -19,18 +19,19 @@ _TRANSFER_TOKEN = 1 << 60
 _MARGIN = milliseconds(20)
 
 
-class RaftCluster(Deployment):
-    """A Raft group with a voter on every node."""
+class OrderedDeployment(Deployment):
+    """A group with a voter on every node."""
 
-    def __init__(self, design: RaftDesign, world: World, node_count: int, timeout: Duration) -> None:
+    def __init__(self, design: OrderedDesign, world: World, node_count: int, timeout: Duration) -> None:
         super().__init__(world)
         self.design = design
+        self._protocol = Design.parse(design.protocol)
         self._target = LogIndex(0)
-        self._ordered: OrderedCluster[Raft] = OrderedCluster(
+        self._ordered: OrderedCluster[Replicator] = OrderedCluster(
             world,
             self._make,
             Configuration(tuple(NodeId(number) for number in range(1, node_count + 1))),
-            codec=MeteredCodec(MESSAGES, self.meter),
+            codec=MeteredCodec(self._protocol.machine.MESSAGES, self.meter),
             config=GroupConfig(
                 request_timeout=Duration(max(0, timeout - 2 * _MARGIN)), tick_interval=_MARGIN, gather_turn_max=0
             ),
@@ -38,21 +39,26 @@ class RaftCluster(Deployment):
         )
         self.cluster = self._ordered.core
 
-    def _make(self, node: NodeId, records: list[Record], rng: Random) -> Raft:
+    def _make(self, node: NodeId, records: list[Record], rng: Random) -> Replicator:
         election = Duration(self.design.election_ms * MILLISECOND)
-        config = RaftConfig(
+        settings = Settings(
             node=node,
             configuration=self._ordered.founders,
             election_timeout=election,
             heartbeat_interval=Duration(election // 5),
-            lease_reads=self.design.lease,
         )
-        return Raft(config, records, rng)
+        if self.design.lease:
+            return Raft.create(settings, records, rng, lease_reads=True)
+        return self._protocol.make(settings, records, rng)
 
     def prepare(self) -> None:
-        """Start all nodes; wait until node 1 leads and every node has applied its first entry."""
+        """Start all nodes. If requests go to a leader, wait until node 1 leads and every node has applied an entry."""
         self.cluster.start()
+        if not self.design.promises(len(self._ordered.nodes)).is_forwarding:
+            return
         first = NodeId(1)
+        if self._protocol.name != "raft":  # it may not be able to transfer leadership
+            self.cluster.hosts[first].call(Campaign())
 
         def is_ready() -> bool:
             leader = self._ordered.leader

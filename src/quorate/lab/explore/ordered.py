@@ -1,0 +1,75 @@
+"""Any ordered protocol in a small scope, with the claims of the contract; also with bugs of the museum."""
+
+from collections.abc import Hashable
+from itertools import pairwise
+from typing import Any, cast
+
+from quorate.check import explore as x
+from quorate.kernel import NodeId, Output, Record, errors
+from quorate.lab.explore.catalogue import campaigns, explorable, nodes_of, scope_of
+from quorate.lab.explore.options import Explorable, ExploreOptions
+from quorate.lab.museum import bug_named
+from quorate.protocols.ordering import COMMAND, Committed, Configuration, Design, Entry, Propose, Replicator, Settings
+
+
+def ordered(
+    text: str, words: str, *, states: int, timers: tuple[str, ...], ignore: tuple[str, ...] = (), **defaults: Any
+) -> None:
+    """Register a design with the explorer. Node 1 proposes the commands.
+
+    Args:
+        text: the design, which is also its name on the command line.
+        words: a short description.
+        states: number of states of its documented scope.
+        timers: the timers that may fire.
+        ignore: attributes of the machines on which no decision depends.
+        defaults: the documented scope, as fields of `ExploreOptions`.
+    """
+    design = Design.parse(text)
+
+    @explorable(text, words, states=states, machines=(design.machine,), **defaults)
+    def system(options: ExploreOptions) -> Explorable:
+        nodes, kind = nodes_of(options), machine_with(options.bug, design.machine)
+        design.promises(nodes)
+
+        def make(node: NodeId, records: tuple[Record, ...]) -> Replicator:
+            given = {**kind.OPTIONS, **design.options}
+            settings = Settings(node=node, configuration=Configuration(nodes), options=given)
+            return kind.create(settings, records, x.Still())
+
+        numbers = range(1, (options.proposal_count or 0) + 1)
+        calls = tuple((nodes[0], Propose((b"x%d" % number,), number)) for number in numbers)
+        scope = scope_of(options, timers=tuple((timer, campaigns(options)) for timer in timers), calls=calls)
+        cluster = x.Cluster(make, scope, observe=_observe, ignore=("now", "rng", "settings", "_announced", *ignore))
+        safe = (x.always("one entry per index", _agree), x.always("epochs never fall", _are_epochs_ordered))
+        goals = (x.sometimes("a command is committed", _has_committed),) if calls else ()
+        return Explorable(cluster, safe + goals)
+
+
+def machine_with(bug: str, kind: type[Replicator]) -> type[Replicator]:
+    """Return the subclass of a machine that has a bug of the museum; without a bug, the machine."""
+    found: type[Replicator] | None = dict(bug_named(bug).plants).get(kind) if bug else kind
+    if found is None:
+        raise errors.UsageError(f"--bug {bug} is not a bug of {kind.__name__}; `quorate museum` lists all bugs")
+    return found
+
+
+def _observe(_node: NodeId, output: Output) -> Hashable | None:
+    return output.entries if isinstance(output, Committed) else None
+
+
+def _entries(state: x.ClusterState) -> list[Entry]:
+    found = [entry for node in state.nodes for batch in node.seen for entry in cast("tuple[Entry, ...]", batch)]
+    return sorted(found, key=lambda entry: entry.index)
+
+
+def _agree(state: x.ClusterState) -> bool:
+    return all(one == other or one.index < other.index for one, other in pairwise(_entries(state)))
+
+
+def _are_epochs_ordered(state: x.ClusterState) -> bool:
+    return all(one.epoch <= other.epoch for one, other in pairwise(_entries(state)))
+
+
+def _has_committed(state: x.ClusterState) -> bool:
+    return any(entry.kind == COMMAND for entry in _entries(state))
