@@ -35,6 +35,14 @@ def check(
 
 
 @app.command()
+def shrinking(rounds: int = 15) -> None:
+    """Compare the time that the simulator needs to find a bug with the time that it needs to shrink the run."""
+    from benchmarks.shrinking import compare_shrinking
+
+    typer.echo("\n".join(compare_shrinking(rounds)))
+
+
+@app.command()
 def builds(trees: list[Path], clients: int = 64, rounds: int = 7, seconds: float = 1.0) -> None:
     """Compare the speed of clusters that run from several checkouts with that of the first."""
     from benchmarks.builds import compare_builds

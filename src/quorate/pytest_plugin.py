@@ -33,6 +33,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("quorate", "simulation")
     group.addoption("--sim-seed", metavar="SEED", help="run simulated tests with this seed (or shrunk run) only")
     group.addoption("--sim-seeds", metavar="COUNT", type=int, help="number of seeds to run, overriding each test's own")
+    group.addoption("--sim-shrink-runs", metavar="COUNT", type=int, help="runs that shrinking may use")
+    group.addoption("--sim-reports", metavar="DIR", type=Path, help="where to write the page and the run of a failure")
     group.addoption("--sim-no-shrink", action="store_true", help="do not shrink failing runs")
     group.addoption(
         "--sim-no-spread", action="store_true", help="under xdist: run all seeds of a test in one worker, as one item"
@@ -54,6 +56,8 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.seed_count = config.getoption("--sim-seeds")
     settings.is_shrinking = not config.getoption("--sim-no-shrink")
     settings.on_report = _keep
+    settings.shrink_run_count = config.getoption("--sim-shrink-runs")
+    settings.reports = config.getoption("--sim-reports") or config.rootpath / ".pytest_cache" / "simulation"
     settings.auditor = None
     log = os.environ.get("QUORATE_STEP_LOG")
     if log is not None:
@@ -190,6 +194,8 @@ def _audit(identity: str, program: Any, setup: Any, seed: int) -> None:
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, Any]:
     """Remember which test is running."""
     _current.append(item)
+    settings.regressions = item.path.parent / "sim-regressions"
+    settings.on_pass = lambda line: item.user_properties.append(("simulation", line))
     try:
         return (yield)
     finally:
@@ -203,6 +209,19 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     if report.when == "call":
         report.sections += [("simulation", text) for text in item.stash.get(_REPORTS, [])]
     return report
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    """Print what each passing simulated test has covered, unless pytest is quiet."""
+    lines = [
+        f"{report.nodeid}: {line}"
+        for report in terminalreporter.getreports("passed")
+        for name, line in report.user_properties
+        if name == "simulation"
+    ]
+    if lines and config.getoption("verbose") >= 0:
+        terminalreporter.section("simulation")
+        terminalreporter.line("\n".join(lines))
 
 
 @pytest.fixture

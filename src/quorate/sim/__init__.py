@@ -40,7 +40,7 @@ from quorate.sim.host import Host, Incarnation
 from quorate.sim.links import LinkPolicy, Links, TCPPolicy
 from quorate.sim.loop import SimLoop
 from quorate.sim.nemesis import Aim, Atlas, Nemesis, Target
-from quorate.sim.observer import Observer, Sight, diagram
+from quorate.sim.observer import Observer, Sight
 from quorate.sim.partitions import SHAPES, Partitions, shape
 from quorate.sim.phases import NoProgress, choose_quorum, demand_progress
 from quorate.sim.scheduler import Scheduler
@@ -109,7 +109,6 @@ __all__ = [
     "campaign",
     "choose_quorum",
     "demand_progress",
-    "diagram",
     "kind_of",
     "make_env",
     "minimal",

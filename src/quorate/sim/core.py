@@ -111,7 +111,7 @@ class CoreHost(Shell[M]):
         self.durable = []
 
     def _end(self, how: str) -> None:
-        self._world.trace(self.name, how)
+        self._world.trace(self.name, how, is_fault=True)
         self._scheduler.kill(self.gate)
         self.halt()
 

@@ -51,7 +51,7 @@ class SimDatagramSocket:
             source.world.scheduler.at(departs_at + delay, target.kernel_gate, self._arrive, target, to[1], payload)
         observer = source.world.links.observer
         if observer is not None and not delays:
-            observer.happened(departs_at, source.name, f"datagram to {target.name} lost")
+            observer.missed(departs_at, source, target, payload)
 
     def _arrive(self, target: "Host", port: int, payload: bytes) -> None:
         source = self.incarnation.host

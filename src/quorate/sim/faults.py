@@ -1,6 +1,6 @@
 """Faults as data: a schedule can be printed, edited, replayed and shrunk."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -11,6 +11,8 @@ from quorate.sim.partitions import SHAPES, shape
 
 # In partitions: all hosts that are not targets of faults, such as clients and the test.
 OTHERS: Final = 0
+# The faults that a `Mix` draws. `Restart` and `Heal` only end one of them.
+KINDS: Final = ("crash", "tear", "pause", "partition", "clog", "skew", "rot", "stall", "wipe")
 
 
 class Crash(msgspec.Struct, frozen=True, tag="crash"):
@@ -103,6 +105,30 @@ def kind_of(fault: Fault) -> str:
     return type(fault).__name__.lower()
 
 
+def describe(fault: Fault, name_of: Callable[[int], str]) -> str:
+    """Return a fault in words, with the names of its hosts."""
+    if isinstance(fault, Heal):
+        return "all links heal"
+    if isinstance(fault, Partition):
+        cuts = [(one, (other, one) in fault.cuts, other) for one, other in fault.cuts]
+        links = [f"{name_of(a)} {'↔' if both else '→'} {name_of(b)}" for a, both, b in cuts if a < b or not both]
+        return f"partition cuts {', '.join(links) or 'no link'}"
+    match fault:
+        case Pause(_, span):
+            text = f"is paused for {span / SECOND:.3f} s"
+        case Stall(_, span):
+            text = f"cannot sync its disk for {span / SECOND:.3f} s"
+        case Clog(_, latency, lose, span):
+            text = f"has slow links for {span / SECOND:.3f} s: {latency / MILLISECOND:.0f} ms, {lose:.0%} lost"
+        case Skew(_, drift_ppb, jump):
+            text = f"has its clock moved by {jump / SECOND:+.3f} s, with a drift of {drift_ppb / 1000:+.0f} ppm"
+        case Rot():
+            text = "has a bit flipped on its disk"
+        case _:
+            text = {Crash: "crashes", Tear: "loses power", Wipe: "loses its disk", Restart: "restarts"}[type(fault)]
+    return f"{name_of(fault.node)} {text}"
+
+
 class Mix(msgspec.Struct, frozen=True, kw_only=True):
     """The relative frequency of each kind of fault, and how long faults last."""
 
@@ -164,6 +190,22 @@ class FaultSchedule(msgspec.Struct, frozen=True):
     def __len__(self) -> int:
         return len(self.items)
 
+    def only(self, kept: Sequence[Planned]) -> "FaultSchedule":
+        """Return some of the faults, each with the restart or heal that ends it.
+
+        A correct program could also fail under a fault that never ends.
+        """
+        items, ends = [], set[Fault]()
+        for item in self.items:
+            if item in kept or item.fault in ends:
+                items.append(item)
+                ends.discard(item.fault)
+                if isinstance(item.fault, Crash | Tear | Wipe):
+                    ends.add(Restart(item.fault.node))
+                elif isinstance(item.fault, Partition):
+                    ends.add(Heal())
+        return FaultSchedule(tuple(items))
+
     def to_json(self) -> bytes:
         """Return the schedule as readable JSON."""
         return msgspec.json.format(msgspec.json.encode(self))
@@ -175,9 +217,8 @@ class FaultSchedule(msgspec.Struct, frozen=True):
 
 
 def _drawn_harm(dice: Stream, nodes: Sequence[int], parted: Sequence[int], at: int, mix: Mix) -> list[Planned]:
-    names = ("crash", "tear", "pause", "partition", "clog", "skew", "rot", "stall", "wipe")
-    place = dice.below(sum(getattr(mix, name) for name in names))
-    name = next(name for name in names for _ in range(getattr(mix, name)) if (place := place - 1) < 0)
+    place = dice.below(sum(getattr(mix, name) for name in KINDS))
+    name = next(name for name in KINDS for _ in range(getattr(mix, name)) if (place := place - 1) < 0)
     node = nodes[dice.below(len(nodes))]
     span = Duration(dice.between(mix.span_min, mix.span_max))
     match name:

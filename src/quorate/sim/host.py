@@ -245,7 +245,7 @@ class Host:
         incarnation = self.incarnation
         if incarnation is None or not incarnation.is_alive:
             return None
-        self.world.trace(self.name, how)
+        self.world.trace(self.name, how, is_fault=True)
         incarnation.end()
         self.kernel_gate.loop = None
         self.incarnation = None

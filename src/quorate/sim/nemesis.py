@@ -23,6 +23,7 @@ from quorate.sim.faults import (
     Stall,
     Tear,
     Wipe,
+    describe,
     kind_of,
 )
 from quorate.sim.host import Host
@@ -216,7 +217,7 @@ class Nemesis:
             return False
         self.counts[name] += 1
         self.applied.append(Planned(self.world.now - self._began_at, fault))
-        self.world.trace("nemesis", str(fault))
+        self.world.trace("nemesis", describe(fault, self._name_of), is_fault=True)
         match fault:
             case Crash(node):
                 self.targets[node].crash()
@@ -263,6 +264,9 @@ class Nemesis:
             return [self.targets[node].number]
         harmed = [target.number for target in self.targets.values()]
         return [host.number for host in (self.world.lab.host, *self.world.hosts) if host.number not in harmed]
+
+    def _name_of(self, node: int) -> str:
+        return self._host(node).name if node in self.targets else "other hosts"
 
     def _host(self, node: int) -> Host:
         number = self.targets[node].number

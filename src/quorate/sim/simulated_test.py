@@ -3,25 +3,31 @@
 import functools
 import inspect
 import os
+import re
+import zlib
 from collections.abc import Callable, Coroutine, Iterable
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from quorate.kernel import Duration, seconds
+from quorate.kernel.errors import UsageError
+from quorate.sim.coverage import Coverage
 from quorate.sim.disk import DiskPolicy
-from quorate.sim.faults import Mix
+from quorate.sim.faults import KINDS, Mix, kind_of
 from quorate.sim.foreign import patched
 from quorate.sim.graveyard import burying
 from quorate.sim.links import LinkPolicy, TCPPolicy
 from quorate.sim.nemesis import Atlas
+from quorate.sim.observer import observing_logs
 from quorate.sim.simulated_trial import (
+    SHRINK_RUN_COUNT_MAX,
     Outcome,
     Program,
     Recipe,
     Setup,
     Shrunk,
-    faults_as_text,
     run_trial,
     shrink_trial,
 )
@@ -54,6 +60,14 @@ class Settings(msgspec.Struct):
     is_first_failure: Callable[[int], bool] | None = None
     # The name of the running test in printed commands; None: the name that pytest uses.
     identity: str | None = None
+    # Runs that shrinking may use; None: fewer than it took to find the failure.
+    shrink_run_count: int | None = None
+    # The directory for the page and the recipe of a failure; None: they are not written.
+    reports: Path | None = None
+    # The directory with recipes that are replayed before the seeds.
+    regressions: Path | None = None
+    # Receives what a passing test has covered.
+    on_pass: Callable[[str], object] | None = None
 
 
 settings: Final = Settings()
@@ -141,10 +155,13 @@ def campaign(program: Program, setup: Setup, seeds: Iterable[int]) -> None:
     number, part_count = settings.part
     # Deal the seeds out in turn, so that every part starts with low seeds.
     share = seeds[number::part_count]
-    with patched(), burying():
+    with patched(), burying(), observing_logs():
         if settings.recipe is not None:
-            _replay(program, setup, settings.recipe)
+            _replay(program, setup, settings.recipe, f"seed {settings.recipe.seed}")
             return
+        coverage = Coverage(setup.faults)
+        for path in _saved_runs() if number == 0 else ():
+            coverage.add(_replay(program, setup, _read_recipe(path), f"the saved run {path}"))
         for place, seed in enumerate(share):
             elsewhere = settings.failed_elsewhere() if settings.failed_elsewhere is not None else None
             if elsewhere is not None:
@@ -154,7 +171,11 @@ def campaign(program: Program, setup: Setup, seeds: Iterable[int]) -> None:
                 if settings.is_first_failure is not None and not settings.is_first_failure(seed):
                     raise FailedElsewhere(seed)
                 part = f" of part {number + 1} of {part_count}" if part_count > 1 else ""
-                _fail(program, setup, Recipe(seed=seed), outcome, f"{place + 1} of {len(share)} seeds{part} run")
+                headline = f"seed {seed} fails ({place + 1} of {len(share)} seeds{part} run)"
+                _fail(program, setup, Recipe(seed=seed), outcome, headline, passed_count=place)
+            coverage.add(outcome)
+    if settings.on_pass is not None:
+        settings.on_pass(str(coverage))
 
 
 class FailedElsewhere(Exception):
@@ -175,44 +196,80 @@ def _command(recipe: Recipe) -> str:
     return f"pytest '{_identity()}' --sim-seed {recipe.to_token()}"
 
 
-def _replay(program: Program, setup: Setup, recipe: Recipe) -> None:
+def _file_stem() -> str:
+    """Return the test's file and name as part of a file name, the same from every working directory."""
+    file, _, name = _identity().partition("::")
+    plain = re.sub(r"\W+", "_", name)[:100]
+    return f"{Path(file).stem}.{plain}" + ("" if plain == name else f"{zlib.crc32(name.encode()):08x}")
+
+
+def _saved_runs() -> list[Path]:
+    return [] if settings.regressions is None else sorted(settings.regressions.glob(f"{_file_stem()}.*.json"))
+
+
+def _read_recipe(path: Path) -> Recipe:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Recipe)
+    except msgspec.DecodeError as error:
+        raise UsageError(f"{path} is not a saved run: {error}; correct or delete it") from error
+
+
+def _replay(program: Program, setup: Setup, recipe: Recipe, name: str) -> Outcome:
     outcome = run_trial(program, setup, recipe)
     if outcome.error is not None:
-        lines = [f"seed {recipe.seed} fails at {outcome.now / 1e9:.6f} s, trace {outcome.trace_hash & 0xFFFF_FFFF:08x}"]
-        _raise(outcome, lines)
+        headline = f"{name} fails at {outcome.now / 1e9:.6f} s, trace {outcome.trace_hash & 0xFFFF_FFFF:08x}"
+        _raise(recipe, outcome, [headline])
+    return outcome
 
 
-def _fail(program: Program, setup: Setup, recipe: Recipe, outcome: Outcome, progress: str) -> None:
-    lines = [f"seed {recipe.seed} fails ({progress})", f"replay: {_command(recipe)}"]
-    shrunk = shrink_trial(program, setup, recipe) if settings.is_shrinking else None
-    if shrunk is not None and shrunk.recipe != recipe:
-        lines.append(_shrunk_line(shrunk))
-        outcome = shrunk.outcome
-    elif shrunk is None and settings.is_shrinking:
-        lines.append(
-            "the failure did not repeat: some state outlives a run (a global, a cache); find it with --sim-audit"
-        )
-    _raise(outcome, lines)
+def _fail(
+    program: Program, setup: Setup, recipe: Recipe, outcome: Outcome, headline: str, *, passed_count: int
+) -> None:
+    lines = [headline, f"replay: {_command(recipe)}"]
+    if settings.is_shrinking:
+        # Half of the search, because runs that record their draws and fail are slower than the others.
+        run_count_max = settings.shrink_run_count or min(passed_count // 2, SHRINK_RUN_COUNT_MAX)
+        shrunk = shrink_trial(program, setup, recipe, outcome, run_count_max=run_count_max)
+        if shrunk is None:
+            lines.append(
+                "the failure did not repeat: some state outlives a run (a global, a cache); find it with --sim-audit"
+            )
+        elif shrunk.recipe != recipe:
+            lines.append(_shrunk_line(shrunk, outcome))
+            recipe, outcome = shrunk.recipe, shrunk.outcome
+    _raise(recipe, outcome, lines)
 
 
-def _shrunk_line(shrunk: Shrunk) -> str:
-    faults = f"{len(shrunk.outcome.faults)} of {shrunk.fault_count_before} faults"
-    draws = f"{shrunk.draw_count} of {shrunk.draw_count_before} draws"
-    return f"shrunk in {shrunk.run_count} runs to {faults} and {draws}: {_command(shrunk.recipe)}"
+def _shrunk_line(shrunk: Shrunk, first: Outcome) -> str:
+    after, before = (sum(kind_of(item.fault) in KINDS for item in run.faults) for run in (shrunk.outcome, first))
+    draws = "all" if shrunk.recipe.draws is None else sum(shrunk.recipe.draws.values())
+    left = f"{after} of {before} faults and {draws} random draws"
+    return f"shrunk in {shrunk.run_count} runs to {left}: {_command(shrunk.recipe)}"
 
 
-def _raise(outcome: Outcome, lines: list[str]) -> None:
-    error = outcome.error
+def _raise(recipe: Recipe, outcome: Outcome, lines: list[str]) -> None:
+    error, observer = outcome.error, outcome.observer
     assert error is not None, "only a failure is raised"
     if "attached to a different loop" in str(error):
         lines.append("to await a host's task in a test, use `await world.result(task)`")
-    if outcome.faults.items:
-        lines += ["faults:", *faults_as_text(outcome.faults)]
+    lines += [f"{sight.at / 1e9:10.6f} s  {sight.content!s}" for sight in observer.sights if not sight.host]
+    observer.happened(outcome.now, "", f"{type(error).__name__}: {error}".splitlines()[0], "fault")
+    if settings.reports is not None:
+        from quorate.sim.report import failure_page
+
+        lines += _write_files(settings.reports, recipe, failure_page(_identity(), lines, error, observer))
     for line in lines:
         error.add_note(line)
-    report = "\n".join([*lines, "", outcome.observer.diagram()])
-    if settings.on_report is not None:
-        settings.on_report(report)
-    else:
-        error.add_note(report.split("\n\n", 1)[1])
+    (settings.on_report or error.add_note)(observer.diagram())
     raise error
+
+
+def _write_files(directory: Path, recipe: Recipe, html: str) -> list[str]:
+    page, saved = (directory.absolute() / f"{_file_stem()}.{recipe.seed}.{end}" for end in ("html", "json"))
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        page.write_text(html, "utf-8", errors="replace")
+        saved.write_bytes(msgspec.json.encode(recipe) + b"\n")
+    except OSError as error:
+        return [f"the report was not written: {error}"]
+    return [f"page: {page.as_uri()}", f"to keep this run as a regression test, copy {saved} to {settings.regressions}/"]

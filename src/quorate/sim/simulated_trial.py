@@ -15,7 +15,7 @@ from quorate.sim.audit_log import StepLog
 from quorate.sim.choices import Choices
 from quorate.sim.disk import DiskPolicy
 from quorate.sim.failures import ProgramFailed
-from quorate.sim.faults import Fault, FaultSchedule, Mix, Planned
+from quorate.sim.faults import KINDS, FaultSchedule, Mix, Planned, kind_of
 from quorate.sim.graveyard import bury
 from quorate.sim.host import Host
 from quorate.sim.links import LinkPolicy, TCPPolicy
@@ -35,8 +35,16 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     seed: int
     # None: drawn from the seed.
     faults: FaultSchedule | None = None
-    # Stream → draws, with calm draws after the end of the list; None: draw everything from the seed.
-    draws: dict[str, list[float]] | None = None
+    # Stream → number of draws that come from the seed; all other draws are calm. None: no draw is calm.
+    draws: dict[str, int] | None = None
+
+    def to_choices(self, *, record: bool) -> Choices:
+        """Return the source of this run's decisions."""
+        seeded = Choices(self.seed, record=record)
+        if self.draws is None:
+            return seeded
+        replay = {name: [seeded.stream(name).draw() for _ in range(count)] for name, count in self.draws.items()}
+        return Choices(self.seed, replay=replay, record=record, is_calm=True)
 
     def to_token(self) -> str:
         """Return the recipe as one command-line word: the seed, followed by the shrunk run if there is one."""
@@ -53,9 +61,7 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             if not packed:
                 return cls(seed=int(seed))
             data = zlib.decompress(base64.urlsafe_b64decode(packed + "=" * (-len(packed) % 4)))
-            faults, draws = msgspec.msgpack.decode(
-                data, type=tuple[FaultSchedule | None, dict[str, list[float]] | None]
-            )
+            faults, draws = msgspec.msgpack.decode(data, type=tuple[FaultSchedule | None, dict[str, int] | None])
             return cls(seed=int(seed), faults=faults, draws=draws)
         except (ValueError, zlib.error, binascii.Error, msgspec.MsgspecError) as error:
             raise UsageError(f"{token!r} is neither a seed nor SEED:SHRUNK_RUN: {error}") from error
@@ -88,6 +94,8 @@ class Outcome(msgspec.Struct, frozen=True):
     trace_hash: int
     # Simulated nanoseconds.
     now: int
+    # Also the faults that were refused, or that were due after the end.
+    planned: FaultSchedule
 
     @property
     def mark(self) -> tuple[str, ...] | None:
@@ -145,20 +153,21 @@ def run_trial(
         record: keep all draws, to replay and shrink them.
         log: receives a line for every step.
     """
-    choices = Choices(recipe.seed, replay=recipe.draws, record=record, is_calm=recipe.draws is not None)
+    choices = recipe.to_choices(record=record)
     world = World(
         choices=choices, link=setup.link, tcp=setup.tcp, disk=setup.disk, buggify=setup.buggify, patch=True,
         mount=setup.mount,
     )  # fmt: skip
     observer = world.observe()
     applied: list[Planned] = []
+    planned: list[Planned] = []
     for name in setup.hosts:
         world.host(name)
     if log is not None:
         world.scheduler.before_step = log.step
         observer.on_payload = log.payload
     if setup.faults is not None or recipe.faults is not None:
-        world.at(1, lambda: _begin_faults(world, setup, recipe, applied))
+        world.at(1, lambda: planned.extend(_begin_faults(world, setup, recipe, applied)))
     error: BaseException | None = None
     try:
         world.run(program(world), timeout=setup.timeout)
@@ -169,7 +178,8 @@ def run_trial(
     finally:
         world.close()
         bury(world)
-    return Outcome(error, FaultSchedule(tuple(applied)), choices.drawn, observer, world.trace_hash, world.now)
+    faults, schedule = FaultSchedule(tuple(applied)), FaultSchedule(tuple(planned))
+    return Outcome(error, faults, choices.drawn, observer, world.trace_hash, world.now, schedule)
 
 
 def _check_hosts_ran(world: World, names: Sequence[str]) -> None:
@@ -183,7 +193,7 @@ def _check_hosts_ran(world: World, names: Sequence[str]) -> None:
         )
 
 
-def _begin_faults(world: World, setup: Setup, recipe: Recipe, applied: list[Planned]) -> None:
+def _begin_faults(world: World, setup: Setup, recipe: Recipe, applied: list[Planned]) -> FaultSchedule:
     hosts = [world.host(name) for name in setup.hosts] or world.hosts
     if not hosts:
         raise UsageError(
@@ -200,92 +210,75 @@ def _begin_faults(world: World, setup: Setup, recipe: Recipe, applied: list[Plan
         dice = world.choices.stream("faults")
         schedule = FaultSchedule.drawn(dice, numbers, setup.span, setup.faults, cuts_others=is_alone)
     nemesis.follow(schedule)
+    return schedule
 
 
-class Shrunk(msgspec.Struct, frozen=True):
-    """The smallest failing run that was found."""
+class Shrunk:
+    """The smallest failing run that was found so far."""
 
-    recipe: Recipe
-    outcome: Outcome
-    run_count: int
-    draw_count: int
-    draw_count_before: int
-    fault_count_before: int
+    def __init__(self, program: Program, setup: Setup, recipe: Recipe, outcome: Outcome) -> None:
+        self.recipe = recipe
+        self.outcome = outcome
+        self.run_count = 0
+        self.run_count_max = SHRINK_RUN_COUNT_MAX
+        self._program = program
+        # A smaller run fails at about the same time or not at all; calm draws only make it slower.
+        self._setup = msgspec.structs.replace(setup, timeout=Duration(min(setup.timeout, 2 * outcome.now + seconds(1))))
+        self._passed: list[Recipe] = []
+
+    def maybe_adopt(self, **changes: object) -> bool:
+        """Run with some fields of the recipe changed, and keep the change if the run fails in the same way."""
+        recipe = msgspec.structs.replace(self.recipe, **changes)
+        if self.run_count >= self.run_count_max or recipe in self._passed:
+            return False
+        self.run_count += 1
+        outcome = run_trial(self._program, self._setup, recipe, record=True)
+        if outcome.mark != self.outcome.mark:
+            self._passed.append(recipe)
+            return False
+        self.recipe, self.outcome = recipe, outcome
+        return True
 
 
 def shrink_trial(
-    program: Program, setup: Setup, recipe: Recipe, *, run_count_max: int = SHRINK_RUN_COUNT_MAX
+    program: Program,
+    setup: Setup,
+    recipe: Recipe,
+    first: Outcome | None = None,
+    *,
+    run_count_max: int = SHRINK_RUN_COUNT_MAX,
 ) -> Shrunk | None:
     """Return a smaller run that fails in the same way; None when the recipe does not fail again.
 
-    First it removes faults. Then it makes each random stream calm if the run still fails, and shortens the list of
-    draws of the others. Source: delta debugging, see `minimal`.
+    First it removes faults, whatever `run_count_max` is, because they explain a failure. The runs that are left make
+    random draws calm. `first` is the outcome of the recipe, if it is known. Source: delta debugging, see `minimal`.
     """
-    first = run_trial(program, setup, recipe, record=True)
+    first = first or run_trial(program, setup, recipe)
     if first.mark is None:
         return None
-    budget, best = [run_count_max], [first]
-    # A smaller run fails at about the same time or not at all; calm draws only make it slower.
-    bounded = msgspec.structs.replace(setup, timeout=Duration(min(setup.timeout, 2 * first.now + seconds(1))))
-
-    def fails(candidate: Recipe) -> bool:
-        if budget[0] <= 0:
-            return False
-        budget[0] -= 1
-        outcome = run_trial(program, bounded, candidate, record=True)
-        if outcome.mark != first.mark:
-            return False
-        best[0] = outcome
-        return True
-
-    found = recipe
-    if first.faults.items:
-        found = _fewer_faults(found, first.faults, fails)
-    found = _calmer(found, best[0].draws, fails)
-    outcome = run_trial(program, setup, found, record=True)
-    assert outcome.mark == first.mark, "a run that failed during shrinking must fail again"
-    draw_count = sum(map(len, (found.draws or first.draws).values()))
-    before = sum(map(len, first.draws.values()))
-    return Shrunk(found, outcome, run_count_max - budget[0], draw_count, before, len(first.faults))
+    shrunk = Shrunk(program, setup, recipe, first)
+    struck = [item for item in first.faults if kind_of(item.fault) in KINDS]
+    if struck:
+        # Latest first: the cause of a failure is usually close to it.
+        minimal(struck[::-1], lambda items: shrunk.maybe_adopt(faults=first.planned.only(items)))
+    schedule = first.planned.only(struck) if setup.faults is not None else recipe.faults
+    if shrunk.outcome is first and not (shrunk.maybe_adopt(faults=schedule) or shrunk.maybe_adopt()):
+        return shrunk if shrunk.run_count == shrunk.run_count_max else None
+    shrunk.run_count_max = run_count_max
+    _calm_draws(shrunk)
+    return shrunk
 
 
-def _fewer_faults(recipe: Recipe, faults: FaultSchedule, fails: Callable[[Recipe], bool]) -> Recipe:
-    def having(items: Sequence[Planned]) -> Recipe:
-        return msgspec.structs.replace(recipe, faults=FaultSchedule(tuple(items)))
-
-    if not fails(having(faults.items)):
-        return recipe
-    return having(minimal(faults.items, lambda items: fails(having(items))))
-
-
-def _calmer(recipe: Recipe, draws: dict[str, list[float]], fails: Callable[[Recipe], bool]) -> Recipe:
-    def having(kept: dict[str, list[float]]) -> Recipe:
-        return msgspec.structs.replace(recipe, draws=kept)
-
-    # Streams that are not named are calm, so start by naming every stream that was drawn from.
-    if not fails(having(draws)):
-        return recipe
-    names = [name for name in draws if draws[name]]
-    kept_names = minimal(names, lambda some: fails(having({name: draws[name] for name in some})))
-    kept = {name: draws[name] for name in kept_names}
-    for name in kept_names:
-        low, high = 0, len(kept[name])
-        while low < high:
-            middle = (low + high) // 2
-            shorter = {**kept, name: kept[name][:middle]}
-            if fails(having(shorter)):
-                kept, high = shorter, middle
+def _calm_draws(shrunk: Shrunk) -> None:
+    """Make whole streams calm, and then the later draws of the others."""
+    counts = shrunk.recipe.draws or {name: len(drawn) for name, drawn in shrunk.outcome.draws.items() if drawn}
+    names = minimal(list(counts), lambda some: shrunk.maybe_adopt(draws={name: counts[name] for name in some}))
+    kept = {name: counts[name] for name in names}
+    for name in names:
+        low = 1
+        while low < kept[name]:
+            middle = (low + kept[name]) // 2
+            if shrunk.maybe_adopt(draws={**kept, name: middle}):
+                kept[name] = middle
             else:
                 low = middle + 1
-    return having(kept)
-
-
-def faults_as_text(faults: FaultSchedule) -> list[str]:
-    """Return one line for each fault."""
-    return [f"{item.at / 1e9:10.6f} s  {fault_as_text(item.fault)}" for item in faults]
-
-
-def fault_as_text(fault: Fault) -> str:
-    """Return a fault as readable text."""
-    fields = ", ".join(f"{name}={getattr(fault, name)}" for name in fault.__struct_fields__)
-    return f"{type(fault).__name__.lower()}({fields})"

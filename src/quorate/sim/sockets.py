@@ -205,7 +205,8 @@ class SimSocket:
             return
         observer = self.links.observer
         if observer is not None and segment.kind != ACCEPT:
-            observer.arrived(self.scheduler.now, self.host, peer.host, segment.departs_at, segment.parts)
+            stream = (self.local, self.remote)
+            observer.arrived(self.scheduler.now, self.host, peer.host, segment.departs_at, segment.parts, stream=stream)
         match segment.kind:
             case 0:
                 data = segment.parts[0] if len(segment.parts) == 1 else b"".join(segment.parts)
@@ -247,8 +248,8 @@ class SimSocket:
 
     def _get_stuck(self) -> None:
         if self.links.observer is not None:
-            text = f"cut or down: packet from {self.host.name} held"
-            self.links.observer.happened(self.scheduler.now, self.peer.host.name, text)
+            text = f"packet held: {'the link is cut' if self.peer.host.is_up else 'the host is down'}"
+            self.links.observer.missed(self.scheduler.now, self.host, self.peer.host, text)
         self._is_stuck = True
         self._epoch += 1
         self._stuck_since = self.scheduler.now

@@ -93,10 +93,11 @@ class World:
         """Return the rolling hash of everything that ran: equal for equal runs."""
         return self.scheduler.trace_hash
 
-    def trace(self, host: str, event: str) -> None:
+    def trace(self, host: str, event: str, *, is_fault: bool = False) -> None:
         """Write an event to the trace, as one line with the columns time (s), host, event."""
         if self.links.observer is not None:
-            self.links.observer.happened(self.now, host, event)
+            lane = "" if host == "nemesis" else host
+            self.links.observer.happened(self.now, lane, event, "fault" if is_fault else "event")
         if self._trace is not None:
             line = f"{self.now / 1e9:14.6f}  {host:<10} {event}"
             self.trace_lines.append(line)
@@ -107,6 +108,11 @@ class World:
         if self.links.observer is None:
             self.links.observer = Observer()
         return self.links.observer
+
+    def sometimes(self, name: str, condition: object) -> None:
+        """Name a condition that some runs should reach. A passing test reports those that were never true."""
+        reached = self.observe().reached
+        reached[name] = reached.get(name) or bool(condition)
 
     # -- hosts ------------------------------------------------------------------------------------------------------
 

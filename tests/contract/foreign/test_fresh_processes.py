@@ -96,7 +96,7 @@ def test_aiohttp_and_redis_run_the_same_under_every_hash_seed(tmp_path: Path) ->
 def test_an_example_is_found_shrunk_replayed_and_mended(example: str, symptom: str) -> None:
     """With the bug: the seed, a shrunk word that fails again, and the diagram. Without the bug, every seed passes."""
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:randomly", f"examples/simulated_{example}"]
-    broken, mended = started(*command, WITH_BUG="1"), started(*command, WITH_BUG="")
+    broken, mended = started(*command, "--sim-shrink-runs=20", WITH_BUG="1"), started(*command, WITH_BUG="")
     output = broken.communicate(timeout=120)[0]
 
     assert broken.returncode == 1

@@ -181,6 +181,7 @@ def test_websockets_keep_alive_and_notice_a_power_cut(stage: Any) -> None:
             await asyncio.get_running_loop().create_future()
 
     stage.serve("ws", serve)
+    observer = world.observe()
 
     async def client() -> Any:
         async with websockets.connect("ws://ws:8765") as socket:
@@ -197,6 +198,7 @@ def test_websockets_keep_alive_and_notice_a_power_cut(stage: Any) -> None:
         return first, second, "open"
 
     assert stage.call("a", client) == ("etarouq", "llits", "closed")
+    assert "WebSocket text still" in observer.diagram(), "masked and compressed"
 
 
 class Plain(grpclib.encoding.base.CodecBase):
@@ -239,6 +241,7 @@ def test_grpclib_calls_streams_and_deadlines(stage: Any) -> None:
         await server.wait_closed()
 
     stage.serve("rpc", serve)
+    observer = stage.world.observe()
 
     async def client() -> Any:
         async with grpclib.client.Channel("rpc", 50051, codec=Plain()) as channel:
@@ -250,6 +253,8 @@ def test_grpclib_calls_streams_and_deadlines(stage: Any) -> None:
             return replies
 
     assert stage.call("a", client) == [b"QUORUM", b"01234"]
+    for text in ("gRPC #5 POST /calls/count", "gRPC #1 QUORUM", "grpc-status=0"):
+        assert text in observer.diagram(row_count_max=200)
 
 
 AIOHTTP_SCRIPT = """

@@ -21,6 +21,7 @@ def own_settings() -> Any:
     """Isolate these tests from the options of the outer pytest."""
     before = {name: getattr(settings, name) for name in settings.__struct_fields__}
     settings.recipe, settings.seed_count, settings.auditor, settings.is_shrinking = None, None, None, True
+    settings.reports = None
     yield
     for name, value in before.items():
         setattr(settings, name, value)
@@ -70,7 +71,7 @@ def test_a_race_is_found_and_only_the_dice_that_matter_are_kept() -> None:
     shrunk = shrink_trial(race, setup, Recipe(seed=seed))
 
     assert shrunk is not None
-    assert shrunk.draw_count < shrunk.draw_count_before / 2
+    assert sum(shrunk.recipe.draws.values()) < sum(map(len, shrunk.outcome.draws.values())) / 2
     again = run_trial(race, setup, Recipe.from_token(shrunk.recipe.to_token()))
     assert isinstance(again.error, AssertionError)
     assert again.trace_hash == shrunk.outcome.trace_hash
@@ -120,6 +121,7 @@ def test_the_failure_says_how_to_replay_it() -> None:
     """Seed, commands and diagram are notes of the test's own error."""
     reports: list[str] = []
     settings.on_report = reports.append
+    settings.shrink_run_count = 50
 
     @simulate(seeds=50, link=LATE)
     async def test(world: World) -> None:
