@@ -68,6 +68,7 @@ _LEADERLESS: Final = (
 
 _RANGES: Final = (
     "ranges: asleep",
+    "ranges: commit wait",
     "ranges: installed a snapshot",
     "ranges: merged",
     "ranges: moved",

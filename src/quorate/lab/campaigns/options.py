@@ -38,7 +38,7 @@ SPANS: dict[Level, Duration] = {
     "loop": seconds(6),
     "core": seconds(12),
     "leaderless": seconds(15),
-    "ranges": seconds(8),
+    "ranges": seconds(6),
 }
 """Default simulated time under faults."""
 

@@ -1,33 +1,56 @@
 """One run with ranges: the faults of the loop level, while an operator splits, merges and moves ranges.
 
-Afterwards all nodes return. Every key must accept a write, every transaction must be resolved, each range must be on
-exactly its members with equal content, and all ranges must fall asleep.
+Clients work in short bursts around the operator's actions, so that few operations meet many conflicts. Each entry must
+have the same effect on all replicas. Afterwards all nodes return. Every key must accept a write, every transaction must
+be resolved, each range must be on exactly its members with equal content, and all ranges must fall asleep.
 """
 
 import asyncio
-import contextlib
 import random
-from typing import Final
+import zlib
+from typing import Any, Final
+
+from msgspec.structs import replace
 
 from quorate.client import ISOLATIONS, RangeKeyspace, RemoteExecutor
-from quorate.kernel import NodeId, milliseconds, seconds
-from quorate.kernel.errors import OperationError
+from quorate.kernel import Duration, NodeId, milliseconds, seconds
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
-from quorate.lab.campaigns.ranges.workload import ACCOUNTS, LISTS, Workload
+from quorate.lab.campaigns.ranges.workload import ACCOUNTS, LISTS, REGISTERS, SLOTS, Workload
 from quorate.lab.campaigns.server_run import PROGRESS_BOUND, LoopRun, run_loop
+from quorate.protocols.transactions import STATES, Commit, Vote
 from quorate.server import Keyspace, Move, Placement, RangesPart
+from quorate.sim import LinkPolicy
 
 _NAME: Final = "shop"
 _SKEW_MS_MAX: Final = 400
+_CLOCK_ERROR_MS: Final = 20
+_CLIENT_COUNT: Final = 16
+# With more aimed faults, some range is always without a leader, and few transactions meet.
+_AIMED_SHARE: Final = 0.1
+# An action of the operator → the moment at which faults are aimed after it; see `aims`.
+_ACTS: Final = {
+    "split": "checkpoint",
+    "merge": "checkpoint",
+    "move": "changed members",
+    "new leader": "handed over",
+    "skew, split, new leader": "led",
+}
 
 
 class RangesRun(LoopRun):
-    """One run; see the module. The seed selects the isolation level."""
+    """One run; see the module. The seed selects the isolation level, and every fifth one has interval time."""
 
     def _keyspaces(self) -> dict[str, Keyspace]:
-        self._isolation = ISOLATIONS[self.options.seed % len(ISOLATIONS)]
-        history_s = self.world.choices.random("history").choice((1, 600))
-        return {_NAME: Keyspace(Placement(by="range"), isolation=self._isolation, database=0, history_s=history_s)}
+        seed, history_s = self.options.seed, self.world.choices.random("history").choice((1, 600))
+        isolation = ISOLATIONS[seed % len(ISOLATIONS)]
+        self._keyspace = Keyspace(Placement(by="range"), isolation=isolation, database=0, history_s=history_s)
+        if seed % 5 == 0:
+            self._keyspace = replace(self._keyspace, time="interval", clock_error_ms=_CLOCK_ERROR_MS)
+        return {_NAME: self._keyspace}
+
+    def _moment(self, name: str, node: NodeId) -> None:
+        if self.world.choices.stream("moments").chance(_AIMED_SHARE):
+            super()._moment(name, node)
 
     def _parts(self) -> dict[NodeId, RangesPart]:
         parts = {node: server.node.keyspaces[_NAME] for node, server in self.cluster.live().items()}
@@ -38,28 +61,81 @@ class RangesRun(LoopRun):
         return RemoteExecutor(self.lab, addresses, timeout=seconds(2))
 
     async def _work(self, span: int) -> None:
-        rng = self.world.choices.random("workload")
-        self._workload = Workload(self._isolation, rng, self.recorder.outcomes)
+        rng = self.world.choices.random("operator")
+        self._workload = Workload(self._keyspace, self.world.choices.random("workload"), self.recorder.outcomes)
+        # The watched part and the error of the clock of each node; range and index → checksum of the state.
+        self._watched: dict[NodeId, RangesPart] = {}
+        self._skews_ms: dict[NodeId, int] = {}
+        self._effects: dict[tuple[int, int], int] = {}
+        await self._begin(rng)
+        idle = [(RangeKeyspace(one := self._connect(), _NAME), one) for _ in range(_CLIENT_COUNT)]
 
-        async def client() -> None:
-            executor = self._connect()
-            shop = RangeKeyspace(executor, _NAME)
-            while self.world.now < span:
-                await self._workload.step(shop, executor)
-                await asyncio.sleep(rng.random() * 0.04)
+        async def step(client: tuple[RangeKeyspace, RemoteExecutor]) -> None:
+            await asyncio.sleep(rng.random() * 0.02)
+            await self._workload.step(*client)
+            idle.append(client)
+
+        steps = []
+        while self.world.now < span:
+            for _ in range(min(len(idle), self.conditions.worker_count + 1)):
+                steps.append(asyncio.create_task(step(idle.pop())))
+            await asyncio.sleep(rng.random() * 0.02)
+            self._operate(rng)
+            await asyncio.sleep(rng.random() ** 2 * 0.5)
+        self.world.at(self.world.now + seconds(1), self._end_faults)
+        await asyncio.gather(*steps)
+        for _shop, executor in idle:
             await executor.close()
 
-        await asyncio.gather(self._operate(span), *(client() for _ in range(self.conditions.worker_count)))
+    async def _begin(self, rng: random.Random) -> None:
+        """Set links and clocks. In most runs, hold faults back until the first range has a leader."""
+        links, hosts = self.world.links, self.cluster.hosts
+        if self._keyspace.clock_error_ms:
+            self.nemesis.atlas = replace(self.nemesis.atlas, drift_ppb_max=0, jump_max=Duration(0))
+        links.policy = replace(links.policy, lose=links.policy.lose / 5)  # each loss stops a stream for 200 ms
+        # Frames synchronise hybrid clocks, so skew matters only if clients are faster than some of them.
+        for host in hosts:
+            links.policies[0, host.number] = links.policies[host.number, 0] = LinkPolicy()
+            if rng.random() < 0.5:
+                links.policies[host.number, rng.choice(hosts).number] = LinkPolicy(latency=milliseconds(25))
+            self._skew(host.node, rng)
+        if rng.random() < 0.9:
+            self.nemesis.is_stopped = self.aimer.is_stopped = True
+            await asyncio.sleep(1.2)
+            self.nemesis.is_stopped = self.aimer.is_stopped = False
 
-    async def _operate(self, span: int) -> None:
-        rng = self.world.choices.random("operator")
-        while self.world.now < span:
-            await asyncio.sleep(rng.random() * 0.3)
-            for node, part in self._parts().items():
-                host = self.cluster.host_of(node)
-                life = host.incarnation  # after a restart, the part is that of the previous life for a moment
-                if life and life.loop is part.context.failed.get_loop() and not host.is_paused and rng.random() < 0.5:
-                    life.enter(self._reshape, node, part, rng)
+    def _skew(self, node: NodeId, rng: random.Random) -> None:
+        skew_ms = rng.choice((-1, 1)) * int(self._keyspace.clock_error_ms or rng.randint(0, _SKEW_MS_MAX))
+        self.cluster.host_of(node).jump_wall(milliseconds(skew_ms - self._skews_ms.get(node, 0)))
+        self._skews_ms[node] = skew_ms
+
+    def _operate(self, rng: random.Random) -> None:
+        for node, part in self._parts().items():
+            if self._watched.get(node) is not part:
+                self._watch(node, part)
+            host = self.cluster.host_of(node)
+            life = host.incarnation  # after a restart, the part is that of the previous life for a moment
+            if life and life.loop is part.context.failed.get_loop() and not host.is_paused and rng.random() < 0.7:
+                life.enter(self._reshape, node, part, rng)
+
+    def _watch(self, node: NodeId, part: RangesPart) -> None:
+        """Compare the effects of a node's entries with those on other nodes, and aim faults at its commits."""
+        apply, commit, self._watched[node] = part.copies.apply, part.gateway.commit, part
+
+        def watched_apply(copy: Any) -> list[Vote | None]:
+            votes, effect = apply(copy), zlib.crc32(STATES.encode(copy.state))
+            if self._effects.setdefault((copy.state.id, copy.applied.index), effect) != effect:
+                where = f"entry {copy.applied.index} of the range at {copy.state.start!r}"
+                raise Failed("divergence", f"{where} had another effect on node {node} than before")
+            if copy.state.prepared:
+                self._moment("took entries", node)
+            return votes
+
+        async def watched_commit(request: Commit) -> Vote:
+            self._moment("proposed", node)
+            return await commit(request)
+
+        vars(part.copies)["apply"], vars(part.gateway)["commit"] = watched_apply, watched_commit
 
     def _reshape(self, node: NodeId, part: RangesPart, rng: random.Random) -> None:
         led = [one for one in part.upkeeps.values() if one.replica.is_leader and one.replica.host.is_running]
@@ -67,19 +143,21 @@ class RangesRun(LoopRun):
             return
         upkeep = rng.choice(led)
         voters = upkeep.replica.raft.configuration.voters
-        acts = rng.choice(("split", "split", "merge", "move", "leader", "skew, split, leader"))
-        if "skew" in acts:
-            self.cluster.host_of(node).jump_wall(milliseconds(rng.randint(-_SKEW_MS_MAX, _SKEW_MS_MAX)))
-        if "split" in acts:
-            upkeep.maybe_split_at(rng.choice(LISTS + ACCOUNTS).encode())
+        act = rng.choice(list(_ACTS)) if len(part.shared.directory.reports) > 1 else "split"
+        self.nemesis.counts[f"operator: {act}"] += 1
+        if "skew" in act:
+            self._skew(node, rng)
+        if "split" in act:
+            upkeep.maybe_split_at(rng.choice(SLOTS[1:]).encode())
             upkeep.replica.end_turn()
-        if "merge" in acts:
+        if act == "merge":
             upkeep.maybe_merge_left()
-        if "move" in acts:
+        if act == "move":
             nodes = rng.sample([host.node for host in self.cluster.hosts], len(voters))
             upkeep.order(Move(voters, tuple(sorted(nodes))))
-        if "leader" in acts:
+        if "leader" in act:
             upkeep.order(Move(voters, voters, rng.choice(voters)))
+        self._moment(_ACTS[act], node)
 
     def _survivors(self, sound: list[int]) -> list[int]:
         return sound
@@ -87,7 +165,7 @@ class RangesRun(LoopRun):
     async def _prove_progress(self) -> None:
         executor, deadline = self._connect(), self.world.now + PROGRESS_BOUND
         shop = RangeKeyspace(executor, _NAME)
-        while not await self._maybe_finish(shop):
+        while not await self._workload.maybe_finish(shop):
             if self.world.now > deadline:
                 raise Failed("no progress", "all nodes are healthy, but some keys cannot be read or written")
             await asyncio.sleep(0.2)
@@ -97,16 +175,6 @@ class RangesRun(LoopRun):
             if self.world.now > deadline + PROGRESS_BOUND:
                 raise problem
             await asyncio.sleep(0.5)
-
-    async def _maybe_finish(self, shop: RangeKeyspace) -> bool:
-        with contextlib.suppress(OperationError):
-            await self._workload.read_latest(shop, list(LISTS))
-            await self._workload.audit(shop)
-            async with shop.transaction() as tx:
-                for key in LISTS + ACCOUNTS:
-                    tx.delete(f"{key}:last")
-            return True
-        return False
 
     def _unrest(self) -> Failed | None:
         """Return why the cluster is not yet at rest."""
@@ -128,7 +196,7 @@ def _content(part: RangesPart, range_id: int) -> object:
     if machine is None:
         return None
     state = machine.state
-    keys = [key for key in map(str.encode, LISTS + ACCOUNTS) if state.start <= key < state.end]
+    keys = [key for key in map(str.encode, LISTS + REGISTERS + ACCOUNTS) if state.start <= key < state.end]
     return state, [
         row for at in (state.floor, state.time) for row in machine.versions.lookup(keys, at, 0).rows if row[2]
     ]
@@ -140,6 +208,7 @@ def run_ranges(options: SimOptions, fixed: dict[str, object] | None = None, *, t
         "damaged_max": 0,
         "group_count": 1,
         "exercises": (),
-        "node_count": 3 + options.seed % 3,
+        "node_count": (3, 4, 4, 3, 5, 4, 3)[options.seed % 7],
+        "has_random_faults": options.seed % 3 != 0,
     }
     return run_loop(options, always | (fixed or {}), trace=trace, kind=RangesRun)
