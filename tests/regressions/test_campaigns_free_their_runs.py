@@ -2,7 +2,9 @@
 
 import asyncio
 import gc
+import sys
 import warnings
+import weakref
 from pathlib import Path
 
 import pytest
@@ -51,7 +53,27 @@ def test_objects_do_not_pile_up(capsys: pytest.CaptureFixture[str]) -> None:
         await asyncio.sleep(1)
         world.host("shop").power_cut()
 
-    campaign(test, Setup(), range(10))
+    campaign(test, Setup(), range(200))
 
-    assert counts[-1] < counts[2] + 50
+    assert min(counts[100:]) < counts[10]
+    assert capsys.readouterr() == ("", "")
+
+
+def test_worlds_are_freed_outside_campaigns(capsys: pytest.CaptureFixture[str]) -> None:
+    """Otherwise every later garbage collection, and every start of a patched world, visits their objects."""
+
+    async def hold() -> None:
+        ballast = list(range(sys.getallocatedblocks() // 10))
+        try:
+            await asyncio.Event().wait()
+        finally:
+            print("the dead speak", len(ballast))
+
+    worlds: list[weakref.ref[World]] = []
+    while not worlds or worlds[0]() is not None:
+        assert len(worlds) < 20
+        with World() as world:
+            world.host("shop").launch(hold)
+            world.run(asyncio.sleep(1))
+        worlds.append(weakref.ref(world))
     assert capsys.readouterr() == ("", "")

@@ -57,6 +57,8 @@ class Incarnation:
         self.last_descriptor = 0
         # A dict, because its order is deterministic.
         self.sockets: dict[SimSocket, None] = {}
+        # Once it has ended: its tasks and other objects that must not be finalized.
+        self.remains: list[object] = []
         self.loop = SimLoop(self)  # type: ignore[abstract]  # unsupported calls keep the base class's refusal
 
     def check(self) -> None:
@@ -112,9 +114,11 @@ class Incarnation:
         self.host.world.scheduler.kill(self.gate)
         for task in asyncio.all_tasks(self.loop):
             task._log_destroy_pending = False  # type: ignore[attr-defined]  # abandoned on purpose
-            keep(self.host.world, task)
+            self.remains.append(task)
         # Including the callbacks of its connections, so that no `__del__` writes or warns.
-        keep(self.host.world, (self, [sock.owner for sock in self.sockets]))
+        self.remains += [sock.owner for sock in self.sockets]
+        self.host.world.ended.append(self)
+        keep(self.host.world)
 
 
 class Host:

@@ -12,6 +12,7 @@ from quorate.sim.disk import DiskPolicy
 from quorate.sim.failures import Deadlock, Overdue
 from quorate.sim.foreign import patched
 from quorate.sim.futures import settle
+from quorate.sim.graveyard import maybe_free
 from quorate.sim.host import Host, Incarnation
 from quorate.sim.links import LinkPolicy, Links, TCPPolicy
 from quorate.sim.observer import Observer
@@ -58,6 +59,7 @@ class World:
         patch: bool = False,
         mount: str = "/disk",
     ) -> None:
+        maybe_free()
         self.choices = choices or Choices(seed)
         self.scheduler = Scheduler(livelock_limit=livelock_limit)
         self.links = Links(self.choices, policy=link or LinkPolicy(), tcp=tcp or TCPPolicy())
@@ -73,7 +75,11 @@ class World:
         self._awaited: dict[asyncio.Future[Any], None] = {}
         self._lab: Host | None = None
         self.mount = mount.rstrip("/")
-        self._is_patched = patch
+        self.is_patched = patch
+        self.ended: list[Incarnation] = []
+        self.is_closed = False
+        # Whether the coroutines of the ended processes were closed.
+        self.is_buried = False
 
     def __enter__(self) -> Self:
         return self
@@ -177,7 +183,7 @@ class World:
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(finalizer=_finalize)
         try:
-            with self._patches():
+            with self.patches():
                 self._run_until(task, main, deadline, timeout)
             scheduler.raise_errors()
         finally:
@@ -193,13 +199,13 @@ class World:
                     raise Overdue(f"{_name(main)} is not done after {(timeout or 0) / 1e9:.3f} s")
                 raise Deadlock(f"{_name(main)} waits at {self.now} ns , but no event is left that could wake it")
 
-    def _patches(self) -> AbstractContextManager[None]:
+    def patches(self) -> AbstractContextManager[None]:
         """Return the context in which the world runs."""
-        return patched() if self._is_patched else nullcontext()
+        return patched() if self.is_patched else nullcontext()
 
     def run_for(self, span: Duration) -> None:
         """Run the world for a span of true time."""
-        with self._patches():
+        with self.patches():
             self.scheduler.run(self.now + span)
 
     def at(self, when: int, callback: Callable[[], object]) -> None:
@@ -228,7 +234,8 @@ class World:
         return future.result()
 
     def close(self) -> None:
-        """End all hosts as a crash would; their programs never run again."""
+        """End all hosts as a crash would. The memory is freed when later worlds need it."""
+        self.is_closed = True
         for host in [*self.hosts, *([self._lab] if self._lab else [])]:
             if host.incarnation is not None:
                 host.incarnation.end()
