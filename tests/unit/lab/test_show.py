@@ -8,6 +8,7 @@ from quorate.kernel.errors import UsageError
 from quorate.lab.show import DEMONSTRATIONS, demonstrate
 
 POINTS = {
+    "paxos": ["⇒ Decided(value=b'A')"],
     "dirty-read": ["read x = 1", "read-committed invalid", "g1a", "read x = 0"],
     "2pl": ["write x waits for T1", "read y = 0, shared lock (lock point)", "serializable valid"],
     "deadlock": ["deadlock T1 → T2 → T1", "serializable valid"],

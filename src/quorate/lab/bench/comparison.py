@@ -216,7 +216,7 @@ def _print_round(console: Console, result: BenchResult, kind: str, client_count:
 
 def print_result(console: Console, result: BenchResult) -> None:
     """Print the medians, and the ratios of the first system to each other system."""
-    title = f"{len(nodes)} nodes, {result.options.value_bytes}-byte values, medians of the rounds"
+    title = f"3 nodes (4 for Byzantine designs), {result.options.value_bytes}-byte values, medians of the rounds"
     table = Table(title=title, box=None, padding=(0, 2, 0, 0), header_style="dim", title_justify="left")
     ratio_heading = f"{result.systems[0]} / this, pair by pair"
     for name in ("", "clients", "system", "per s", "p50 ms", "p99 ms", "cpu", "load cpu", ratio_heading):

@@ -86,7 +86,16 @@ MARKS: Final[dict[Level, tuple[str, ...]]] = {
 }
 """Level → the marks that its campaigns must reach."""
 
-DESIGN_MARKS: Final[dict[str, tuple[str, ...]]] = {}
+DESIGN_MARKS: Final[dict[str, tuple[str, ...]]] = {
+    "multipaxos": (
+        "multipaxos: ignored a candidate while there is a leader",
+        "multipaxos: a candidate is behind",
+        "multipaxos: rejected an old leader",
+        "multipaxos: a chosen command is out of order",
+        "multipaxos: a peer needs a snapshot",
+        "multipaxos: filled a gap",
+    ),
+}
 """Name of a design other than Raft → the marks that its campaigns must reach."""
 
 ENOUGH_SEEDS: Final = 300

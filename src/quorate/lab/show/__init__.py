@@ -10,6 +10,7 @@ from typing import Final
 from quorate.kernel.errors import UsageError
 
 DEMONSTRATIONS: Final = {
+    "paxos": ("paxos:paxos", "two proposers, a crash, and one chosen value"),
     "dirty-read": ("locking:dirty_read", "read uncommitted returns a write that is later undone"),
     "2pl": ("locking:two_phase_locking", "two-phase locking: growing, lock point, shrinking"),
     "deadlock": ("locking:deadlock", "a cycle in the wait-for graph, and its victim"),

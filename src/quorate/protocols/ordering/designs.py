@@ -14,6 +14,7 @@ from quorate.protocols.ordering.settings import Options, Promises, Settings
 
 DESIGNS: Final = {
     "raft": "quorate.protocols.raft:Raft",
+    "multipaxos": "quorate.protocols.multipaxos:MultiPaxos",
 }
 """Name → its `Replicator`, which is imported when it is first used."""
 
