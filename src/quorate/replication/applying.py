@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, Literal, TypeAlias
 
-from quorate.kernel import LogIndex, Malformed, milliseconds
+from quorate.kernel import LogIndex, Malformed, NodeId, milliseconds
 from quorate.kernel.errors import Stopped
-from quorate.protocols.ordering import COMMAND, Entry
+from quorate.protocols.ordering import COMMAND, AuthoredEntry, Entry
 from quorate.replication.requests import STAMP, StateMachine, Vocabulary
 
 TURN_TIME: Final = milliseconds(5)
@@ -57,18 +57,25 @@ class Applying:
     Args:
         state: the state machine.
         vocabulary: decodes the batches of other nodes.
+        node: this node.
         origin: identifies the batches of this node.
         own: returns the commands of this node's batch with a token; None if no caller waits for it.
     """
 
     def __init__(
-        self, state: StateMachine, vocabulary: Vocabulary, origin: int, own: Callable[[int], list[Any] | None]
+        self,
+        state: StateMachine,
+        vocabulary: Vocabulary,
+        node: NodeId,
+        origin: int,
+        own: Callable[[int], list[Any] | None],
     ) -> None:
         self.entries: deque[Entry] = deque()
         # A partly applied entry, which exceeded the work of one turn.
         self.unfinished: Applied | None = None
         self._state = state
         self._vocabulary = vocabulary
+        self._node = node
         self._origin = origin
         self._own = own
         self._is_stopped = False
@@ -118,7 +125,9 @@ class Applying:
         if entry.kind != COMMAND or len(entry.payload) < STAMP.size:
             return self._state.time_ms, 0, []
         time_ms, origin, token = STAMP.unpack_from(entry.payload)
-        own = self._own(token) if origin == self._origin else None
+        # A Byzantine node can copy the stamp of another node, but not its signature.
+        is_own = origin == self._origin and (not isinstance(entry, AuthoredEntry) or entry.author == self._node)
+        own = self._own(token) if is_own else None
         if own is not None:
             return time_ms, token, own
         try:

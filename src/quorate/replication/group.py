@@ -116,7 +116,7 @@ class Group:
         self._gathering = Gathering(turn_max=self.config.gather_turn_max)
         # Proposals for other nodes: own token → (node, its token).
         self._for_others: dict[int, tuple[NodeId, int]] = {}
-        self.applying = Applying(state, vocabulary, self._origin, self._own_commands)
+        self.applying = Applying(state, vocabulary, env.node, self._origin, self._own_commands)
         self._budget = Budget()
         self.callers = Callers(turn.ask)
         self._ticker = Ticker(lambda ticker: self.write(vocabulary.tick(), ticker), self.serve_reads)

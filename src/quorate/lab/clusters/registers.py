@@ -5,7 +5,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from quorate.kernel import LogIndex
+from quorate.kernel import Codec, LogIndex
 from quorate.kernel.errors import from_code
 from quorate.replication import Vocabulary
 
@@ -25,7 +25,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     expected: int = 0
 
 
-_CHANGES: Final = msgspec.msgpack.Decoder(list[Change])
+_CHANGES: Final[Codec[list[Change]]] = Codec(list[Change])
 
 VOCABULARY: Final = Vocabulary(
     encode=msgspec.msgpack.Encoder().encode,

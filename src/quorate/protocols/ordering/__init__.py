@@ -33,6 +33,7 @@ from quorate.protocols.ordering.entries import (
     CONFIGURATION,
     CONFIGURATIONS,
     EMPTY,
+    AuthoredEntry,
     Configuration,
     Entry,
     Epoch,
@@ -58,7 +59,8 @@ from quorate.protocols.ordering.replicator import Replicator
 from quorate.protocols.ordering.settings import Options, Promises, Settings
 
 __all__ = [
-    "COMMAND", "CONFIGURATION", "CONFIGURATIONS", "DESIGNS", "EMPTY", "BasicReplicator", "Campaign", "Committed",
+    "COMMAND", "CONFIGURATION", "CONFIGURATIONS", "DESIGNS", "EMPTY", "AuthoredEntry",
+    "BasicReplicator", "Campaign", "Committed",
     "Compact", "Configuration", "DeliveredOrder", "Design", "EntriesLost", "Entry", "Epoch", "Index",
     "InstallSnapshot", "InvariantBroken", "Options", "PeerLost", "Promises", "Propose", "Proposed", "Read",
     "ReadFailed", "ReadReady", "Reconfigure", "Reconfigured", "Refused", "Replicator", "RoleChanged", "SendSnapshot",

@@ -31,6 +31,12 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     payload: bytes
 
 
+class AuthoredEntry(Entry, frozen=True):
+    """An entry of a protocol with signatures, which knows the node that proposed it."""
+
+    author: NodeId
+
+
 class Configuration(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A set of members; joint if `outgoing` is not empty. All tuples are sorted, without duplicates."""
 

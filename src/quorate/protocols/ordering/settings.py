@@ -1,11 +1,15 @@
 """What a host tells an ordered protocol, and what the protocol promises in return."""
 
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from quorate.kernel import MILLISECOND, Duration, NodeId
 from quorate.protocols.ordering.entries import Configuration
+
+if TYPE_CHECKING:
+    from quorate.protocols.crypto import Keys
 
 Options = Mapping[str, int | str]
 """A protocol's own settings, such as `write = 2`; the same on all nodes."""
@@ -29,6 +33,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     message_bytes_max: int = 1 << 20
     # Entries that are proposed and not committed; further proposals are refused.
     inflight_count_max: int = 256
+    # For protocols that sign. None: cheap keys that are only good for simulations.
+    keys: "Keys | None" = None
 
 
 class Promises(msgspec.Struct, frozen=True, kw_only=True):
