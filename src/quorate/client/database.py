@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import contextvars
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
@@ -34,7 +33,6 @@ TRANSACTION_BYTES_MAX = 2_000_000
 
 
 _FOLLOW_AGAIN_S = 0.2
-_log = logging.getLogger(__name__)
 
 
 class Versioned(NamedTuple):
@@ -343,7 +341,7 @@ class Transaction:
     def execute(self, *args: Key | int) -> None:
         """Run any Redis command when the transaction is applied. `get` does not see its effect.
 
-        Its reply is in `replies`. As in MULTI, a command that fails does not undo the others.
+        Its reply is in `replies`. If it fails, nothing is applied and the transaction raises its error.
         """
         self._add(_to_command(args))
 
@@ -364,7 +362,7 @@ class Transaction:
     async def commit(self) -> list[Any]:
         """Apply the transaction and return the replies. Raise Conflict if a key that it read has changed."""
         watches = [(0, key, version) for key, version in self._watches.items()]
-        command = transaction(0, watches, self._commands, self._holds)
+        command = transaction(0, watches, self._commands, self._holds, is_atomic=True)
         if len(command.args[1]) > TRANSACTION_BYTES_MAX:
             raise TooLarge(
                 f"a transaction may have at most {TRANSACTION_BYTES_MAX:,} bytes, got {len(command.args[1]):,}; "
@@ -374,8 +372,6 @@ class Transaction:
         if replies is None or isinstance(replies, NilArray):
             raise Conflict("a key that was read has changed; nothing was applied")
         self.replies, self._has_ended = list(replies), True
-        if failed := [reply for reply in replies if isinstance(reply, QuorateError)]:
-            _log.error("a transaction was applied without %d of its commands: %s", len(failed), failed[0])
         return self.replies
 
     async def __aenter__(self) -> Self:

@@ -7,7 +7,7 @@ import pydantic
 import pytest
 
 import quorate.sync
-from quorate.kernel.errors import BadPayload, UsageError
+from quorate.kernel.errors import BadPayload, Refused, UsageError
 from quorate.services.values import decode, encode
 
 
@@ -63,11 +63,14 @@ def test_a_transaction_refuses_writes_after_its_block() -> None:
             tx.put("b", 1)
 
 
-def test_a_failed_command_of_a_transaction_is_logged(caplog: pytest.LogCaptureFixture) -> None:
-    with quorate.sync.open(":memory:") as db, db.transaction() as tx:
-        tx.put("a", "text")
-        tx.execute("INCR", "a")
-    assert "without 1 of its commands" in caplog.text
+def test_a_failed_command_undoes_its_transaction() -> None:
+    with quorate.sync.open(":memory:") as db:
+        db.put("text", "a")
+        with pytest.raises(Refused, match="not an integer"), db.transaction() as tx:
+            tx.put("other", 1)
+            db.queue("mail").put_in(tx, "hello")
+            tx.execute("INCR", "text")
+        assert db.execute("KEYS", "*") == [b"text"]
 
 
 def test_other_objects_are_refused() -> None:

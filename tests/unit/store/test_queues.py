@@ -197,7 +197,7 @@ def test_only_as_many_workers_are_woken_as_the_jobs_need(cluster: Cluster) -> No
 )
 def test_a_refused_queue_command_refuses_its_whole_transaction(cluster: Cluster, last: list[bytes], code: str) -> None:
     commands = [Command(0, args) for args in ([b"SET", b"k", b"v"], put_args(NewJob(b"0")), last)]
-    assert cluster.run(*transaction(0, [], commands).args) == code
+    assert cluster.run(*transaction(0, [], commands, is_atomic=True).args) == code
     assert cluster.store.key_count == 0
 
 

@@ -55,7 +55,7 @@ def script(source, *arguments, name="EVAL"):
         ("redis.set_repl(redis.REPL_NONE)", "use REPL_ALL"),
         ("redis.call('quorate.tick')", "not allowed"),
         ("redis.call('eval', 'return 1', 0)", "not allowed"),
-        ("redis.call('set', ('k'):rep(500), 1)", "ERR TOOLARGE"),
+        ("redis.call('set', ('k'):rep(500), 1)", "undone: key is longer"),
         ("#!lua flags=no-writes\nredis.call('del', 'k')", "read-only"),
         ("local t = {} t[1] = t return t", "nested"),
         ("cjson.decode(('['):rep(5000))", "nested"),
@@ -65,7 +65,7 @@ def script(source, *arguments, name="EVAL"):
         ("unpack({}, -2, 2^31 - 2)", "too many"),
         ("string.rep('x', 2^30 - 2^32)", "32-bit"),
         ("string.rep('x', 0/0)", "32-bit"),
-        ("local function f() return 1 + f() end pcall(f)", "remain: stack overflow"),
+        ("local function f() return 1 + f() end pcall(f)", "undone: stack overflow"),
     ],
 )
 def test_a_script_cannot_leave_its_sandbox(drive, source, message):
@@ -100,11 +100,11 @@ def test_a_script_cannot_leave_its_sandbox(drive, source, message):
         "for i = 1, 100 do redis.pcall('setbit', i, 8e6, 1) end",
     ],
 )
-def test_an_expensive_script_is_stopped_and_its_writes_remain(drive, source):
+def test_an_expensive_script_is_stopped_and_undone(drive, source):
     driven = drive(SMALL)
     reply = driven.send(script(f"redis.call('set', 'k', 1) {source}", "x" * 100_000))
-    assert str(reply).startswith("ERR script stopped")
-    assert driven.send(script("return redis.call('get', 'k')")) == b"1"
+    assert str(reply).startswith("TOOLARGE script stopped")
+    assert driven.send(script("return redis.call('exists', 'k')")) == 0
 
 
 @pytest.mark.parametrize(
@@ -128,17 +128,21 @@ def test_a_restarted_replica_stops_a_script_at_the_same_point(drive):
     probe = script(
         """local t = {} for i = 1, 50 do t['k' .. i], t['k' .. i - 3] = i, nil end
         redis.call('set', 'seen', cjson.encode{t, tostring({}), math.random(), redis.call('get', 'none'), redis.call('time')})
-        while true do redis.call('incr', 'n') end"""
+        redis.call('incr', 'n')"""
     )
+    endless = script("local n = 0 while true do n = n + 1 redis.call('set', 'n', ('x'):rep(n)) end")
     used, restarted = drive(SMALL), drive(SMALL)
     for driven in (used, restarted):
         driven.send(probe)
+        driven.send(endless)
         asyncio.run(driven.store.checkpoint())
     restarted.restart()
     used.store.query(
         script("math.randomseed(1) redis.setresp(3) tostring({}) ARGV[1]:rep(999)", "x", name="EVAL_RO"), 0
     )
     assert used.send(probe) == restarted.send(probe)
+    assert used.send(endless) == restarted.send(endless)
+    assert used.store.revision == restarted.store.revision > 20, "undone writes are counted too"
     assert used.do("MGET seen n") == restarted.do("MGET seen n")
     assert used.do("GET seen").endswith(b'false,["1000","0"]]')
 
@@ -222,5 +226,5 @@ def test_the_collector_does_not_run_during_a_script(driven):
 
 def test_an_overloaded_entry_refuses_a_script_before_its_first_write(drive):
     store = drive(Limits(command_element_count_max=10_000, entry_element_count_max=1)).store
-    _, second = store.apply(1, 1, [script("redis.call('incr', 'n') while true do end")] * 2)
-    assert (second.code, store.query(Command(0, [b"GET", b"n"]), 1)) == ("OVERLOADED", b"1")
+    _, second = store.apply(1, 1, [script("while true do end"), script("redis.call('incr', 'n')")])
+    assert (second.code, store.query(Command(0, [b"GET", b"n"]), 1)) == ("OVERLOADED", None)

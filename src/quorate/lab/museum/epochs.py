@@ -8,7 +8,6 @@ from typing import Final
 from quorate.client import Transaction
 from quorate.lab.museum.bug import Bug
 from quorate.store import transaction
-from quorate.store.commands.queues import check_queue_commands
 
 
 class _Unfenced(Transaction):
@@ -26,8 +25,7 @@ WITHOUT_EPOCHS: Final = Bug(
     caught_by=(),
     level="loop",
     plants=(
-        (transaction, lambda db, watches, commands, _holds=(): transaction(db, watches, commands)),
-        (check_queue_commands, lambda _space, _commands: None),
+        (transaction, lambda db, watches, commands, _holds=(), **_options: transaction(db, watches, commands)),
         (Transaction, _Unfenced),
     ),
 )

@@ -19,6 +19,7 @@ def _hset(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Hash)
     old_count = len(value)
     check_elements(space, args[2:], old_count + len(args) // 2 - 1)
+    space.keep(value, args[2::2])
     value.update(zip(args[2::2], args[3::2], strict=True))
     space.save(args[1], value)
     return len(value) - old_count
@@ -49,6 +50,7 @@ def _hmget(space: Space, args: list[bytes]) -> Reply:
 @command("HDEL key field …", -3, "write fast", ONE)
 def _hdel(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Hash)
+    space.keep(value, args[2:])
     removed_count = sum(value.pop(field, None) is not None for field in args[2:])
     if removed_count:
         space.save(args[1], value)

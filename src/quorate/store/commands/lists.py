@@ -1,5 +1,6 @@
 """Lists: ordered elements with fast access at both ends."""
 
+from collections.abc import Callable
 from itertools import islice
 
 from quorate.store.command import command
@@ -28,18 +29,34 @@ def _push(space: Space, args: list[bytes], *, is_left: bool, must_exist: bool = 
     if must_exist and not value:
         return 0
     check_elements(space, args[2:], len(value) + len(args) - 2)
-    if is_left:
-        value.extendleft(args[2:])
-    else:
-        value.extend(args[2:])
+    _add(space, value, args[2:], is_left=is_left)
     space.save(args[1], value)
     return len(value)
 
 
+def _repeat(take: Callable[[], bytes], count: int) -> list[bytes]:
+    return [take() for _ in range(count)]
+
+
+def _add(space: Space, value: List, elements: list[bytes], *, is_left: bool) -> None:
+    (value.extendleft if is_left else value.extend)(elements)
+    space.on_undo(_repeat, value.popleft if is_left else value.pop, len(elements))
+
+
+def _remove(space: Space, value: List, count: int, *, is_left: bool) -> list[bytes]:
+    taken = _repeat(value.popleft if is_left else value.pop, count)
+    space.on_undo(value.extendleft if is_left else value.extend, reversed(taken))
+    return taken
+
+
+def _replace(space: Space, value: List, elements: list[bytes]) -> None:
+    space.on_undo(value.replace, list(value))
+    value.replace(elements)
+
+
 def _take(space: Space, key: bytes, value: List, count: int, *, is_left: bool) -> list[Reply]:
     """Remove up to `count` elements from one end of a list and return them."""
-    take = value.popleft if is_left else value.pop
-    taken: list[Reply] = [take() for _ in range(min(count, len(value)))]
+    taken: list[Reply] = [*_remove(space, value, min(count, len(value)), is_left=is_left)]
     space.save(key, value)
     return taken
 
@@ -110,6 +127,7 @@ def _lset(space: Space, args: list[bytes]) -> Reply:
         raise CommandError("ERR", "index out of range")
     check_elements(space, args[3:], 0)
     space.store.spend(len(value) // 1_024)
+    space.on_undo(value.__setitem__, position, value[position])
     value[position] = args[3]
     space.save(args[1], value)
     return OK
@@ -125,14 +143,10 @@ def _ltrim(space: Space, args: list[bytes]) -> Reply:
     removed_count = len(value) - (stop - first)
     space.store.spend(removed_count // SKIPPED_PER_ELEMENT)
     if removed_count > len(value) // 2:
-        kept = list(islice(value, first, stop))
-        value.clear()
-        value.extend(kept)
+        _replace(space, value, list(islice(value, first, stop)))
     else:
-        for _ in range(len(value) - stop):
-            value.pop()
-        for _ in range(first):
-            value.popleft()
+        _remove(space, value, len(value) - stop, is_left=False)
+        _remove(space, value, first, is_left=True)
     space.save(args[1], value)
     return OK
 
@@ -148,10 +162,11 @@ def _linsert(space: Space, args: list[bytes]) -> Reply:
     check_elements(space, args[4:], len(value) + 1)
     space.store.spend(len(value) // SKIPPED_PER_ELEMENT)
     try:
-        position = value.index(args[3])
+        position = value.index(args[3]) + (word == b"AFTER")
     except ValueError:
         return -1
-    value.insert(position + (word == b"AFTER"), args[4])
+    value.insert(position, args[4])
+    space.on_undo(value.__delitem__, position)
     space.save(args[1], value)
     return len(value)
 
@@ -170,8 +185,7 @@ def _lrem(space: Space, args: list[bytes]) -> Reply:
             kept.append(element)
     removed_count = len(value) - len(kept)
     if removed_count:
-        value.clear()
-        value.extend(reversed(kept) if count < 0 else kept)
+        _replace(space, value, kept[::-1] if count < 0 else kept)
         space.save(args[1], value)
     return removed_count
 
@@ -235,11 +249,8 @@ def _lmove(space: Space, args: list[bytes]) -> Reply:
     check_key(space, args[2])
     if target is not source:
         check_elements(space, (), len(target) + 1)
-    element = source.popleft() if ends[0] == b"LEFT" else source.pop()
-    if ends[1] == b"LEFT":
-        target.appendleft(element)
-    else:
-        target.append(element)
+    [element] = _remove(space, source, 1, is_left=ends[0] == b"LEFT")
+    _add(space, target, [element], is_left=ends[1] == b"LEFT")
     # Save the target first: if both are the same list, it must not be removed as empty.
     space.save(args[2], target)
     if target is not source:

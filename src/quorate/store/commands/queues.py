@@ -1,14 +1,13 @@
 """The commands of job queues. `queues/messages.py` defines their bodies."""
 
 import contextlib
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
 import msgspec
 
-from quorate.store.command import COMMANDS, Command, command
+from quorate.store.command import command
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.queues.dispatch import Dispatch
@@ -32,29 +31,9 @@ _PUTS: Final = msgspec.msgpack.Decoder(Put)
 _STEPS: Final = msgspec.msgpack.Decoder(Step)
 
 
-def check_queue_commands(space: Space, commands: Sequence[Command]) -> None:
-    """Raise CommandError if a put or an acknowledgement of a transaction would fail, before any of it is applied."""
-    store = space.store
-    added: Counter[tuple[int, bytes]] = Counter()
-    for inner in commands:
-        args = inner.args
-        if not args or args[0] not in (b"QUORATE.QPUT", b"QUORATE.QACK"):
-            continue
-        if not COMMANDS[args[0]].accepts(len(args)) or not 0 <= inner.db < len(store.spaces):
-            raise syntax_error()
-        queue = Dispatch(store.spaces[inner.db], args[1])
-        if args[0] == b"QUORATE.QACK":
-            _checked_ack(queue, args)
-            added[inner.db, queue.key] -= 1
-        else:
-            job_count = len(_checked_put(queue, args, added[inner.db, queue.key]).jobs)
-            added[inner.db, queue.key] += job_count
-            store.spend(JOB_COST * (4 + job_count))
-
-
-def _checked_put(queue: Jobs, args: list[bytes], added_count: int = 0) -> Put:
+def _checked_put(queue: Jobs, args: list[bytes]) -> Put:
     put, counts = unpack(_PUTS, args[2], "the list of jobs"), queue.header.counts
-    if sum(counts.values()) - counts["failed"] + added_count + len(put.jobs) > put.capacity:
+    if sum(counts.values()) - counts["failed"] + len(put.jobs) > put.capacity:
         raise CommandError(
             "QUEUEFULL", f"{printable(queue.key)!r} may have at most {put.capacity} unfinished jobs; nothing was done"
         )

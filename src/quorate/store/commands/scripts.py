@@ -9,6 +9,7 @@ from quorate.store.lua.calls import Calls
 from quorate.store.lua.interpreter import Interpreter, sha1_hex
 from quorate.store.reply import OK, CommandError, Reply, printable
 from quorate.store.state.space import Space
+from quorate.store.state.undo import Undo
 from quorate.store.state.values import List
 
 _PREFIX: Final = b"script:"
@@ -61,6 +62,7 @@ def _load(space: Space, source: bytes, *, keeps: bool) -> bytes:
         _compile(space, source)
         if keeps:
             names = table.mutable(_NAMES, List)
+            table.on_undo(names.replace, list(names))
             names.append(name)
             if len(names) > SCRIPT_COUNT_MAX:
                 table.delete(_PREFIX + names.popleft())
@@ -79,7 +81,7 @@ def _eval(space: Space, args: list[bytes]) -> Reply:
         problem = "negative" if key_count < 0 else "greater than number of args"
         raise CommandError("ERR", f"Number of keys can't be {problem}")
     if not space.store.is_querying:
-        space.store.admit()  # now, because nothing can be undone later
+        space.store.admit()
     source = _cached(space, args[1]) if b"SHA" in args[0] else args[1]
     if source is None:
         raise CommandError("NOSCRIPT", "No matching script. Please use EVAL.")
@@ -88,7 +90,8 @@ def _eval(space: Space, args: list[bytes]) -> Reply:
         _load(space, source, keeps=not is_readonly)
     script, flags = _compile(space, source)
     calls = Calls(space, is_readonly=is_readonly or b"no-writes" in flags)
-    return _interpreter(space).run(script, args[3 : 3 + key_count], args[3 + key_count :], calls)
+    with Undo(space.store):
+        return _interpreter(space).run(script, args[3 : 3 + key_count], args[3 + key_count :], calls)
 
 
 @command("SCRIPT LOAD script | EXISTS sha1 … | FLUSH [ASYNC | SYNC] | KILL", -2, "write denyoom noscript")

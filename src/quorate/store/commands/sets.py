@@ -28,6 +28,7 @@ from quorate.store.state.values import Set
 def _sadd(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Set)
     check_elements(space, args[2:], len(value) + len(args) - 2)
+    space.keep(value, args[2:])
     added_count = sum(map(value.add, args[2:]))
     if added_count:
         space.save(args[1], value)
@@ -37,6 +38,7 @@ def _sadd(space: Space, args: list[bytes]) -> Reply:
 @command("SREM key member …", -3, "write fast", ONE)
 def _srem(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Set)
+    space.keep(value, args[2:])
     removed_count = sum(map(value.discard, args[2:]))
     if removed_count:
         space.save(args[1], value)
@@ -78,6 +80,8 @@ def _smove(space: Space, args: list[bytes]) -> Reply:
         return 1
     check_key(space, args[2])
     check_elements(space, (), len(target) + 1)
+    space.keep(source, args[3:])
+    space.keep(target, args[3:])
     source.discard(args[3])
     space.save(args[1], source)
     if target.add(args[3]):
@@ -99,6 +103,7 @@ def _spop(space: Space, args: list[bytes]) -> Reply:
     for _ in range(1 if count is None else count):
         drawn.append(value[stream.below(len(value))])
         value.discard(drawn[-1])
+        space.on_undo(value.add, drawn[-1])
     space.save(args[1], value)
     return drawn[0] if count is None else ReplySet(drawn)
 

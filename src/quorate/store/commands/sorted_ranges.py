@@ -244,6 +244,6 @@ def _zremrange(space: Space, args: list[bytes], *, bounds: Callable[[bytes, byte
     if stop <= first:
         return 0
     space.store.spend(LOOKED_UP * (stop - first))
-    value.cut(first, stop)
+    space.on_undo(value.extend, value.cut(first, stop))
     space.save(args[1], value)
     return stop - first

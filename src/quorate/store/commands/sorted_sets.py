@@ -61,6 +61,7 @@ def _zadd(space: Space, args: list[bytes]) -> Reply:
     flags, pairs = _zadd_flags(args)
     value = space.mutable(args[1], SortedSet)
     check_elements(space, (member for _, member in pairs), len(value) + len(pairs))
+    space.keep(value, (member for _, member in pairs))
     if b"INCR" in flags:
         ((increment, member),) = pairs
         old = value.scores.get(member)
@@ -93,6 +94,7 @@ def _zincrby(space: Space, args: list[bytes]) -> Reply:
 @command("ZREM key member …", -3, "write fast", ONE)
 def _zrem(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], SortedSet)
+    space.keep(value, args[2:])
     removed_count = sum(map(value.discard, args[2:]))
     if removed_count:
         space.save(args[1], value)
@@ -130,6 +132,7 @@ def _take(space: Space, key: bytes, value: SortedSet, count: int, *, is_min: boo
     """Remove up to `count` members from one end of a sorted set; return them with their scores."""
     count = min(count, len(value))
     taken = value.cut(0, count) if is_min else value.cut(len(value) - count, len(value))[::-1]
+    space.on_undo(value.extend, taken)
     space.save(key, value)
     return [(member, score) for score, member in taken]
 

@@ -104,8 +104,8 @@ def _delete_consumer(space: Space, args: list[bytes]) -> Reply:
     pending = group.consumers[args[4]].pending
     space.store.spend(LOOKED_UP * len(pending))
     for entry_id in pending:
-        del group.owners[entry_id]
-    del group.consumers[args[4]]
+        space.on_undo(group.owners.__setitem__, entry_id, group.owners.pop(entry_id))
+    space.on_undo(group.consumers.__setitem__, args[4], group.consumers.pop(args[4]))
     space.save(args[2], stream)
     return len(pending)
 
@@ -162,6 +162,7 @@ def _xreadgroup(space: Space, args: list[bytes]) -> Reply:
         plans.append((key, stream, group, ids, text == b">"))
     now_ms = space.store.time_ms
     for key, stream, group, ids, is_new in plans:
+        space.keep(group, ids)
         group.touch(read.consumer, now_ms)
         for entry_id in ids:
             if is_new:
@@ -198,6 +199,7 @@ def _xack(space: Space, args: list[bytes]) -> Reply:
         return 0
     space.store.spend(SEARCHED * len(args[3:]))
     ids = [parse_id(text) for text in args[3:]]
+    space.keep(stream.groups[args[2]], ids)
     if count := sum(map(stream.groups[args[2]].acknowledge, ids)):
         space.save(args[1], stream)
     return count
@@ -259,6 +261,7 @@ class _Claim:
             new_count = sum(one not in group.owners for one in self.claimed) + (self._consumer not in group.consumers)
             check_room(space, self.stream, self._consumer, new_count)
             group.touch(self._consumer, space.store.time_ms)
+        space.keep(group, [*self.claimed, *self.deleted])
         for entry_id in self.claimed:
             old_count = group.delivery(entry_id).attempt_count if entry_id in group.owners else 1
             count = self.attempt_count if self.attempt_count >= 0 else old_count + (not self.is_ids_only)

@@ -16,12 +16,12 @@ from quorate.kernel import Codec, Malformed
 from quorate.store.command import Command, command, find, keys_of
 from quorate.store.commands.arguments import ALL, ONE
 from quorate.store.commands.numbers import integer, syntax_error
-from quorate.store.commands.queues import check_queue_commands
 from quorate.store.commands.strings import check_put
 from quorate.store.commands.tenures import fenced, is_held
 from quorate.store.limits import ORDERED
-from quorate.store.reply import NIL_ARRAY, CommandError, Reply
+from quorate.store.reply import NIL_ARRAY, CommandError, Reply, ReplyError
 from quorate.store.state.space import Space
+from quorate.store.state.undo import Undo
 
 
 class Watch(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -51,13 +51,19 @@ class _Transaction(msgspec.Struct, array_like=True, gc=False):
     watches: list[Watch]
     commands: list[Command]
     holds: list[Hold] = []
+    is_atomic: bool = False
 
 
 _TRANSACTIONS: Codec[_Transaction] = Codec(_Transaction)
 
 
 def transaction(
-    db: int, watches: Sequence[tuple[int, bytes, int]], commands: Sequence[Command], holds: Sequence[Hold] = ()
+    db: int,
+    watches: Sequence[tuple[int, bytes, int]],
+    commands: Sequence[Command],
+    holds: Sequence[Hold] = (),
+    *,
+    is_atomic: bool = False,
 ) -> Command:
     """Return a command that runs all given commands atomically if no watched key has changed.
 
@@ -66,11 +72,12 @@ def transaction(
         watches: (database, key, version); see `Watch`.
         commands: run in order; their own request keys are ignored.
         holds: tenures that the caller must still hold.
+        is_atomic: a command that fails undoes the others, and its error is the reply. Otherwise as in MULTI.
 
     Returns:
         A command whose reply is the list of replies, NIL_ARRAY if a watched key has changed, or the error FENCED.
     """
-    body = _Transaction([Watch(*watch) for watch in watches], list(commands), list(holds))
+    body = _Transaction([Watch(*watch) for watch in watches], list(commands), list(holds), is_atomic)
     return Command(db, [b"QUORATE.EXEC", _TRANSACTIONS.encode(body)])
 
 
@@ -129,7 +136,7 @@ def _exec(space: Space, args: list[bytes]) -> Reply:
         if inner.args and inner.args[0] == b"QUORATE.EXEC":
             raise CommandError("ERR", "transactions cannot be nested")
         if inner.args[:1] == [b"SET"] and len(inner.args) > 2:
-            check_put(space, inner.args[1], inner.args[2])  # now, because nothing can be undone later
+            check_put(space, inner.args[1], inner.args[2])  # Redis has no such limit, so MULTI must not lose a part
     for hold in body.holds:
         if not is_held(space, hold.name, hold.epoch):
             raise fenced(hold.name, hold.epoch)
@@ -138,10 +145,18 @@ def _exec(space: Space, args: list[bytes]) -> Reply:
             raise CommandError("ERR", "DB index is out of range")
         if not watch.is_unchanged(store.spaces[watch.db]):
             return NIL_ARRAY
-    check_queue_commands(space, body.commands)
     store.admit()
     store.spend(ORDERED * len(body.commands))
-    return [store.run(inner) for inner in body.commands]
+    if not body.is_atomic:
+        return [store.run(inner) for inner in body.commands]
+    replies: list[Reply] = []
+    with Undo(store):
+        for inner in body.commands:
+            reply = store.run(inner)
+            if isinstance(reply, ReplyError):
+                raise CommandError(reply.code, reply.text)
+            replies.append(reply)
+    return replies
 
 
 @command("QUORATE.VERSIONS key …: returns the versions of the keys", -2, "readonly", ALL)

@@ -101,7 +101,7 @@ class Interpreter:
             return self._load(source)
 
     def run(self, script: object, keys: list[bytes], arguments: list[bytes], calls: Calls) -> Reply:
-        """Run the result of `compile`. After an error, the writes before it remain."""
+        """Run the result of `compile`. An error of the script is a reply; exceeding a limit raises CommandError."""
         self._calls, self._protocol, self._random, self._stop_cause = calls, 2, None, None
         with _c_locale():
             is_ok, result, step_count = self._run(script, self._lua.table_from(keys), self._lua.table_from(arguments))
@@ -110,9 +110,8 @@ class Interpreter:
         except ScriptError as problem:
             return ReplyError("ERR", problem.args[0])
         except CommandError as exceeded:
-            # Not TOOLARGE, which promises that nothing has changed.
             reason = exceeded.reply.text.partition(" (")[0]
-            return ReplyError("ERR", f"script stopped, its earlier writes remain: {reason}; do less in one call")
+            raise CommandError("TOOLARGE", f"script stopped and undone: {reason}; do less in one call") from None
 
     def _finish(self, result: Any, step_count: float, *, is_ok: bool) -> Reply:
         if self._stop_cause is not None:
@@ -122,8 +121,9 @@ class Interpreter:
         self._spend_steps(step_count)
         reply = to_reply(self._from_lua(result), self._protocol)
         if isinstance(reply, ReplyError):
-            is_definite = reply.code in ("TOOLARGE", "OVERLOADED")
-            return ReplyError("ERR", f"{reply}; earlier writes of the script remain") if is_definite else reply
+            if reply.code in ("TOOLARGE", "OVERLOADED"):  # they promise that nothing has changed
+                raise CommandError(reply.code, reply.text)
+            return reply
         return reply if is_ok else error_of(b"ERR " + (reply if isinstance(reply, bytes) else b"unknown error"))
 
     def _host(self, name: bytes, *values: Any) -> tuple[Any, ...]:

@@ -4,12 +4,13 @@ from binascii import hexlify
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final, Generic
+from typing import Final, Generic, TypeVar
 
 from quorate.store.state.space import Space
-from quorate.store.state.values import List, V
+from quorate.store.state.values import Hash, List
 
 PAGE_ITEM_COUNT_MAX: Final = 256
+V = TypeVar("V", Hash, List)
 
 
 class Edits(dict[bytes, V], Generic[V]):
@@ -18,10 +19,12 @@ class Edits(dict[bytes, V], Generic[V]):
     def __init__(self, space: Space, prefix: bytes, kind: type[V]) -> None:
         self._space = space
         self._prefix = prefix
-        self._kind = kind
+        self._kind: type[V] = kind
 
     def __missing__(self, name: bytes) -> V:
         value = self[name] = self._space.mutable(self._prefix + name, self._kind)
+        if self._space.store.undo is not None:
+            self._space.on_undo(value.replace, value.copy())
         # Also now: if the command fails halfway, memory must not differ from the next checkpoint.
         self._space.save(self._prefix + name, value)
         return value

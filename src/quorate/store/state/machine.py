@@ -27,6 +27,7 @@ from quorate.store.state.space import Change, NeedsLogError, Space
 if TYPE_CHECKING:
     from quorate.storage import Base
     from quorate.store.lua.interpreter import Interpreter
+    from quorate.store.state.undo import Undo
 
 log = logging.getLogger("quorate.store")
 
@@ -68,6 +69,8 @@ class KeyValueStore:
         self.on_publish: Callable[[bytes, bytes], object] | None = None
         # Created for the first script.
         self.interpreter: Interpreter | None = None
+        # Set while a transaction or script runs whose changes may have to be undone.
+        self.undo: Undo | None = None
         self._query_draw_count = 0
         self._begin(base)
 

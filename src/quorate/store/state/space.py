@@ -1,13 +1,17 @@
 """One numbered database: an in-memory table over the last checkpoint."""
 
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from collections.abc import Callable, Iterable
+from copy import copy
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 import msgspec
 
 from quorate.store.limits import LOADED_BYTES_PER_ELEMENT
 from quorate.store.reply import WRONG_TYPE, CommandError
 from quorate.store.runs import RUN_COUNT, Runs
-from quorate.store.state.values import Entry, V, Value, decode_entry, encode_entry
+from quorate.store.state.streams import Group, Stream
+from quorate.store.state.values import Entry, Hash, Set, SortedSet, V, Value, decode_entry, encode_entry
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore
@@ -106,11 +110,42 @@ class Space:
         return entry.value
 
     def mutable(self, key: bytes, kind: type[V]) -> V:
-        """Like `value`, for a collection that the caller modifies in place and then passes to `save`."""
+        """Like `value`, for a collection that the caller modifies in place and then passes to `save`.
+
+        The caller must record its modifications with `keep` or `on_undo`; of a stream only the pending entries.
+        """
         value = self.value(key, kind)
         if self.frozen is not None and key in self.frozen:
             self.encode_frozen(key)
+        undo = self.store.undo
+        if undo is not None and isinstance(value, Stream) and id(value) not in undo.streams:
+            undo.streams.add(id(value))
+            undo.steps.append(value.restorer())
         return value
+
+    def on_undo(self, step: Callable[..., object], *args: object) -> None:
+        """Record the call that takes back a modification, if a transaction or script is running."""
+        if self.store.undo is not None:
+            self.store.undo.steps.append(partial(step, *args))
+
+    def keep(self, value: Hash | Set | SortedSet | Group, members: Iterable[Any]) -> None:
+        """Record the state of members that are about to change, if a transaction or script is running."""
+        if self.store.undo is not None:
+            self.store.undo.steps += map(value.restorer, members)
+
+    def _keep_entry(self, key: bytes) -> None:
+        entry = self.table.get(key)
+        self.on_undo(self._restore_entry, key, entry and Entry(entry.value, entry.version, entry.expires_ms))
+
+    def _restore_entry(self, key: bytes, entry: Entry[Value] | None) -> None:
+        was_absent = self.table.get(key) is None
+        self.count += was_absent - (entry is None)
+        if was_absent:
+            self.fresh.append(key)
+            if len(self.fresh) >= RUN_COUNT:
+                self.sort_fresh()
+        self.table[key] = entry
+        self._set_due(key, 0 if entry is None else entry.expires_ms)
 
     def save(self, key: bytes, value: V) -> None:
         """Record that a value from `mutable` was modified; remove the key if the value is empty."""
@@ -119,6 +154,8 @@ class Space:
             if value:
                 self.put(key, value)
         elif value:
+            if self.store.undo is not None:
+                self._keep_entry(key)
             entry.version = self.store.revision + 1
             self.note_change(key, "put")
         else:
@@ -145,6 +182,8 @@ class Space:
                 self.sort_fresh()
         if self.frozen is not None and key in self.frozen:
             self.encode_frozen(key)
+        if self.store.undo is not None:
+            self._keep_entry(key)
         self.table[key] = Entry(value, self.store.revision + 1, expires_ms)
         if expires_ms or (old is not None and old.expires_ms):
             self._set_due(key, expires_ms)
@@ -156,6 +195,7 @@ class Space:
             self.encode_frozen(key)
         entry = self.table[key]
         assert entry is not None, "the key exists"
+        self._keep_entry(key)
         entry.expires_ms = expires_ms
         entry.version = self.store.revision + 1
         self._set_due(key, expires_ms)
@@ -169,6 +209,8 @@ class Space:
             del self.due[key]
         if self.frozen is not None and key in self.frozen:
             self.encode_frozen(key)
+        if self.store.undo is not None:
+            self._keep_entry(key)
         self.store.removals.note(key, old.version)
         self.table[key] = None
         self.count -= 1
@@ -202,6 +244,8 @@ class Space:
         Complexity: O(keys with an expiry). The next checkpoint deletes the stored keys, and `tidy` frees the memory.
         """
         store = self.store
+        if store.undo is not None:
+            self.on_undo(self._restore_all, copy(self), len(store.waste))
         if self.count:
             store.removals.note_all(store.revision)
         if self.table is not self.frozen_table:
@@ -217,6 +261,13 @@ class Space:
         self.is_flushed = True
         self.count = 0
         store.is_changed = True
+
+    def _restore_all(self, old: "Space", waste_count: int) -> None:
+        self.table, self.due, self.fresh, self.runs = old.table, old.due, old.fresh, old.runs
+        self.count, self.is_flushed = old.count, old.is_flushed
+        self.dirty = {key: None for key in old.dirty if key in old.table}  # reporting the flush has marked all keys
+        del self.store.waste[waste_count:]
+        self.store.expiries.sweep()
 
     def sort_fresh(self) -> None:
         """Move the unsorted keys to the sorted ones."""

@@ -6,7 +6,7 @@ its whole block is empty.
 
 import struct
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 import msgspec
@@ -33,7 +33,7 @@ def after(entry_id: EntryId) -> EntryId:
     return (entry_id[0], entry_id[1] + 1) if entry_id[1] < PART_MAX else (entry_id[0] + 1, 0)
 
 
-class Block(msgspec.Struct, gc=False):
+class Block(msgspec.Struct, frozen=True, gc=False):
     """Consecutive entries, at least one. It is a sequence of their IDs."""
 
     slots: bytes
@@ -97,6 +97,13 @@ class Group(msgspec.Struct, array_like=True, dict=True):
         """Return the last delivery of a pending entry."""
         return self.consumers[self.owners[entry_id]].pending[entry_id]
 
+    def restorer(self, entry_id: EntryId) -> Callable[[], object]:
+        """Return a function that restores whether an entry is pending, and for which consumer."""
+        if entry_id not in self.owners:
+            return lambda: self.acknowledge(entry_id)
+        name, delivery = self.owners[entry_id], self.delivery(entry_id)
+        return lambda: self.assign(entry_id, name, delivery)
+
     def assign(self, entry_id: EntryId, name: bytes, delivery: Delivery) -> None:
         """Make an entry pending for an existing consumer, and for no other."""
         self.acknowledge(entry_id)
@@ -134,6 +141,21 @@ class Stream(msgspec.Struct, array_like=True, dict=True):
     def __bool__(self) -> bool:
         return True
 
+    def restorer(self) -> Callable[[], None]:
+        """Return a function that restores all but the pending entries. Complexity: O(blocks + consumers)."""
+        fields = {**msgspec.structs.asdict(self), "groups": dict(self.groups), "blocks": list(self.blocks)}
+        saved: list[tuple[object, dict[str, Any]]] = [(self, fields)]
+        for group in self.groups.values():
+            saved.append((group, {**msgspec.structs.asdict(group), "consumers": dict(group.consumers)}))
+            saved += [(consumer, {"seen_ms": consumer.seen_ms}) for consumer in group.consumers.values()]
+
+        def restore() -> None:
+            for owner, values in saved:
+                for name, value in values.items():
+                    setattr(owner, name, value)
+
+        return restore
+
     def dump(self) -> list[bytes]:
         """Return the parts to store. Complexity: O(blocks + pending entries)."""
         return [msgspec.msgpack.encode(self), *(part for block in self.blocks for part in (block.slots, block.data))]
@@ -168,8 +190,8 @@ class Stream(msgspec.Struct, array_like=True, dict=True):
             self.blocks.append(Block(b"", b""))
             self.room_count = _BLOCK_ENTRY_COUNT
         block = self.blocks[-1]
-        block.slots += _SLOT.pack(*entry_id, len(block.data), len(block.data) + len(data))
-        block.data += data
+        slot = _SLOT.pack(*entry_id, len(block.data), len(block.data) + len(data))
+        self.blocks[-1] = Block(block.slots + slot, block.data + data)
         self.last_id = entry_id
         self.room_count -= 1
         self.added_count += 1
@@ -212,10 +234,11 @@ class Stream(msgspec.Struct, array_like=True, dict=True):
     def remove_entries(self, number: int, position: int, count: int) -> None:
         """Remove consecutive entries of one block."""
         block = self.blocks[number]
-        block.slots = block.slots[: position * _SLOT.size] + block.slots[(position + count) * _SLOT.size :]
+        slots = block.slots[: position * _SLOT.size] + block.slots[(position + count) * _SLOT.size :]
+        self.blocks[number] = Block(slots, block.data)
         self.entry_count -= count
         self.size_bytes -= count * _SLOT.size
-        if not block.slots:
+        if not slots:
             self.remove_blocks(number, number + 1)
 
     def remove_blocks(self, start: int, stop: int) -> None:

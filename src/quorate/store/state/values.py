@@ -9,6 +9,7 @@ stream: see `Stream.dump`).
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import chain, count
 from operator import itemgetter
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
@@ -25,11 +26,25 @@ class Hash(dict[bytes, bytes]):
 
     __slots__ = ()
 
+    def restorer(self, field: bytes) -> Callable[[], object]:
+        """Return a function that restores the current state of a field."""
+        return partial(self.__setitem__, field, self[field]) if field in self else partial(self.pop, field, None)
+
+    def replace(self, fields: dict[bytes, bytes]) -> None:
+        """Replace all fields."""
+        self.clear()
+        self.update(fields)
+
 
 class List(deque[bytes]):
     """Elements from head to tail."""
 
     __slots__ = ()
+
+    def replace(self, elements: Iterable[bytes]) -> None:
+        """Replace all elements."""
+        self.clear()
+        self.extend(elements)
 
 
 class Set:
@@ -60,6 +75,10 @@ class Set:
 
     def __getitem__(self, position: int) -> bytes:
         return self._members[position]
+
+    def restorer(self, member: bytes) -> Callable[[], object]:
+        """Return a function that restores the current state of a member."""
+        return partial(self.add if member in self._positions else self.discard, member)
 
     def add(self, member: bytes) -> bool:
         """Add a member; return whether it was new."""
@@ -100,6 +119,11 @@ class SortedSet:
     def __iter__(self) -> Iterator[bytes]:
         return (member for _, member in self.order)
 
+    def restorer(self, member: bytes) -> Callable[[], object]:
+        """Return a function that restores the current state of a member."""
+        score = self.scores.get(member)
+        return partial(self.discard, member) if score is None else partial(self.set, member, score)
+
     def set(self, member: bytes, score: float) -> None:
         """Set the score of a new or existing member."""
         old = self.scores.get(member)
@@ -117,6 +141,11 @@ class SortedSet:
             return False
         self.order.remove((old, member))
         return True
+
+    def extend(self, pairs: Iterable[tuple[float, bytes]]) -> None:
+        """Add the result of `cut` again."""
+        for score, member in pairs:
+            self.set(member, score)
 
     def cut(self, first: int, stop: int) -> list[tuple[float, bytes]]:
         """Remove the members at positions [first, stop); return them with their scores, in order."""

@@ -1,0 +1,47 @@
+"""The undo log of a transaction or script: it takes back their changes in time proportional to those changes.
+
+`Space` records changes of keys. A command that modifies a collection in place records that itself, with `Space.keep`
+or `Space.on_undo`. Values, versions and expiry times are restored. The revision of the store is not, and the order
+within a hash or set may differ, in the same way on every replica.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Self
+
+if TYPE_CHECKING:
+    from quorate.store.state.machine import KeyValueStore
+
+
+class Undo:
+    """A block whose changes are undone if it raises. Observers see them only at its end. Blocks may be nested."""
+
+    def __init__(self, store: "KeyValueStore") -> None:
+        self.steps: list[Callable[[], object]] = []
+        # Identities of the streams whose outline is among the steps.
+        self.streams: set[int] = set()
+        self._store = store
+        self._reports: list[Callable[[], object]] = []
+        self._outer = store.undo, store.on_change, store.on_publish, store.renewals
+
+    def _delayed(self, hook: Callable[..., object] | None) -> Callable[..., None] | None:
+        return None if hook is None else lambda *args: self._reports.append(partial(hook, *args))
+
+    def __enter__(self) -> Self:
+        store = self._store
+        store.undo, store.renewals = self, {}
+        store.on_change, store.on_publish = self._delayed(store.on_change), self._delayed(store.on_publish)
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_cause: object) -> None:
+        store, renewals = self._store, self._store.renewals
+        store.undo, store.on_change, store.on_publish, store.renewals = self._outer
+        if kind is not None:
+            for step in reversed(self.steps):
+                step()
+            return
+        if store.undo is not None:
+            store.undo.steps += self.steps
+        store.renewals.update(renewals)
+        for report in self._reports:
+            report()
