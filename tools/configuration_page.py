@@ -54,6 +54,7 @@ TABLES: tuple[type, ...] = (
     keyspaces.Keyspace,
     keyspaces.Placement,
     keyspaces.Replication,
+    keyspaces.Index,
     keyspaces.Site,
 )
 

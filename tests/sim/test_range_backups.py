@@ -8,6 +8,7 @@ import pytest
 from quorate.api import range_backup, restore_backup, save_backup
 from quorate.client.ranges import feed
 from quorate.kernel.errors import Corrupt, HistoryCollected, Refused, UsageError
+from quorate.server import Index
 from tests.sim.test_ranges import Bed, simulated, transfer
 
 
@@ -75,10 +76,6 @@ async def test_bad_files_are_refused_before_any_write(bed: Bed, tmp_path: Path) 
 @simulated(history_s=10)
 async def test_an_incomplete_backup_leaves_no_file(bed: Bed, tmp_path: Path) -> None:
     await save_backup(bed.shop, full := tmp_path / "full")
-    await (await bed.redis())("SADD s:colours red")
-    for after in (None, full):
-        with pytest.raises(Refused, match="colours"):
-            await save_backup(bed.shop, tmp_path / "next", after=after)
     await asyncio.sleep(12)
     await bed.shop.put("a", 1)
     with pytest.raises(HistoryCollected, match="full backup"):
@@ -92,7 +89,7 @@ async def test_a_feed_resumes_with_whole_transactions(bed: Bed, buffer_bytes: in
     monkeypatch.setattr(feed, "BUFFER_BYTES", buffer_bytes)
     since, copy, count = await bed.shop.now(), {}, 0
     await transfers(bed)
-    assert len((await feed.earliest(bed.shop.changes(since, now := await bed.shop.now()), now))[0]) <= buffer_bytes
+    assert len((await feed.earliest(bed.shop.stored_rows(since, now := await bed.shop.now()), now))[0]) <= buffer_bytes
     load = asyncio.create_task(transfers(bed))
     for goal in (15, 24):
         async for commit in bed.shop.feed(since, poll=0.01):
@@ -106,3 +103,21 @@ async def test_a_feed_resumes_with_whole_transactions(bed: Bed, buffer_bytes: in
     idle = await anext(bed.shop.feed(since))
     assert idle.time > since
     assert not idle.writes
+
+
+@simulated(indexes={"by_n": Index("n")})
+async def test_collections_expiry_and_indexes_survive_a_restore(bed: Bed, tmp_path: Path, monkeypatch) -> None:
+    ask, since = await bed.redis(), await bed.shop.now()
+    await asyncio.gather(
+        *map(ask, ["SADD s:a x", "HSET s:b f v", "ZADD s:c 2 m", "RPUSH s:d x x", "EXPIRE s:d 99", 'SET s:e {"n":1}'])
+    )
+    await save_backup(bed.shop, file := tmp_path / "full")
+    wanted = {b"a": {b"x"}, b"b": {b"f": b"v"}, b"c": {b"m": 2.0}, b"d": [b"x", b"x"], b"e": b'{"n":1}'}
+    assert (await anext(bed.shop.feed(since))).writes == wanted
+    with pytest.raises(UsageError, match="not empty"):
+        await restore_backup(bed.shop, [file])
+    await bed.fill(list("abcde"), None)
+    monkeypatch.setattr("quorate.client.ranges.indexes.KEY_COUNT_MAX", 3)
+    await restore_backup(bed.shop, [file])
+    assert await asyncio.gather(*map(ask, ["SCARD s:a", "HGET s:b f", "ZSCORE s:c m", "TTL s:d"])) == [1, b"v", 2, 99]
+    assert await bed.shop.find("by_n", 1) == [(b"e", wanted[b"e"])]

@@ -65,8 +65,14 @@ class Bed:
         await asyncio.sleep(3)
 
 
-def simulated(history_s: int = 600, **placement: Any) -> Callable[[Any], Any]:
-    keyspace = Keyspace(Placement("range", **(placement or {"split_at": ("b", "c")})), prefix="s:", history_s=history_s)
+def simulated(history_s: int = 600, prefix: str = "s:", indexes: Any = None, **placement: Any) -> Callable[[Any], Any]:
+    keyspace = Keyspace(
+        Placement("range", **(placement or {"split_at": ("b", "c")})),
+        database=0,
+        prefix=prefix,
+        indexes=indexes or {},
+        history_s=history_s,
+    )
 
     def decorate(test: Any) -> Any:
         @functools.wraps(test)
@@ -76,7 +82,7 @@ def simulated(history_s: int = 600, **placement: Any) -> Callable[[Any], Any]:
                 async with bed.db:
                     await test(bed, **arguments)
 
-            with World(1) as world:
+            with World(arguments.get("seed", 1)) as world:
                 bed = Bed(world, keyspace)
                 world.run(main(), timeout=seconds(600))
 
@@ -340,7 +346,7 @@ async def test_redis_commands_take_keys_of_any_ranges(bed: Bed) -> None:
     assert await bed.shop.get("b") == b"42"
     with pytest.raises(WrongType):
         await bed.shop.get("al")
-    for line in ("SET s:a 1 ex 5", "EXPIRE s:a 5", "SORT s:al", "FLUSHALL", "EVAL x 1 s:a", "BLPOP s:none 1"):
+    for line in ("SORT s:al", "FLUSHALL", "EVAL x 1 s:a", "BLPOP s:none 1"):
         with pytest.raises(Refused, match="in ranges"):
             await one(line)
     with pytest.raises(Refused, match="different keyspaces"):

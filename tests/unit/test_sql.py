@@ -11,8 +11,8 @@ import pytest
 
 import quorate.sync
 from quorate import sql
+from quorate.protocols.transactions import encode_ordered as encode
 from quorate.sql import work
-from quorate.sql.schema import encode
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

@@ -2,7 +2,7 @@
 
     file  = MAGIC header rows* end      blocks of MessagePack; the end is an empty list of rows
     block = payload bytes, CRC-32C of this payload and all earlier ones, payload
-    row   = key, time, value or None    ordered by key and then by time
+    row   = key, time, value or None    ordered by key and then by time; values include their type and expiry
 
 A full backup has the values as of one time. An incremental one has all writes since the time of another backup.
 """
@@ -12,7 +12,6 @@ import struct
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, TypeAlias
@@ -21,12 +20,21 @@ import google_crc32c
 
 from quorate.client import RangeKeyspace, RangeTransaction
 from quorate.kernel import Codec
-from quorate.kernel.errors import Corrupt, HistoryCollected, OperationError, Refused, Stopped, UsageError, WrongType
+from quorate.kernel.errors import (
+    Corrupt,
+    HistoryCollected,
+    OperationError,
+    Refused,
+    Stopped,
+    TooLarge,
+    UsageError,
+    WrongType,
+)
 from quorate.store import ARGUMENT_BYTES_MAX
 
 Row: TypeAlias = tuple[bytes, int, bytes | None]
 
-MAGIC: Final = b"quorate backup 1\n"
+MAGIC: Final = b"quorate backup 2\n"
 MARKER: Final = b"quorate:restore"
 """This key exists during a restore. It names the backup, and the only attempt that may write."""
 # Each block is restored by one transaction.
@@ -69,8 +77,6 @@ async def save_backup(
             async for payload in _export(keyspace, header):
                 crc = google_crc32c.extend(crc, payload)
                 target.write(_FRAME.pack(len(payload), crc) + payload)
-    except WrongType as cause:
-        raise Refused(f"nothing was saved, because a backup can hold only strings: {cause}") from cause
     except HistoryCollected as cause:
         raise HistoryCollected(
             f"nothing was saved, because the history at {header.since or header.until} is no longer kept; "
@@ -102,14 +108,9 @@ def _created(file: Path) -> Iterator[BinaryIO]:
 
 async def _export(keyspace: RangeKeyspace, header: Header) -> AsyncIterator[bytes]:
     yield _HEADERS.encode(header)
-    rows: AsyncIterator[Row] = (
-        keyspace.changes(header.since, header.until)
-        if header.since
-        else ((key, header.until, value) async for key, value in keyspace.scan(as_of=header.until))
-    )
     block: list[Row] = []
     size_bytes = 0
-    async for key, time, value in rows:
+    async for key, time, value in keyspace.stored_rows(header.since or None, header.until):
         if key == MARKER:
             raise Refused("nothing was saved, because it would include a restore; save a full backup after its end")
         row_bytes = len(key) + len(value or b"")
@@ -173,23 +174,39 @@ async def restore_backup(keyspace: RangeKeyspace, files: Sequence[Path], *, unti
     attempt = plan + b"%d" % await keyspace.now()
 
     async def begin(tx: RangeTransaction) -> None:
-        if not (await tx.get(MARKER) or b"").startswith(plan) and [row async for row in tx.scan(limit=1)]:
+        if not (await tx.get(MARKER) or b"").startswith(plan) and await _has_keys(tx):
             raise UsageError(f"the keyspace {keyspace.name} is not empty; nothing was written")
         tx.put(MARKER, attempt)
-
-    async def write(rows: list[Row], tx: RangeTransaction) -> None:
-        if await tx.get(MARKER) != attempt:
-            raise Refused("another restore has taken over")
-        for key, time, value in rows:
-            if time <= until:
-                tx.delete(key) if value is None else tx.put(key, value)
 
     await keyspace.run(begin, isolation="serializable")
     try:
         for _header, file in chain:
             for payload in islice(_payloads(file), 1, None):
-                await keyspace.run(partial(write, _ROWS.decode(payload)), isolation="serializable")
-        await keyspace.run(partial(write, [(MARKER, 0, None)]), isolation="serializable")
+                await _write(keyspace, attempt, [row for row in _ROWS.decode(payload) if row[1] <= until])
+        await _write(keyspace, attempt, [(MARKER, 0, None)])
     except (OperationError, Corrupt, OSError) as cause:
         raise Stopped(f"the restore may be incomplete; repeat it with the same arguments ({cause})") from cause
     return until
+
+
+async def _has_keys(tx: RangeTransaction) -> bool:
+    try:
+        return bool([row async for row in tx.scan(limit=1)])
+    except WrongType:
+        return True
+
+
+async def _write(keyspace: RangeKeyspace, attempt: bytes, rows: list[Row]) -> None:
+    async def write(tx: RangeTransaction) -> None:
+        if await tx.get(MARKER) != attempt:
+            raise Refused("another restore has taken over")
+        for key, _time, stored in rows:
+            tx.put_stored(key, stored)
+
+    try:
+        await keyspace.run(write, isolation="serializable")
+    except TooLarge:  # together with the entries of global indexes
+        if len(rows) == 1:
+            raise
+        await _write(keyspace, attempt, rows[: len(rows) // 2])
+        await _write(keyspace, attempt, rows[len(rows) // 2 :])

@@ -5,6 +5,7 @@ from quorate.client.executor import Consistency, Executor, KeyChange
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level, Siblings
 from quorate.client.local import LocalExecutor
 from quorate.client.locks import Held, Lock
+from quorate.client.ranges.indexes import Catalog, Indexer, entry_of, entry_span
 from quorate.client.ranges.keyspace import RangeKeyspace, transactional
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
@@ -13,11 +14,13 @@ from quorate.client.wire import Connection
 
 __all__ = [
     "ISOLATIONS",
+    "Catalog",
     "Connection",
     "Consistency",
     "Database",
     "Executor",
     "Held",
+    "Indexer",
     "Isolation",
     "Item",
     "KeyChange",
@@ -35,5 +38,7 @@ __all__ = [
     "Versioned",
     "Watch",
     "back_off",
+    "entry_of",
+    "entry_span",
     "transactional",
 ]

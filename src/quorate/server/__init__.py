@@ -2,6 +2,7 @@
 
 from quorate.server.config import (
     Config,
+    Index,
     Keyspace,
     Limits,
     Listen,
@@ -45,6 +46,7 @@ from quorate.server.status import design_of
 
 __all__ = [
     "Config",
+    "Index",
     "Joined",
     "Keyspace",
     "Limits",

@@ -6,9 +6,9 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
-from quorate.protocols.transactions import KEY_BYTES_MAX
+from quorate.protocols.transactions import KEY_BYTES_MAX, encode_ordered
 from quorate.sql.errors import IntegrityError, unsupported
-from quorate.sql.schema import AFTER, Index, Row, Table, encode, load_model, tables_of
+from quorate.sql.schema import AFTER, Index, Row, Table, load_model, tables_of
 from quorate.sql.text import quoted
 from quorate.sql.work import Work
 
@@ -162,7 +162,7 @@ class _Cursor:
             affinity = self._table.affinities[index.columns[len(equal)]]
             if self._may_convert(affinity, operator, value) or len(index.key([*equal, value])) >= KEY_BYTES_MAX:
                 break
-            bound = encode([*equal, value])
+            bound = encode_ordered([*equal, value])
             if operator in ("=", ">=", ">"):
                 start = max(start, bound + AFTER if operator == ">" else bound)
             if operator in ("=", "<=", "<"):

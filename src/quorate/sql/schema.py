@@ -7,13 +7,13 @@
 Each client has an empty SQLite database with the same schema. It describes the tables, and converts and checks rows.
 """
 
-import struct
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import apsw
 from msgspec import msgpack
 
+from quorate.protocols.transactions import encode_ordered
 from quorate.sql.errors import IntegrityError, InternalError, unsupported
 from quorate.sql.text import quoted
 from quorate.sql.work import Work
@@ -23,25 +23,7 @@ Row: TypeAlias = tuple[Any, ...]
 SCHEMA_KEY: Final = b"sql:schema"
 AFTER: Final = b"\xff"
 """Sorts after every encoded value."""
-_SIGN: Final = 1 << 63
 _ROWS: Final = msgpack.Decoder(tuple[Any, ...])
-
-
-def encode(values: Iterable[Any]) -> bytes:
-    """Return bytes that compare as the values do in SQLite: NULL, numbers, texts, blobs."""
-    key = b""
-    for value in values:
-        if value is None:
-            key += b"\1"
-        elif isinstance(value, int | float):
-            # The nearest float (never -0.0), then the distance of a large integer from it.
-            bits = int.from_bytes(struct.pack(">d", value + 0.0))
-            rest = value - int(float(value)) if isinstance(value, int) else 0
-            key += struct.pack(">BQH", 2, bits ^ (2 * _SIGN - 1 if value < 0 else _SIGN), rest + 0x8000)
-        else:
-            tagged = b"\3" + value.encode() if isinstance(value, str) else b"\4" + value
-            key += tagged.replace(b"\0", b"\0\1") + b"\0\0"
-    return key
 
 
 class Index(NamedTuple):
@@ -53,7 +35,7 @@ class Index(NamedTuple):
 
     def key(self, values: Iterable[Any] = ()) -> bytes:
         """Return the prefix of the entries that begin with these values."""
-        return b"sql:" + encode([self.name, *values])
+        return b"sql:" + encode_ordered([self.name, *values])
 
 
 class Table:

@@ -52,7 +52,8 @@ class Table:
     def erase(self, start: bytes, end: bytes, count_max: int | None = None) -> bytes | None:
         """Remove the first keys of a span; return where to continue, or None if it is empty now."""
         keys = [key for key, _value in islice(self.scan(start, end), count_max)]
-        self._fresh.update(dict.fromkeys(keys))
+        for key in keys:
+            self.put(key, None)
         return keys[-1] if len(keys) == count_max else None
 
     async def checkpoint(self, meta: bytes) -> None:

@@ -15,6 +15,7 @@ from quorate.store.backend import (
 )
 from quorate.store.caller import Answer, Caller
 from quorate.store.command import BATCHES, COMMANDS, Batch, Command, CommandSpec, find, keys_of
+from quorate.store.commands.arguments import ScanOptions
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
 from quorate.store.commands.tenures import GRANTED_PREFIX, all_tenures
@@ -29,6 +30,7 @@ from quorate.store.reply import (
     OK,
     PONG,
     QUEUED,
+    CommandError,
     KeyedRows,
     NeedsLog,
     NilArray,
@@ -43,7 +45,7 @@ from quorate.store.reply import (
 )
 from quorate.store.slots import SLOT_COUNT, place_of, slot_of
 from quorate.store.state.machine import DEFECT, KeyValueStore
-from quorate.store.state.ordered_keys import prefix_end
+from quorate.store.state.ordered_keys import Cursors, prefix_end
 from quorate.store.state.space import Change
 
 assert _commands.__name__, "importing the package registers the commands"
@@ -67,7 +69,9 @@ __all__ = [
     "Caller",
     "Change",
     "Command",
+    "CommandError",
     "CommandSpec",
+    "Cursors",
     "Glob",
     "Hold",
     "KeyValueStore",
@@ -85,6 +89,7 @@ __all__ = [
     "Reply",
     "ReplyError",
     "ReplySet",
+    "ScanOptions",
     "SimpleString",
     "StreamRead",
     "Watch",

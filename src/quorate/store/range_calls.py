@@ -1,25 +1,38 @@
 """Redis commands over ranges: a gateway reads their keys, runs the usual handlers, and commits the changes."""
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from quorate.kernel import LogIndex
-from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX, STRING, Rows
+from quorate.kernel.errors import Corrupt
+from quorate.protocols.transactions import (
+    COLLECTION,
+    EXPIRING,
+    KEY_BYTES_MAX,
+    KEY_COUNT_MAX,
+    RESERVED,
+    STRING,
+    Rows,
+    split_expiry,
+)
 from quorate.storage import MemoryBase
 from quorate.store.command import COMMANDS, Command, keys_of
 from quorate.store.commands.transactions import Watch, transaction_body
 from quorate.store.limits import Limits
 from quorate.store.reply import NIL_ARRAY, Reply, ReplyError, unknown_command
 from quorate.store.state.machine import KeyValueStore
-from quorate.store.state.values import Entry, Value, decode_entry, encode_entry
+from quorate.store.state.values import KINDS, Entry, Hash, List, Set, SortedSet, Value, decode_entry, encode_entry
 
-_COLLECTION: Final = b"\1"
+Plain: TypeAlias = bytes | list[bytes] | set[bytes] | dict[bytes, bytes] | dict[bytes, float]
+"""A string, list, set, hash or sorted set."""
+
 _LIMITS: Final = Limits(database_count=1)
 _VERSIONS: Final = b"QUORATE.VERSIONS"
 # The commands that use nothing but the values of their keys: all of these modules, and some others.
 _MODULES: Final = (
     "bits",
     "counters",
+    "expire",
     "hashes",
     "lists",
     "sets",
@@ -28,8 +41,9 @@ _MODULES: Final = (
     "sorted_sets",
     "strings",
 )
-_OTHERS: Final = (b"DEL", b"UNLINK", b"EXISTS", b"TOUCH", b"TYPE", b"RENAME", b"RENAMENX", b"TTL", b"PTTL", _VERSIONS)
-_EXPIRY_WORDS: Final = (b"EX", b"PX", b"EXAT", b"PXAT")
+_OTHERS: Final = (b"DEL", b"UNLINK", b"EXISTS", b"TOUCH", b"TYPE", b"RENAME", b"RENAMENX", _VERSIONS)
+_LISTINGS: Final = (b"SCAN", b"KEYS", b"DBSIZE")
+_TYPE_NAMES: Final = [kind.name for kind in KINDS.values()]
 
 
 class Call(NamedTuple):
@@ -45,9 +59,16 @@ class Call(NamedTuple):
         """Whether it reads the versions for a WATCH."""
         return self.watches is None and self.commands[0][0] == _VERSIONS
 
+    @property
+    def is_listing(self) -> bool:
+        """Whether it lists keys instead of naming them."""
+        return self.watches is None and self.commands[0][0] in _LISTINGS
+
 
 def parse_call(args: list[bytes], keyspace: str, prefix: bytes) -> Call | ReplyError:
     """Return the call for a request, or why it is refused."""
+    if args[0] in _LISTINGS:
+        return Call([args], [], None)
     body = transaction_body(args) if args[0] == b"QUORATE.EXEC" else None
     if body is None or body.holds:
         commands, watches = [args], None
@@ -59,27 +80,27 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes) -> Call | ReplyE
         if spec is None:
             return unknown_command(command or [b""])
         module = getattr(spec.handler, "func", spec.handler).__module__.rpartition(".")[2]
-        has_expiry = spec.name == "set" and any(word.upper() in _EXPIRY_WORDS for word in command[3:])
-        if has_expiry or spec.name in ("setex", "psetex", "getex"):
-            return ReplyError(
-                "ERR", f"'{spec.name}' is refused: keys do not expire in keyspace {keyspace}, which is in ranges"
-            )
         if module not in _MODULES and command[0] not in _OTHERS:
             return ReplyError("ERR", f"'{spec.name}' is not available in keyspace {keyspace}, which is in ranges")
         keys += keys_of(spec, command)
     if len(keys) > KEY_COUNT_MAX or any(len(key) > KEY_BYTES_MAX for key in keys):
         return ReplyError("TOOLARGE", f"a request may have {KEY_COUNT_MAX:,} keys of at most {KEY_BYTES_MAX} bytes")
+    if any(key.startswith(RESERVED, len(prefix)) for key in keys):
+        return ReplyError("ERR", f"keys that begin with {len(RESERVED)} bytes 0xff are reserved for indexes")
     return Call(commands, [key[len(prefix) :] for key in keys], watches)
 
 
 def run_calls(
-    calls: Sequence[Call], read: Rows, prefix: bytes, seed: int
+    calls: Sequence[Call], read: Rows, prefix: bytes, *, seed: int, now_ms: int
 ) -> tuple[list[Reply], dict[bytes, bytes | None]]:
     """Return the replies to calls and their writes, given the rows of all their keys. `seed` is positive."""
     store = KeyValueStore(MemoryBase(), _LIMITS)
-    store.apply(LogIndex(seed), 0, [])
+    store.apply(LogIndex(seed), now_ms, [])
     space, times = store.spaces[0], {prefix + key: time for key, time, _value in read.rows}
     space.table = {prefix + key: _decode(value) for key, _time, value in read.rows if value is not None}
+    space.due = {key: entry.expires_ms for key, entry in space.table.items() if entry and entry.expires_ms}
+    for key in list(space.due):
+        space.find(key)  # deletes it if it has expired, so it cannot return on a node with a slower clock
 
     def run(args: list[bytes]) -> Reply:
         return [read.at for _key in args[1:]] if args[0] == _VERSIONS else store.proceed([Command(0, args)])[0]
@@ -96,11 +117,47 @@ def run_calls(
     return replies, {key[len(prefix) :]: _encode(space.table[key]) for key in space.dirty}
 
 
-def _decode(data: bytes) -> Entry[Value]:
-    return Entry(data[1:], 0, 0) if data[:1] == STRING else decode_entry(data[1:])
+def type_name(value: bytes) -> str:
+    """Return the Redis type of a stored value without its expiry."""
+    return _TYPE_NAMES[0 if value[:1] == STRING else value[1] & 15]
+
+
+def to_plain(stored: bytes) -> Plain:
+    """Return a stored value as built-in types. Raise Corrupt."""
+    match value := _decode(stored).value:
+        case bytes():
+            return value
+        case List():
+            return list(value)
+        case Set():
+            return set(value)
+        case Hash():
+            return dict(value)
+        case SortedSet() if all(type(member) is bytes and type(score) is float for score, member in value.order):
+            return value.scores
+    raise Corrupt("a stored value has a type that ranges do not hold")
+
+
+def is_valid(stored: bytes | None) -> bool:
+    """Return whether a client may write a value, as it does when it restores a backup."""
+    if stored is None or stored[:1] == STRING:
+        return True
+    expires_ms, value = split_expiry(stored)
+    if value != stored and not 0 < expires_ms < 1 << 63:
+        return False
+    try:
+        return value[:1] == STRING or (type_name(value) != "stream" and bool(to_plain(stored)))
+    except (Corrupt, IndexError):
+        return False
+
+
+def _decode(stored: bytes) -> Entry[Value]:
+    expires_ms, value = split_expiry(stored)
+    return Entry(value[1:] if value[:1] == STRING else decode_entry(value[1:]).value, 0, expires_ms)
 
 
 def _encode(entry: Entry[Value] | None) -> bytes | None:
     if entry is None:
         return None
-    return STRING + entry.value if isinstance(entry.value, bytes) else _COLLECTION + encode_entry(entry)
+    value, expiry = entry.value, EXPIRING + entry.expires_ms.to_bytes(8) if entry.expires_ms else b""
+    return expiry + (STRING + value if isinstance(value, bytes) else COLLECTION + encode_entry(Entry(value, 0, 0)))

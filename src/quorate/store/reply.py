@@ -123,7 +123,7 @@ def format_double(value: float) -> bytes:
 
 
 class CommandError(Exception):
-    """Raised by a handler to refuse a command; caught by the state machine, never visible outside this package."""
+    """Raised by a handler to refuse a command; its reply goes to the client."""
 
     def __init__(self, code: str, text: str) -> None:
         super().__init__(text)

@@ -18,6 +18,7 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
 
     get = blocking(RangeTransaction.get)
     get_many = blocking(RangeTransaction.get_many)
+    find = blocking(RangeTransaction.find)
     scan = iterated(RangeTransaction.scan)
 
     def page(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
@@ -56,6 +57,7 @@ class SyncRangeKeyspace(Twin[RangeKeyspace]):
 
     get = blocking(RangeKeyspace.get)
     get_many = blocking(RangeKeyspace.get_many)
+    find = blocking(RangeKeyspace.find)
     put = blocking(RangeKeyspace.put)
     delete = blocking(RangeKeyspace.delete)
     now = blocking(RangeKeyspace.now)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from quorate.client.executor import Executor
 from quorate.client.keyspace import Key, to_bytes
+from quorate.client.ranges.indexes import Indexer
 from quorate.kernel import seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, TooLarge, Unreachable, UsageError, WrongType
 from quorate.protocols.transactions import (
@@ -15,6 +16,7 @@ from quorate.protocols.transactions import (
     END,
     KEY_BYTES_MAX,
     REQUESTS,
+    RESERVED,
     RESPONSES,
     STRING,
     Commit,
@@ -24,6 +26,7 @@ from quorate.protocols.transactions import (
     Scan,
     Span,
     make_id,
+    split_expiry,
 )
 from quorate.store import ARGUMENT_BYTES_MAX, prefix_end
 
@@ -42,6 +45,8 @@ class Channel:
         # The default level of the keyspace; empty before `prepare`.
         self.isolation = ""
         self.has_commit_wait = False
+        self.indexes: dict[str, tuple[str, str]] = {}
+        self.indexer = Indexer(self.ask, self.new_id)
         # The latest time in any response, so that later reads include it; and the last one, with its arrival.
         self.seen = self.time = self._heard_at = 0
 
@@ -79,6 +84,20 @@ class Channel:
         if not self.isolation or self.executor.env.clock.now() - self._heard_at > _TIME_VALID_FOR:
             description = await self.ask(Describe())
             self.isolation, self.has_commit_wait = description.isolation, description.has_commit_wait
+            self.indexes = description.indexes
+
+    async def find_index(self, name: str) -> tuple[str, bool]:
+        """Return the field of an index, and whether it is global. Wait a limited time until it is built."""
+        if name not in self.indexes:
+            self.indexes = (await self.ask(Describe())).indexes
+        if name not in self.indexes:
+            raise UsageError(f"keyspace {self.name} has no index {name!r}; it declares {sorted(self.indexes)}")
+        (field, kind), clock = self.indexes[name], self.executor.env.clock
+        deadline = clock.now() + _RETRY_FOR
+        while kind == "global" and field not in self.indexer.catalog.ready and clock.now() < deadline:
+            await self.indexer.refresh()
+            await asyncio.sleep(0 if field in self.indexer.catalog.ready else _RETRY_S)
+        return field, kind == "global"
 
     def new_id(self) -> bytes:
         """Return an id, after `prepare`. It does not depend on the wall clock of this process."""
@@ -94,6 +113,13 @@ class Channel:
 
 def to_key(key: Key) -> bytes:
     """Return a key as bytes. Raise UsageError or TooLarge."""
+    data = _to_bound(key)
+    if data >= RESERVED:
+        raise UsageError(f"keys that begin with {len(RESERVED)} bytes 0xff are reserved for indexes")
+    return data
+
+
+def _to_bound(key: Key) -> bytes:
     data = to_bytes(key)
     if len(data) > KEY_BYTES_MAX:
         raise TooLarge(f"a key may have at most {KEY_BYTES_MAX} bytes, got {len(data):,}")
@@ -103,7 +129,7 @@ def to_key(key: Key) -> bytes:
 def to_span(prefix: Key, start: Key, end: Key | None) -> Span:
     """Return the span of the keys that have a prefix and are between two bounds. It may be empty."""
     first = to_key(prefix)
-    return max(first, to_key(start)), min(prefix_end(first) or END, END if end is None else to_key(end))
+    return max(first, _to_bound(start)), min(prefix_end(first) or END, END if end is None else _to_bound(end), RESERVED)
 
 
 def page_size(limit: int | None) -> int:
@@ -115,6 +141,6 @@ def page_size(limit: int | None) -> int:
 
 def to_value(key: bytes, stored: bytes) -> bytes:
     """Return the string in a stored value."""
-    if stored[:1] != STRING:
+    if stored[:1] != STRING and (stored := split_expiry(stored)[1])[:1] != STRING:
         raise WrongType(f"{key!r} holds a Redis collection; read it with a Redis client")
     return stored[1:]

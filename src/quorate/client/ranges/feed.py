@@ -5,6 +5,8 @@ from typing import Final, NamedTuple
 
 from sortedcontainers import SortedDict
 
+from quorate.store import range_calls
+
 BUFFER_BYTES: Final = 32 << 20
 _OVERHEAD_BYTES: Final = 400
 
@@ -13,7 +15,7 @@ class Committed(NamedTuple):
     """All writes with one commit time; the value of a deletion is None. Resume a feed with `since=time`."""
 
     time: int
-    writes: dict[bytes, bytes | None]
+    writes: dict[bytes, range_calls.Plain | None]
 
 
 async def earliest(versions: AsyncIterator[tuple[bytes, int, bytes | None]], until: int) -> tuple[list[Committed], int]:
@@ -27,7 +29,11 @@ async def earliest(versions: AsyncIterator[tuple[bytes, int, bytes | None]], unt
             dropped_time, dropped = commits.popitem()
             size_bytes -= sum(_size(*write) for write in dropped.items())
             until = dropped_time - 1
-    return [Committed(*commit) for commit in commits.items()], until
+    return [Committed(time, _decoded(writes)) for time, writes in commits.items()], until
+
+
+def _decoded(writes: dict[bytes, bytes | None]) -> dict[bytes, range_calls.Plain | None]:
+    return {key: stored and range_calls.to_plain(stored) for key, stored in writes.items()}
 
 
 def _size(key: bytes, value: bytes | None) -> int:

@@ -11,9 +11,11 @@ from quorate.client.executor import Executor
 from quorate.client.keyspace import Key
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_span, to_value
 from quorate.client.ranges.feed import Committed, earliest
+from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.transaction import Isolation, RangeTransaction
 from quorate.kernel.errors import Conflict, UsageError
-from quorate.protocols.transactions import SECOND_US, Describe, Get, RangeInfo, Scan
+from quorate.protocols.transactions import RESERVED, SECOND_US, Describe, Get, RangeInfo, Row, Scan, Span
+from quorate.store import range_calls
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -29,7 +31,7 @@ class Version(NamedTuple):
 
     key: bytes
     time: int
-    value: bytes | None
+    value: range_calls.Plain | None
 
 
 class Attempts:
@@ -118,14 +120,44 @@ class RangeKeyspace:
                 if yielded_count == limit:
                     return
 
+    async def find(
+        self,
+        index: str,
+        value: Term = None,
+        *,
+        low: Term = None,
+        high: Term = None,
+        prefix: Key = b"",
+        limit: int | None = None,
+        as_of: Moment | None = None,
+    ) -> list[tuple[bytes, bytes]]:
+        """Return the keys and values that an index lists, from one snapshot, ordered by the field and then by key.
+
+        Args:
+            index: Its declared name.
+            value: The value of the field. None finds null, arrays, objects, and JSON that does not parse.
+            low: Instead of `value`, the lowest value. It needs a global index.
+            high: The highest value, which is included.
+            prefix: Only these keys. With a local index, only their ranges are asked.
+            limit: At most this many.
+            as_of: The time of the snapshot. Default: `now`.
+        """
+        async with self.transaction(isolation="snapshot") as tx:
+            tx.read_time = _to_time(as_of)
+            return await tx.find(index, value, low=low, high=high, prefix=prefix, limit=limit)
+
     async def changes(
         self, since: Moment, until: Moment, prefix: Key = b"", *, start: Key = b"", end: Key | None = None
     ) -> AsyncIterator[Version]:
         """Yield all writes with since < time <= until, ordered by key and then by time. No more can appear later."""
-        scan = Scan(*to_span(prefix, start, end), _to_time(until), PAGE_ROW_COUNT, _to_time(since))
-        async for page in self._channel.pages(scan):
-            for key, time, value in page.rows:
-                yield Version(key, time, value and to_value(key, value))
+        async for key, time, stored in self.stored_rows(_to_time(since), until, to_span(prefix, start, end)):
+            yield Version(key, time, stored and range_calls.to_plain(stored))
+
+    async def stored_rows(self, since: int | None, until: Moment, span: Span = (b"", RESERVED)) -> AsyncIterator[Row]:
+        """Like `changes`, or `scan` if `since` is None, but values include their type and expiry, for backups."""
+        async for page in self._channel.pages(Scan(*span, _to_time(until), PAGE_ROW_COUNT, since)):
+            for row in page.rows:
+                yield row
 
     async def feed(self, since: Moment, prefix: Key = b"", *, poll: float = 1.0) -> AsyncIterator[Committed]:
         """Yield whole transactions in commit order, forever. A poll that finds none yields an item without writes.
@@ -138,7 +170,7 @@ class RangeKeyspace:
         reached, pause = _to_time(since), _checked_span(poll, "poll")
         while True:
             now = max(reached, await self.now())
-            commits, reached = await earliest(self.changes(reached, now, prefix), now)
+            commits, reached = await earliest(self.stored_rows(reached, now, to_span(prefix, b"", None)), now)
             for commit in commits or [Committed(reached, {})]:
                 yield commit
             if reached == now:

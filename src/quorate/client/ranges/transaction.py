@@ -12,9 +12,11 @@ from typing import Final, Literal, NoReturn, Self, TypeAlias, get_args
 
 from quorate.client.keyspace import Key, to_bytes
 from quorate.client.ranges.channel import Channel, page_size, to_key, to_span, to_value
+from quorate.client.ranges.indexes import Catalog, Term, entry_of, entry_span, to_terms
 from quorate.kernel import seconds
-from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, TimedOut, TooLarge, UsageError
+from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Refused, TimedOut, TooLarge, UsageError
 from quorate.protocols.transactions import (
+    CATALOG,
     DONE,
     KEY_COUNT_MAX,
     SCANNED_COUNT_MAX,
@@ -28,10 +30,13 @@ from quorate.protocols.transactions import (
     Scan,
     Span,
     Vote,
+    term_of,
 )
 
 Isolation: TypeAlias = Literal["read-committed", "snapshot", "serializable", "strict-serializable"]
 ISOLATIONS: Final[tuple[Isolation, ...]] = get_args(Isolation)
+
+Page: TypeAlias = list[tuple[bytes, bytes]]
 
 _LOCK_WAIT: Final = seconds(10)
 _RENEW_S: Final = 0.5
@@ -135,32 +140,88 @@ class RangeTransaction:
             self._guarded.update(keys)
         return {key: value for key, _time, value in page.rows}
 
-    async def scan(
+    def scan(
         self, prefix: Key = b"", *, start: Key = b"", end: Key | None = None, limit: int | None = None
     ) -> AsyncIterator[tuple[bytes, bytes]]:
         """Yield keys and values in order, including earlier writes of this transaction; `end` is not included.
 
         At the serializable levels, the commit fails if a key was added, changed or removed in the part that was read.
         """
+        return _rows_of(self._pages(to_span(prefix, start, end), page_size(limit), self._writes), limit)
+
+    async def _pages(
+        self,
+        span: Span,
+        row_count: int,
+        own: dict[bytes, bytes | None],
+        at: int = 0,
+        where: tuple[str, bytes] | None = None,
+    ) -> AsyncIterator[Page]:
+        """Yield the stored values of a span with own writes applied, and record how far it was read."""
         self._require_open()
-        first, last = to_span(prefix, start, end)
-        at = 0 if self.isolation == "read-committed" else await self._fix_time()
-        own = {key: value for key, value in self._writes.items() if first <= key < last}
-        place, reached, yielded_count = len(self._spans), first, 0
+        at = at if self.isolation == "read-committed" else await self._fix_time()
+        (first, last), place = span, len(self._spans)
+        own, reached = {key: value for key, value in own.items() if first <= key < last}, first
         self._spans.append((first, first))
-        async for page in self._channel.pages(Scan(first, last, at, page_size(limit))):
+        async for page in self._channel.pages(Scan(first, last, at, row_count, where=where)):
             self._require_open()
             values = {key: value for key, _time, value in page.rows}
             values |= {key: value for key, value in own.items() if reached <= key < page.resume[0]}
             reached = page.resume[0]
             self._spans[place] = (first, reached)
             self._scanned_count += len(page.rows)
-            for key, value in sorted(values.items()):
-                if value is not None:
-                    yield key, to_value(key, value)
-                    yielded_count += 1
-                    if yielded_count == limit:
-                        return
+            yield [(key, value) for key, value in sorted(values.items()) if value is not None]
+
+    async def find(
+        self,
+        index: str,
+        value: Term = None,
+        *,
+        low: Term = None,
+        high: Term = None,
+        prefix: Key = b"",
+        limit: int | None = None,
+    ) -> Page:
+        """Search an index, including earlier writes of this transaction; see `RangeKeyspace.find`.
+
+        At the serializable levels, the commit fails if the result has changed; with a local index, if any key with the
+        prefix has changed.
+        """
+        self._require_open()
+        terms, span, row_count = to_terms(value, low, high), to_span(prefix, b"", None), page_size(limit)
+        field, is_global = await self._channel.find_index(index)
+        if is_global:
+            pages = self._indexed_pages(field, terms, span, row_count)
+        elif terms[0] == terms[1]:
+            own = {key: one if term_of(one, field) == terms[0] else None for key, one in self._writes.items()}
+            pages = self._pages(span, row_count, own, where=(field, terms[0]))
+        else:
+            raise UsageError(f'the local index {index} finds only equal values; low and high need kind = "global"')
+        return [row async for row in _rows_of(pages, limit)]
+
+    async def _indexed_pages(
+        self, field: str, terms: tuple[bytes, bytes], span: Span, row_count: int
+    ) -> AsyncIterator[Page]:
+        read = await self._channel.ask(
+            Get([CATALOG], 0 if self.isolation == "read-committed" else await self._fix_time())
+        )
+        if field not in Catalog.from_stored(read.rows[0][2]).ready:
+            raise Refused(f"the global index on {field!r} is not complete at the time of this read; try again later")
+        self._reads.add(CATALOG)  # after a drop, writers no longer change the entries that this commit compares
+        own: dict[bytes, bytes | None] = {entry_of(field, *write): STRING + write[0] for write in self._writes.items()}
+        async for page in self._pages(entry_span(field, *terms), row_count, own, read.at):
+            listed = [(entry, stored[1:]) for entry, stored in page if span[0] <= stored[1:] < span[1]]
+            keys = [key for entry, key in listed if entry in own or key not in self._writes]
+            values = await self._fetch(sorted(keys), read.at) | self._writes
+            yield [(key, one) for key in keys if (one := values[key]) and terms[0] <= term_of(one, field) <= terms[1]]
+
+    async def _fetch(self, keys: list[bytes], at: int) -> dict[bytes, bytes | None]:
+        """Read sorted keys, with several requests if their values are large."""
+        self._reads.update(keys)
+        try:
+            return {key: value for key, _time, value in (await self._channel.ask(Get(keys, at))).rows} if keys else {}
+        except TooLarge:
+            return await self._fetch(keys[::2], at) | await self._fetch(keys[1::2], at)
 
     async def _fix_time(self) -> int:
         async with self._first_read:
@@ -173,6 +234,11 @@ class RangeTransaction:
         """Set a key when the transaction commits."""
         self._require_open()
         self._writes[to_key(key)] = STRING + to_bytes(value)
+
+    def put_stored(self, key: bytes, stored: bytes | None) -> None:
+        """Write a value from `RangeKeyspace.stored_rows`, with its type and expiry."""
+        self._require_open()
+        self._writes[to_key(key)] = stored
 
     def delete(self, key: Key) -> None:
         """Remove a key when the transaction commits."""
@@ -230,7 +296,7 @@ class RangeTransaction:
             self._raise_for(await self._channel.ask(Check(compared, self.read_time)))
             return
         await self._channel.prepare()
-        vote = await self._channel.ask(
+        vote = await self._channel.indexer.commit(
             Commit(self._channel.new_id(), self.read_time, compared, self._writes, self._owner)
         )
         self._raise_for(vote)
@@ -249,6 +315,17 @@ class RangeTransaction:
                 raise HistoryCollected("the transaction did not commit, because it took longer than history_s")
             case "forgotten":
                 raise TimedOut("the outcome is no longer known; the transaction may have committed")
+
+
+async def _rows_of(pages: AsyncIterator[Page], limit: int | None) -> AsyncIterator[tuple[bytes, bytes]]:
+    """Yield the keys and strings of pages, up to a limit."""
+    yielded_count = 0
+    async for page in pages:
+        for key, stored in page:
+            yield key, to_value(key, stored)
+            yielded_count += 1
+            if yielded_count == limit:
+                return
 
 
 def _joined(spans: list[Span]) -> list[Span]:

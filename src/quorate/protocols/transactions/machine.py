@@ -17,6 +17,7 @@ import msgspec
 
 from quorate.kernel import Codec, marks
 from quorate.protocols.transactions.messages import (
+    CATALOG,
     DONE,
     END,
     RETRY_WINDOW_US,
@@ -30,6 +31,7 @@ from quorate.protocols.transactions.messages import (
     Keys,
     Prepare,
     Query,
+    Require,
     Resolve,
     Split,
     Thaw,
@@ -74,6 +76,8 @@ class RangeState(msgspec.Struct, array_like=True):
     outcomes: dict[int, dict[bytes, int]] = {}
     # The latest second whose outcomes were dropped.
     forgotten_s: int = -1
+    # See `Require`.
+    catalog_version: int = 0
 
 
 STATES: Final[Codec[RangeState]] = Codec(RangeState)
@@ -145,6 +149,9 @@ class RangeMachine:
             case Forget():
                 for transaction in change.ids:
                     state.unsettled.pop(transaction, None)
+            case Require():
+                state.catalog_version = max(state.catalog_version, change.catalog_version)
+                return Vote("committed", state.time)
             case Freeze() if not state.prepared:
                 state.frozen_for = change.left_epoch
         return DONE
@@ -166,6 +173,8 @@ class RangeMachine:
 
     def _prepare(self, prepare: Prepare) -> Vote:
         state, part = self.state, prepare.part
+        if part.catalog_version < state.catalog_version:
+            return self._end(part.id, Vote("conflict", key=CATALOG))
         key = prepare.claimed if prepare.claimed is not None else self._blocked(part)
         objection = self.compare(part.compared, part.since) if key is None else Vote("conflict", key=key)
         if objection is not None:
@@ -253,6 +262,7 @@ class RangeMachine:
         state.floor = max(state.floor, right.floor)
         state.written_at = max(state.written_at, right.written_at)
         state.forgotten_s = max(state.forgotten_s, right.forgotten_s)
+        state.catalog_version = max(state.catalog_version, right.catalog_version)
         state.unsettled.update(right.unsettled)
         for second, outcomes in right.outcomes.items():
             state.outcomes.setdefault(second, {}).update(outcomes)

@@ -16,8 +16,11 @@ SCANNED_COUNT_MAX: Final = 100_000
 """Keys in the spans that a transaction compares."""
 END: Final = b"\xff" * (KEY_BYTES_MAX + 1)
 """Sorts after every key."""
+RESERVED: Final = b"\xff" * 17
+"""The keys from this one on belong to global indexes."""
+CATALOG: Final = RESERVED + b"catalog"
 STRING: Final = b"\0"
-"""The first byte of a stored string. Other Redis types start with another byte."""
+"""The first byte of a stored string. See `values` for the others."""
 SECOND_US: Final = 1_000_000
 RETRY_WINDOW_US: Final = 30 * SECOND_US
 """A commit that is repeated within this time gets its first outcome."""
@@ -91,6 +94,8 @@ class Scan(Tagged):
     # If set, return all versions after this time; for the key `start`, only those after `resume_after`.
     since: Time | None = None
     resume_after: Time = 0
+    # Only values with this field and term; see `term_of`.
+    where: tuple[str, bytes] | None = None
 
 
 class Check(Tagged):
@@ -117,6 +122,8 @@ class Commit(Tagged):
     writes: dict[Key, bytes | None]
     # The owner of advisory locks, which is the same in all attempts.
     owner: bytes = b""
+    # The writes include the entries for the global indexes of this version of the catalog.
+    catalog_version: Time = 0
 
     @property
     def keys(self) -> Keys:
@@ -126,7 +133,7 @@ class Commit(Tagged):
     def within(self, start: bytes, end: bytes) -> "Commit":
         """Return the part between two bounds."""
         writes = {key: value for key, value in self.writes.items() if start <= key < end}
-        return Commit(self.id, self.since, self.compared.within(start, end), writes, self.owner)
+        return Commit(self.id, self.since, self.compared.within(start, end), writes, self.owner, self.catalog_version)
 
 
 class Describe(Tagged):
@@ -167,6 +174,12 @@ class Forget(Tagged):
     ids: list[bytes]
 
 
+class Require(Tagged):
+    """Vote against commits with an older catalog from now on. The response has the time of the range."""
+
+    catalog_version: int
+
+
 class Split(Tagged):
     """Give the keys from `key` on to a new range."""
 
@@ -194,7 +207,7 @@ class Absorb(Tagged):
     rows: list[tuple[bytes, bytes]] | None
 
 
-Change: TypeAlias = Prepare | Query | Resolve | Forget | Split | Freeze | Thaw | Absorb
+Change: TypeAlias = Prepare | Query | Resolve | Forget | Require | Split | Freeze | Thaw | Absorb
 
 
 class Batch(msgspec.Struct, array_like=True, gc=False):
@@ -260,6 +273,8 @@ class Description(Tagged):
     ranges: list[RangeInfo]
     # Whether every snapshot includes all acknowledged commits, so that it needs no `Check`.
     has_commit_wait: bool = False
+    # Name → field and kind.
+    indexes: dict[str, tuple[str, str]] = {}
 
 
 Request: TypeAlias = Get | Scan | Check | Claim | Commit | Describe

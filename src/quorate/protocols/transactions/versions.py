@@ -2,21 +2,25 @@
 
     prefix "k" key                            → commit time, value      the newest version
     prefix "h" escaped key, time of the next  → commit time, value      an older version
+    "x" expiry, name of a newest version      → its key                 see `expired_keys`
 
 A deletion has no value; stored values are never empty. Both halves of a split keep the prefix, so no row moves. A
 snapshot arrives under a new prefix. Each replica collects old versions on its own: this changes no response, because
 requests before the floor of the history are refused.
 """
 
-from collections.abc import Iterable, Iterator
-from itertools import chain, islice
+from collections.abc import Callable, Iterable, Iterator
+from heapq import merge
+from itertools import chain, groupby, islice
 from typing import Final, Protocol
 
 from quorate.protocols.transactions.messages import READ_BYTES_MAX, SCANNED_COUNT_MAX, Keys, Row, Rows, Scan, Span
+from quorate.protocols.transactions.values import EXPIRING, term_of
 
 _PAGE_BYTES: Final = 1 << 20
 _PAGE_KEY_COUNT: Final = 5_000
 _SWEEP_ROW_COUNT: Final = 500
+_DUE: Final = b"x"
 
 
 Pair = tuple[bytes, bytes]
@@ -39,9 +43,12 @@ class Table(Protocol):
 
 
 class Versions:
-    """The keys under one prefix of a table."""
+    """The keys under one prefix of a table. `entry_prefix` finds the entries of a local index by field and term."""
 
-    def __init__(self, table: Table, prefix: bytes) -> None:
+    def __init__(
+        self, table: Table, prefix: bytes, entry_prefix: Callable[[str, bytes], bytes | None] | None = None
+    ) -> None:
+        self._entry_prefix = entry_prefix
         self.table = table
         self.prefix = prefix
         self._newest = prefix + b"k"
@@ -51,11 +58,19 @@ class Versions:
 
     def put(self, key: bytes, time: int, value: bytes | None) -> None:
         """Add the newest version of a key."""
-        stamp, old = time.to_bytes(8), self.table.get(self._newest + key)
+        name, stamp = self._newest + key, time.to_bytes(8)
+        old = self.table.get(name)
         if old is not None:
             assert old[:8] < stamp, "the times of the versions of a key increase"
             self.table.put(self._older(key) + stamp, old)
-        self.table.put(self._newest + key, stamp + (value or b""))
+            if old[8:9] == EXPIRING:
+                self.table.put(_due(name, old), None)
+        self._store(name, stamp + (value or b""))
+
+    def _store(self, name: bytes, data: bytes) -> None:
+        self.table.put(name, data)
+        if data[8:9] == EXPIRING and name.startswith(self._newest):
+            self.table.put(_due(name, data), name[len(self._newest) :])
 
     def lookup(self, keys: list[bytes], at: int, floor: int) -> Rows:
         """Return the versions of keys at a time, until they exceed `READ_BYTES_MAX`.
@@ -86,13 +101,33 @@ class Versions:
         skip = len(self._newest)
         return (_row(name[skip:], data) for name, data in self.table.scan(self._newest + start, self._newest + end))
 
+    def _candidates(self, scan: Scan) -> Iterator[Row]:
+        """Return the newest versions of the keys that a scan may select."""
+        entries = scan.where and self._entry_prefix and self._entry_prefix(*scan.where)
+        if not entries:
+            return self._rows(scan.start, scan.end)
+        newest = entries + self._newest
+        present = (name[len(newest) :] for name, _ in self.table.scan(newest + scan.start, newest + scan.end))
+        keys = (key for key, _ in groupby(merge(present, self._listed_before(entries, scan))))
+        return (_row(key, self.table.get(self._newest + key) or b"") for key in keys)
+
+    def _listed_before(self, entries: bytes, scan: Scan) -> Iterator[bytes]:
+        """Yield the keys with an index entry for an older version. It skips the other versions of each."""
+        start, end = entries + self._older(scan.start), entries + self._older(scan.end)
+        while pair := next(self.table.scan(start, end), None):
+            older = pair[0][:-8]
+            yield older[len(entries + self._newest) : -2].replace(b"\0\1", b"\0")
+            start = older + b"\xff"
+
     def page(self, scan: Scan) -> Rows:
         """Return the first rows of a scan."""
         rows: list[Row] = []
         size_bytes = 0
-        for count, newest in enumerate(self._rows(scan.start, scan.end)):
-            if count == _PAGE_KEY_COUNT:
+        for count, newest in enumerate(self._candidates(scan)):
+            if count == _PAGE_KEY_COUNT or size_bytes > _PAGE_BYTES:
                 return Rows(scan.at, rows, (newest[0], 0))
+            if scan.where:  # parsing takes time even if the row is not selected
+                size_bytes += len(newest[2] or b"")
             for row in self._selected(newest, scan):
                 rows.append(row)
                 size_bytes += len(row[0]) + len(row[2] or b"")
@@ -103,7 +138,9 @@ class Versions:
     def _selected(self, newest: Row, scan: Scan) -> Iterable[Row]:
         if scan.since is None:
             row = self._at(newest, scan.at)
-            return () if row is None or row[2] is None else (row,)
+            if row is None or row[2] is None:
+                return ()
+            return (row,) if scan.where is None or term_of(row[2], scan.where[0]) == scan.where[1] else ()
         since = max(scan.since, scan.resume_after) if newest[0] == scan.start else scan.since
         return (row for row in self._history(newest, since) if since < row[1] <= scan.at) if newest[1] > since else ()
 
@@ -131,7 +168,7 @@ class Versions:
     def load(self, rows: Iterable[Pair]) -> None:
         """Store exported rows."""
         for name, data in rows:
-            self.table.put(self.prefix + name, data)
+            self._store(self.prefix + name, data)
 
     def sweep(self, start: bytes, end: bytes, floor: int) -> Iterator[list[tuple[bytes, int]]]:
         """Remove the versions that no read from `floor` on needs, in steps between which the table may change.
@@ -150,6 +187,23 @@ class Versions:
                     elif (data if is_newest else name[-8:]) <= stamp:
                         self.table.put(name, None)
                 yield sizes
+
+
+def expired_keys(table: Table, now_ms: int) -> Iterator[list[bytes]]:
+    """Yield the expired keys under all prefixes, in steps between which the table may change."""
+    cursor, end = _DUE, _DUE + (now_ms + 1).to_bytes(8)
+    while pairs := list(islice(table.scan(cursor, end), _SWEEP_ROW_COUNT)):
+        cursor, keys = pairs[-1][0] + b"\0", []
+        for due, key in pairs:
+            if _due(due[9:], table.get(due[9:]) or b"") == due:
+                keys.append(key)
+            else:  # the copy of its range was removed
+                table.put(due, None)
+        yield keys
+
+
+def _due(name: bytes, data: bytes) -> bytes:
+    return _DUE + data[9:17] + name
 
 
 def _row(key: bytes, data: bytes) -> Row:

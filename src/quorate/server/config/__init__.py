@@ -3,6 +3,7 @@
 from quorate.server.config.feasibility import STICKY, keyspace_problems, level_word
 from quorate.server.config.keyspaces import (
     DATABASE_COUNT,
+    Index,
     Keyspace,
     Placement,
     Replication,
@@ -19,6 +20,7 @@ __all__ = [
     "DATABASE_COUNT",
     "STICKY",
     "Config",
+    "Index",
     "Keyspace",
     "Limits",
     "Listen",

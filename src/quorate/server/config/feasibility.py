@@ -78,6 +78,8 @@ def _only_for_ranges(keyspace: Keyspace) -> Iterator[Refusal]:
         yield Refusal("placement", 'split_mb, split_requests_per_s, split_at and keep_together need by = "range"')
     if placement.by != "range" and keyspace.history_s != Keyspace().history_s:
         yield Refusal("history_s", 'only keyspaces with placement.by = "range" keep old versions')
+    if placement.by != "range" and keyspace.indexes:
+        yield Refusal("indexes", 'only keyspaces with placement.by = "range" have indexes')
     error_ms = keyspace.clock_error_ms
     if keyspace.time not in ("hybrid", "interval"):
         yield Refusal("time", f"must be hybrid or interval, got {keyspace.time!r}")
@@ -155,10 +157,18 @@ def _ranges(keyspace: Keyspace, nodes: tuple[NodeId, ...]) -> Iterator[Refusal]:
         ("placement.split_mb", placement.split_mb, 0.001, 1024),
         ("placement.split_requests_per_s", placement.split_requests_per_s, 1, 10**9),
         ("placement.keep_together", placement.keep_together, 0, 16),
+        ("indexes", len(keyspace.indexes), 0, 16),
         ("history_s", keyspace.history_s, 1, 365 * 86_400),
     ):
         if not least <= value <= most:
             yield Refusal(key, f"must be from {least} to {most}, got {value}")
+    for name, index in keyspace.indexes.items():
+        if index.kind not in ("local", "global"):
+            yield Refusal(f"indexes.{name}.kind", f"must be local or global, got {index.kind!r}")
+        if not all(index.field.split(".")) or len(index.field.encode()) > NAME_MAX:
+            yield Refusal(
+                f"indexes.{name}.field", f"must be a name or a.path of at most {NAME_MAX} bytes, got {index.field!r}"
+            )
     for before, start in pairwise(("", *placement.split_at)):
         if start <= before or len(start.encode()) > KEY_BYTES_MAX:
             yield Refusal("placement.split_at", f"keys must ascend and have 1 to {KEY_BYTES_MAX} bytes, got {start!r}")

@@ -90,6 +90,16 @@ class Replication(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     pending_count_max: int = 50_000
 
 
+class Index(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """[keyspaces.NAME.indexes.NAME]: a secondary index over the JSON objects in a keyspace in ranges."""
+
+    # The indexed field; a dot selects a field of a nested object.
+    field: str
+    # global: ordered by value, so a search asks few ranges, but writes involve more. local: stored with the keys, so
+    # writes stay in their range, but a search asks all ranges.
+    kind: str = "global"
+
+
 class Keyspace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """[keyspaces.NAME]: one part of the data, declared the same on all nodes."""
 
@@ -120,6 +130,12 @@ class Keyspace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     time: str = "hybrid"
     # With interval time: how far the wall clock of any node can be from true time, milliseconds.
     clock_error_ms: float = 0.0
+    # Secondary indexes of a keyspace in ranges: name → table. They are built and dropped while the keyspace serves.
+    indexes: dict[str, Index] = {}
+
+    def indexed_fields(self, kind: str) -> list[str]:
+        """Return the fields that have a local index, or a global one."""
+        return sorted({index.field for index in self.indexes.values() if index.kind == kind})
 
     @property
     def kind(self) -> str:

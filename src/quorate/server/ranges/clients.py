@@ -11,9 +11,11 @@ from collections.abc import Hashable, Sequence
 from itertools import count, pairwise
 from typing import Final
 
+from quorate.client import Indexer
 from quorate.kernel import Malformed, marks
 from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Refused, StorageError, TimedOut, TooLarge
 from quorate.protocols.transactions import (
+    CATALOG,
     COMMAND,
     DONE,
     END,
@@ -21,7 +23,6 @@ from quorate.protocols.transactions import (
     REQUESTS,
     RESPONSES,
     SECOND_US,
-    STRING,
     Check,
     Claim,
     Commit,
@@ -35,7 +36,8 @@ from quorate.protocols.transactions import (
 )
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
-from quorate.store import ARGUMENT_BYTES_MAX, DEFECT, Caller, Reply, ReplyError, range_calls
+from quorate.server.ranges.key_listing import KeyListing
+from quorate.store import ARGUMENT_BYTES_MAX, DEFECT, Caller, CommandError, Reply, ReplyError, range_calls
 
 log = logging.getLogger("quorate.ranges")
 
@@ -51,6 +53,8 @@ class Clients:
     def __init__(self, shared: Shared, gateway: Gateway, name: str) -> None:
         self._shared = shared
         self._gateway = gateway
+        self._indexer = Indexer(gateway.run, gateway.new_id)
+        self._listing = KeyListing(gateway)
         self._name = name
         self._prefix = shared.keyspace.prefix.encode()
         self._pending: dict[Caller, None] = {}
@@ -134,15 +138,23 @@ class Clients:
             batch = [queue.popleft()]
             key_count = len(batch[0][0].keys)
             while queue and (key_count := key_count + len(queue[0][0].keys)) <= _BATCH_KEY_COUNT:
-                if queue[0][0].is_watch:  # it needs the commit time of the earlier commands
+                # These need the commit of the earlier commands.
+                if queue[0][0].is_watch or queue[0][0].is_listing or batch[0][0].is_listing:
                     break
                 batch.append(queue.popleft())
             for (_call, caller), reply in zip(batch, await self._replies([call for call, _ in batch]), strict=True):
                 self._answer(caller, reply)
         del self._queues[connection]
 
+    async def expire(self, keys: list[bytes]) -> None:
+        """Try to delete those of the keys that have expired, as any command on them does."""
+        if keys:
+            await self._replies([range_calls.Call([[b"EXISTS", self._prefix + key]], [key], None) for key in keys])
+
     async def _replies(self, calls: Sequence[range_calls.Call]) -> list[Reply]:
         try:
+            if calls[0].is_listing:
+                return [await self._listing.run(calls[0].commands[0])]
             return await self._transact(calls)
         except Exception as cause:  # noqa: BLE001  (the callers must get replies)
             if isinstance(cause, (TooLarge, HistoryCollected)) and len(calls) > 1:
@@ -153,12 +165,13 @@ class Clients:
         """Run calls as one strictly serializable transaction, again after each conflict."""
         gateway, rng = self._gateway, self._shared.context.env.rng
         keys = sorted({key for call in calls for key in call.keys})
-        owner = make_id(gateway.clock.now(), rng.getrandbits(64))
+        owner = gateway.new_id()
         deadline = self._shared.now() + self._shared.context.config.request_timeout
         for attempt in count():
             if not attempt or await gateway.claim(Claim(owner, keys)) == DONE:
                 read = await gateway.get(Get(keys, is_latest=True)) if keys else Rows(0, [])
-                replies, writes = range_calls.run_calls(calls, read, self._prefix, 1 + rng.getrandbits(60))
+                seed, now_ms = 1 + rng.getrandbits(60), gateway.clock.now() // 1_000
+                replies, writes = range_calls.run_calls(calls, read, self._prefix, seed=seed, now_ms=now_ms)
                 if not writes and attempt:
                     await gateway.claim(Claim(owner, keys, is_release=True))
                 if not writes or await self._maybe_commit(Keys(keys), read.at, writes, owner):
@@ -174,8 +187,7 @@ class Clients:
             raise TooLarge(
                 f"the values that a request changes may have {ARGUMENT_BYTES_MAX:,} bytes, got {size_bytes:,}"
             )
-        transaction = make_id(self._gateway.clock.now(), self._shared.context.env.rng.getrandbits(64))
-        outcome = await self._gateway.commit(Commit(transaction, since, keys, writes, owner))
+        outcome = await self._indexer.commit(Commit(self._gateway.new_id(), since, keys, writes, owner))
         if outcome.kind == "forgotten":
             raise TimedOut("the outcome of the request is no longer known; it may have been executed")
         return outcome.kind == "committed"
@@ -184,6 +196,8 @@ class Clients:
 def _to_reply(cause: Exception) -> Reply:
     if isinstance(cause, StorageError):
         raise cause  # it stops the node
+    if isinstance(cause, CommandError):
+        return cause.reply
     if isinstance(cause, (OperationError, Malformed)):
         return ReplyError(cause.code, str(cause))
     marks.hit(DEFECT)
@@ -205,8 +219,12 @@ def _validate(request: Request) -> int:
         case Commit():
             keys, time = request.compared, max(request.since, born_at(request.id) - _DRIFT_US_MAX)
             values = request.writes.values()
-            if not 0 < len(values) <= KEY_COUNT_MAX or any(one is not None and one[:1] != STRING for one in values):
-                raise Refused(f"a transaction must write 1 to {KEY_COUNT_MAX:,} strings")
+            if (
+                not 0 < len(values) <= KEY_COUNT_MAX
+                or CATALOG in request.writes
+                or not all(map(range_calls.is_valid, values))
+            ):
+                raise Refused(f"a transaction must write 1 to {KEY_COUNT_MAX:,} strings or valid collections")
         case _:
             return 0
     is_ordered = keys.points == sorted(keys.points) and all(start < end <= END for start, end in keys.spans)

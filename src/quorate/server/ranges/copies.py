@@ -8,7 +8,7 @@ A removed copy leaves a tombstone with its vote. Only a snapshot from after the 
 returns to a configuration in which it has forgotten entries.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -28,7 +28,8 @@ from quorate.protocols.transactions import (
     Versions,
     Vote,
 )
-from quorate.storage import REMEDY, Base, Table, WriteAheadLog
+from quorate.server.ranges.local_indexes import DATA, IndexedTable
+from quorate.storage import REMEDY, Base, WriteAheadLog
 
 FIRST_RANGE: Final = 1
 FIRST_INDEX: Final = LogIndex(1)
@@ -37,8 +38,8 @@ MERGED: Final = 1 << 62
 """The index in the tombstone of a range that no longer exists."""
 _NO_VOTE: Final = HardState(1, None)
 _ERASE_ROW_COUNT: Final = 500
-# The first byte of a key in the table.
-_DATA, _COPY, _TOMBSTONE = b"d", b"r", b"t"
+# The first byte of a key in the table; `IndexedTable` and `Versions` use others.
+_COPY, _TOMBSTONE = b"r", b"t"
 
 
 class Copy(msgspec.Struct, array_like=True):
@@ -73,8 +74,8 @@ _TOMBSTONES: Final[Codec[tuple[int, HardState]]] = Codec(tuple[int, HardState])
 class Copies:
     """The copies of the ranges of one keyspace on this node, by id; recovered when the object is created."""
 
-    def __init__(self, base: Base, wal: WriteAheadLog, group: GroupId) -> None:
-        self.table = Table(base)
+    def __init__(self, base: Base, wal: WriteAheadLog, group: GroupId, indexed_fields: Sequence[str] = ()) -> None:
+        self.table = IndexedTable(base, indexed_fields)
         self.held: dict[int, Copy] = {}
         self.machines: dict[int, RangeMachine] = {}
         # Called with the ids of a range and its new right half; and with the id of a removed copy.
@@ -113,7 +114,9 @@ class Copies:
 
     def _hold(self, copy: Copy) -> None:
         self.held[copy.state.id] = copy
-        self.machines[copy.state.id] = RangeMachine(copy.state, Versions(self.table, copy.prefix))
+        self.machines[copy.state.id] = RangeMachine(
+            copy.state, Versions(self.table, copy.prefix, self.table.entry_prefix)
+        )
         self._changed[copy.state.id] = None
 
     # -- the log --------
@@ -141,7 +144,7 @@ class Copies:
                     self.held[range_id].hard = event
                 case _Founded(voters):
                     marker = SnapshotMarker(FIRST_INDEX, 1, Configuration(voters))
-                    self._hold(Copy(RangeState(range_id), _DATA + bytes(8), marker))
+                    self._hold(Copy(RangeState(range_id), DATA + bytes(8), marker))
                 case _Removed(index):
                     self._remove(range_id, index)
 
@@ -228,8 +231,8 @@ class Copies:
 
     def reserve(self, name: bytes) -> Versions:
         """Return a place for the rows of a snapshot. They are garbage after `abandon` or a restart."""
-        self._reserved[_DATA + name] = _all(_DATA + name)
-        return Versions(self.table, _DATA + name)
+        self._reserved[DATA + name] = _all(DATA + name)
+        return Versions(self.table, DATA + name)
 
     def abandon(self, versions: Versions) -> None:
         """Discard an incomplete snapshot."""

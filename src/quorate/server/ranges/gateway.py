@@ -11,6 +11,7 @@ from quorate.kernel import NodeId, marks
 from quorate.kernel.errors import Conflict, DiskFull, HistoryCollected, TimedOut, TooLarge, Unreachable
 from quorate.protocols.transactions import (
     DONE,
+    END,
     READ_BYTES_MAX,
     SECOND_US,
     Check,
@@ -22,6 +23,7 @@ from quorate.protocols.transactions import (
     Get,
     Keys,
     Request,
+    Require,
     Response,
     Rows,
     Scan,
@@ -67,7 +69,8 @@ class Gateway:
         if request.with_ranges:
             await self._shared.context.until(lambda: bool(directory.complete()), "some ranges have no reachable node")
         ranges = [report.to_info() for report in directory.reports] if request.with_ranges else []
-        return Description(self._shared.keyspace.isolation or "serializable", ranges, self.clock.error_us > 0)
+        indexes = {name: (index.field, index.kind) for name, index in self._shared.keyspace.indexes.items()}
+        return Description(self._shared.keyspace.isolation or "serializable", ranges, self.clock.error_us > 0, indexes)
 
     # -- routing --------
 
@@ -182,6 +185,17 @@ class Gateway:
         return pages
 
     # -- transactions --------
+
+    def new_id(self) -> bytes:
+        """Return an id for a transaction of this node."""
+        return make_id(self.clock.now(), self._shared.context.env.rng.getrandbits(64))
+
+    async def require(self, catalog_version: int) -> int:
+        """Make all ranges refuse older catalogs. Return a time that no commit with one of them exceeds."""
+        votes: list[Vote] = await self._scatter(Keys(spans=[(b"", END)]), lambda _to: Require(catalog_version))
+        time = max(vote.time for vote in votes)
+        self.clock.observe(time)
+        return time
 
     async def claim(self, claim: Claim) -> Vote:
         """Take or release advisory locks, without waiting for their owners."""

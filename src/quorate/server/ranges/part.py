@@ -14,6 +14,7 @@ from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import DiskFull, OperationError, Refused, StorageError, TimedOut
 from quorate.protocols.ordering import PeerLost, Read
 from quorate.protocols.raft import AppendEntries, RequestVote
+from quorate.protocols.transactions import expired_keys
 from quorate.server.config import Keyspace
 from quorate.server.part import KeyspacePart, PartContext
 from quorate.server.ranges.balancer import plan
@@ -23,6 +24,7 @@ from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import Answer, Ask, Exchange, Missing, Move, Note, Piece
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
+from quorate.server.ranges.index_builder import IndexBuilder
 from quorate.server.ranges.replica import RangeReplica
 from quorate.server.ranges.transfers import Transfers
 from quorate.server.ranges.upkeep import Upkeep
@@ -34,6 +36,8 @@ _VISIT_COUNT: Final = 16
 _WAKE_COUNT_MIN: Final = 4
 _WAKE_COUNT_MAX: Final = 100
 _BALANCE_INTERVAL_S: Final = 1.0
+_EXPIRY_INTERVAL_S: Final = 0.5
+_CATALOG_INTERVAL: Final = seconds(60)
 _SWEEP_PAUSE_S: Final = 0.002
 _RELEASE_TIMEOUT: Final = seconds(60)
 
@@ -43,7 +47,7 @@ class RangesPart(KeyspacePart):
 
     def __init__(self, context: PartContext, name: str, keyspace: Keyspace, base: Base) -> None:
         super().__init__(context, name, keyspace, base)
-        self.copies = Copies(base, context.wal, self.group_id)
+        self.copies = Copies(base, context.wal, self.group_id, keyspace.indexed_fields("local"))
         self.exchange = Exchange(context, self.group_id, self._deliver, round(keyspace.clock_error_ms * 1_000))
         self.shared = Shared(context, keyspace, self.copies, self.exchange, self._spawn)
         self.replicas: dict[int, RangeReplica] = {}
@@ -67,7 +71,8 @@ class RangesPart(KeyspacePart):
         self.copies.on_split, self.copies.on_removed = self._on_split, self._on_removed
         for range_id in self.copies.held:
             self._start_replica(range_id)
-        self._spawn(self._balance())
+        for work in (self._balance, self._expire, self._build_local_indexes, self._build_global_indexes):
+            self._spawn(work())
 
     def _start_replica(self, range_id: int) -> RangeReplica:
         replica = self.replicas[range_id] = RangeReplica(self.shared, range_id, self._transfers.send)
@@ -245,6 +250,33 @@ class RangesPart(KeyspacePart):
                 await asyncio.sleep(_SWEEP_PAUSE_S)
             del self._to_sweep[upkeep]
         self._is_sweeping = False
+
+    async def _expire(self) -> None:
+        """Delete the expired keys of the ranges that this node leads, with ordinary transactions."""
+        while True:
+            await asyncio.sleep(_EXPIRY_INTERVAL_S)
+            for keys in expired_keys(self.copies.table, self.exchange.clock.now() // 1_000):
+                await self._clients.expire([key for key in keys if self._leads(key)])
+                await asyncio.sleep(_SWEEP_PAUSE_S)
+
+    def _leads(self, key: bytes) -> bool:
+        report = self.shared.directory.find(key)
+        return report is not None and report.id in self.replicas and self.replicas[report.id].is_leader
+
+    async def _build_local_indexes(self) -> None:
+        while self.copies.table.maybe_build():  # noqa: ASYNC110  (pauses between steps)
+            await asyncio.sleep(_SWEEP_PAUSE_S)
+
+    async def _build_global_indexes(self) -> None:
+        """Apply the declaration of this node while it leads the cluster."""
+        builder, due = IndexBuilder(self.gateway, self.keyspace.indexed_fields("global")), 0
+        while True:
+            await asyncio.sleep(_BALANCE_INTERVAL_S)
+            with contextlib.suppress(OperationError):
+                while self.context.cluster.is_leader and self.shared.now() >= due:
+                    if not await builder.maybe_step():
+                        due = self.shared.now() + _CATALOG_INTERVAL
+                    await asyncio.sleep(_SWEEP_PAUSE_S)
 
     def adapt_to_space(self) -> None:
         """Transfer leadership to nodes with enough disk space, if this one is short of it."""

@@ -10,7 +10,7 @@ from typing import Final
 from quorate.kernel import LogIndex, NodeId, marks, seconds
 from quorate.protocols.ordering import Compact, Reconfigure, TransferLeadership
 from quorate.protocols.raft import Leader
-from quorate.protocols.transactions import SECOND_US, STATES, Absorb, Freeze, Split, Thaw
+from quorate.protocols.transactions import RESERVED, SECOND_US, STATES, Absorb, Freeze, Split, Thaw
 from quorate.server.ranges.copies import MERGED
 from quorate.server.ranges.exchange import Move, Sleep
 from quorate.server.ranges.gateway import Gateway
@@ -206,7 +206,7 @@ class Upkeep:
     def _maybe_split_near(self, key: bytes) -> bool:
         """Split at a key, or before or after the keys that must stay together with it."""
         count, parts = self._placement.keep_together, key.split(b":")
-        if not 0 < count < len(parts):
+        if not 0 < count < len(parts) or key >= RESERVED:
             return self.maybe_split_at(key)
         group = b":".join(parts[:count])
         return self.maybe_split_at(group + b":") or self.maybe_split_at(group + b";")

@@ -149,6 +149,10 @@ class Cursors:
             self._keys.popitem(last=False)
         return cursor
 
+    def key_of(self, db: int, cursor: int) -> bytes | None:
+        """Return the key of a recent cursor of this node."""
+        return self._keys.get((db, cursor))
+
     def start(self, space: Space, cursor: int) -> bytes:
         """Return the lower bound of the keys after a cursor.
 
@@ -158,7 +162,7 @@ class Cursors:
             return b""
         # Applied commands must not depend on the state of a single node.
         is_local = space.store.is_querying
-        known = self._keys.get((space.db, cursor)) if is_local else None
+        known = self.key_of(space.db, cursor) if is_local else None
         if known is not None:
             return known + b"\0"
         if is_local and space.count > SEARCH_COUNT_MAX:

@@ -1,0 +1,55 @@
+"""Expiry and listing of keys on the Redis port of a keyspace in ranges."""
+
+import asyncio
+
+import pytest
+
+from quorate.kernel.errors import Refused, TooLarge
+from quorate.server.ranges import key_listing
+from tests.sim.test_ranges import Bed, simulated
+
+
+@simulated()
+async def test_keys_expire_for_commands_at_once_and_are_deleted_without_any(bed: Bed) -> None:
+    ask = await bed.redis()
+    script = {
+        "SET s:a 1 EX 5": b"OK", "INCR s:a": 2, "TTL s:a": 5, "SADD s:b x": 1, "EXPIRE s:b 5": 1, "SADD s:b y": 1,
+        "SETEX s:c 5 1": b"OK", "PERSIST s:c": 1, "SETEX s:d 1 1": b"OK", "GETEX s:d EX 99": b"1",
+        "PSETEX s:e 30 1": b"OK", "WATCH s:e": b"OK",
+    }  # fmt: skip
+    assert [await ask(line) for line in script] == list(script.values())
+    await asyncio.sleep(0.04)
+    assert await asyncio.gather(ask("MULTI"), ask("DEL s:c"), ask("EXEC")) == [b"OK", b"QUEUED", None]
+    assert await bed.shop.get_many("ae") == [b"2", None]
+    since = await bed.shop.now()
+    await bed.restart()
+    await asyncio.sleep(4)
+    assert {one.key: one.value async for one in bed.shop.changes(since, await bed.shop.now())} == {
+        b"a": None,
+        b"b": None,
+    }
+    assert [[key for _, key in part.copies.table.scan(b"x", b"y")] for part in bed.parts()] == [[b"d"]] * 3
+
+
+@simulated(prefix="")
+async def test_keys_are_listed_across_ranges(bed: Bed, monkeypatch) -> None:
+    ask = await bed.redis()
+    lines = [
+        "MSET a 1 b 1 b1 1 b2 1",
+        "DBSIZE",
+        "RPUSH c x",
+        "KEYS b?",
+        "SCAN 0 MATCH c* TYPE list",
+        "SCAN 0 MATCH c* TYPE set",
+    ]
+    assert await asyncio.gather(*map(ask, lines)) == [b"OK", 4, 1, [b"b1", b"b2"], [b"0", [b"c"]], [b"0", []]]
+    await ask("SET d 1 PX 1")
+    cursor, found = await ask("SCAN 12345")
+    while cursor != b"0":
+        cursor, keys = await ask(f"SCAN {int(cursor)} COUNT 2")
+        found += keys
+    assert found == [b"a", b"b", b"b1", b"b2", b"c"]
+    monkeypatch.setattr(key_listing, "SCANNED_COUNT_MAX", 4)
+    for line, text in {"KEYS *": "use SCAN", "SCAN x": "invalid cursor", "FLUSHDB": "in ranges"}.items():
+        with pytest.raises((Refused, TooLarge), match=text):
+            await ask(line)
