@@ -116,6 +116,7 @@ async def test_indexes_are_built_and_dropped_under_load_and_power_cuts(bed: Bed,
         with contextlib.suppress(OperationError, UsageError, TimeoutError):
             await work
 
+    bed.cluster._storage = replace(bed.cluster._storage, checkpoint_entry_count=150)
     await bed.fill(names, doc(0))
     for indexes in (BOTH, {}, BOTH):
         declare(bed, indexes)
@@ -128,7 +129,6 @@ async def test_indexes_are_built_and_dropped_under_load_and_power_cuts(bed: Bed,
                     for work in (*writes, on_redis(), search()):
                         tasks.create_task(tolerant(work))
                     await asyncio.sleep(rng.random() * 0.7)
-                await rng.choice(bed.parts()).checkpoint()
         await asyncio.sleep(5)
         await assert_agreement(bed, "n" if indexes else "")
     await search()

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import random
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from typing import Any
@@ -161,6 +162,34 @@ async def test_contended_transfers_all_commit_once_and_survive_a_power_cut(bed: 
     await asyncio.gather(*(transfer(bed.shop, "a", target) for target in "bc" * 15))
     await bed.restart()
     assert await bed.shop.get_many("abc") == [b"-30", b"15", b"15"]
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 21))])
+@simulated(history_s=30, split_mb=0.001)
+async def test_bundled_transfers_commit_once_through_splits_and_power_cuts(bed: Bed, seed: int) -> None:
+    rng, wanted = random.Random(seed), {f"{number:02}" * 30: 0 for number in range(30)}
+    for host in bed.cluster.hosts[:3] * 2:
+        pairs = [rng.sample(sorted(wanted), 2) for _ in range(8)]
+        running = asyncio.gather(*(transfer(bed.shop, *pair) for pair in pairs))
+        await asyncio.sleep(rng.random() * 0.01)
+        host.power_cut()
+        host.restart()
+        await running
+        for source, target in pairs:
+            wanted[source] -= 1
+            wanted[target] += 1
+        assert [int(value or 0) for value in await asyncio.gather(*map(bed.shop.get, wanted))] == list(wanted.values())
+        await asyncio.sleep(0.5)
+
+
+@simulated()
+async def test_each_request_of_a_bundle_has_its_own_outcome(bed: Bed) -> None:
+    first, second = await bed.shop.put("a", 1), await bed.shop.put("a", 2)
+    assert await asyncio.gather(*(bed.shop.get("a", as_of=at) for at in (first, second, first))) == [b"1", b"2", b"1"]
+    for part in bed.parts():  # one range does not answer
+        part.replicas[part.shared.directory.find(b"c").id].ask = lambda *_arguments: None
+    writes = [bed.fill(["a"], "3"), bed.fill(["b", "c"], "3")]
+    assert list(map(type, await asyncio.gather(*writes, return_exceptions=True))) == [type(None), TimedOut]
 
 
 @simulated()

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from quorate.client.executor import Executor
 from quorate.client.keyspace import Key, to_bytes
+from quorate.client.ranges.bundles import Bundler
 from quorate.client.ranges.indexes import Indexer
 from quorate.kernel import seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, TooLarge, Unreachable, UsageError, WrongType
@@ -46,23 +47,21 @@ class Channel:
         self.isolation = ""
         self.has_commit_wait = False
         self.indexes: dict[str, tuple[str, str]] = {}
+        self._bundler = Bundler(self._send)
         self.indexer = Indexer(self.ask, self.new_id)
         # The latest time in any response, so that later reads include it; and the last one, with its arrival.
         self.seen = self.time = self._heard_at = 0
 
     async def ask(self, request: Request) -> Any:
         """Return the response to a request. Only a commit raises IndefiniteError."""
-        body, clock = REQUESTS.encode((self.seen, request)), self.executor.env.clock
-        if len(body) > ARGUMENT_BYTES_MAX:
-            raise TooLarge(
-                f"a transaction may have {ARGUMENT_BYTES_MAX:,} bytes, got {len(body):,}; split it into several"
-            )
-        deadline, is_in_doubt = clock.now() + _RETRY_FOR, False
+        outcome = await bundled if (bundled := self._bundler.add(request)) else False
+        if not isinstance(outcome, bool):
+            return outcome
+        clock = self.executor.env.clock
+        deadline, is_in_doubt = clock.now() + _RETRY_FOR, outcome
         while True:
             try:
-                # Reads too are sent as writes, so that the node does not hold one kind back for the other.
-                reply = await self.executor.send([COMMAND, self.name.encode(), body], is_write=True)
-                break
+                return await self._send(request)
             except QuorateError as cause:
                 is_in_doubt = is_in_doubt or isinstance(cause, IndefiniteError)
                 if isinstance(cause, IndefiniteError) and clock.now() < deadline:
@@ -75,8 +74,17 @@ class Channel:
                     raise Unreachable("no node answered in time; nothing was changed") from cause
                 else:
                     raise
+
+    async def _send(self, request: Request) -> Any:
+        body = REQUESTS.encode((self.seen, request))
+        if len(body) > ARGUMENT_BYTES_MAX:
+            raise TooLarge(
+                f"a transaction may have {ARGUMENT_BYTES_MAX:,} bytes, got {len(body):,}; split it into several"
+            )
+        # Reads too are sent as writes, so that the node does not hold one kind back for the other.
+        reply = await self.executor.send([COMMAND, self.name.encode(), body], is_write=True)
         self.time, response = RESPONSES.decode(reply)
-        self.seen, self._heard_at = max(self.seen, self.time), clock.now()
+        self.seen, self._heard_at = max(self.seen, self.time), self.executor.env.clock.now()
         return response
 
     async def prepare(self) -> None:

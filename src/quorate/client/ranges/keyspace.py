@@ -8,13 +8,25 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
 
 from quorate.client.executor import Executor
-from quorate.client.keyspace import Key
+from quorate.client.keyspace import Key, to_bytes
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_span, to_value
 from quorate.client.ranges.feed import Committed, earliest
 from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.transaction import Isolation, RangeTransaction
-from quorate.kernel.errors import Conflict, UsageError
-from quorate.protocols.transactions import RESERVED, SECOND_US, Describe, Get, RangeInfo, Row, Scan, Span
+from quorate.kernel.errors import Conflict, TimedOut, UsageError
+from quorate.protocols.transactions import (
+    RESERVED,
+    SECOND_US,
+    STRING,
+    Commit,
+    Describe,
+    Get,
+    Keys,
+    RangeInfo,
+    Row,
+    Scan,
+    Span,
+)
 from quorate.store import range_calls
 
 P = ParamSpec("P")
@@ -89,18 +101,22 @@ class RangeKeyspace:
 
     async def put(self, key: Key, value: Key | int) -> int:
         """Set a key; return the commit time."""
-        return await self._write(lambda tx: tx.put(key, value))
+        return await self._write(to_key(key), STRING + to_bytes(value))
 
     async def delete(self, key: Key) -> int:
         """Remove a key, if it exists; return the commit time."""
-        return await self._write(lambda tx: tx.delete(key))
+        return await self._write(to_key(key), None)
 
-    async def _write(self, write: Callable[[RangeTransaction], None]) -> int:
+    async def _write(self, key: bytes, stored: bytes | None) -> int:
         async def body(tx: RangeTransaction) -> RangeTransaction:
-            write(tx)
+            tx.put_stored(key, stored)
             return tx
 
-        return (await self.run(body)).commit_time
+        await self._channel.prepare()
+        vote = await self._channel.indexer.commit(Commit(self._channel.new_id(), 0, Keys(), {key: stored}))
+        if vote.kind == "forgotten":
+            raise TimedOut("the outcome is no longer known; the write may have committed")
+        return vote.time or (await self.run(body)).commit_time
 
     async def scan(
         self,

@@ -4,6 +4,7 @@ from quorate.protocols.transactions.coordinator import Coordinator
 from quorate.protocols.transactions.machine import STATES, RangeMachine, RangeState, decide
 from quorate.protocols.transactions.messages import (
     BATCHES,
+    BUNDLE_COUNT_MAX,
     CATALOG,
     COMMAND,
     DONE,
@@ -23,6 +24,7 @@ from quorate.protocols.transactions.messages import (
     Check,
     Claim,
     Commit,
+    Commits,
     Describe,
     Description,
     Forget,
@@ -44,6 +46,7 @@ from quorate.protocols.transactions.messages import (
     Tagged,
     Thaw,
     Vote,
+    Votes,
     born_at,
     make_id,
 )
@@ -59,6 +62,7 @@ from quorate.protocols.transactions.versions import Versions, expired_keys
 
 __all__ = [
     "BATCHES",
+    "BUNDLE_COUNT_MAX",
     "CATALOG",
     "COLLECTION",
     "COMMAND",
@@ -82,6 +86,7 @@ __all__ = [
     "Check",
     "Claim",
     "Commit",
+    "Commits",
     "Coordinator",
     "Describe",
     "Description",
@@ -107,6 +112,7 @@ __all__ = [
     "Thaw",
     "Versions",
     "Vote",
+    "Votes",
     "born_at",
     "decide",
     "encode_ordered",

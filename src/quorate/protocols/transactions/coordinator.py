@@ -29,7 +29,7 @@ class Coordinator:
             return Forget([self.id]) if self.is_resolved else Resolve(self.id, self.outcome.time)
         if self.commit is None:
             return Query(self.id)
-        if self.keys.within(start, end) == self.keys:
+        if self.keys.is_within(start, end):
             return Prepare(self.commit, None)
         self.is_cut = True
         return Prepare(self.commit.within(start, end), self.keys)

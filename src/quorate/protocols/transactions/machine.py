@@ -102,10 +102,31 @@ class RangeMachine:
         self.versions = versions
         # The keys that prepared parts write, with the time of the vote.
         self._locks: dict[bytes, int] = {}
+        # The number of prepared parts that have compared each key, and the parts that have compared spans.
+        self._compared: dict[bytes, int] = {}
+        self._scanning: dict[bytes, Keys] = {}
         self._index_locks()
 
     def _index_locks(self) -> None:
-        self._locks = {key: one.time for one in self.state.prepared.values() for key in one.part.writes}
+        self._locks, self._compared, self._scanning = {}, {}, {}
+        for prepared in self.state.prepared.values():
+            self._lock(prepared.part, prepared.time)
+
+    def _lock(self, part: Commit, time: int) -> None:
+        for key in part.writes:
+            self._locks[key] = time
+        for key in part.compared.points:
+            self._compared[key] = self._compared.get(key, 0) + 1
+        if part.compared.spans:
+            self._scanning[part.id] = part.compared
+
+    def _unlock(self, part: Commit) -> None:
+        for key in part.writes:
+            del self._locks[key]
+        for key in part.compared.points:
+            if count := self._compared.pop(key) - 1:
+                self._compared[key] = count
+        self._scanning.pop(part.id, None)
 
     def serves(self, epoch: int) -> bool:
         """Return whether the range accepts a request that was made for an epoch."""
@@ -183,13 +204,15 @@ class RangeMachine:
         if prepare.everything is None:
             return self._write(part, state.time)
         state.prepared[part.id] = Prepared(state.time, part, prepare.everything)
-        self._locks.update(dict.fromkeys(part.writes, state.time))
+        self._lock(part, state.time)
         return Vote("prepared", state.time)
 
     def _blocked(self, part: Commit) -> bytes | None:
         """Return a key that a part writes and that a prepared part writes or has compared."""
         for key in part.writes:
-            if key in self._locks or any(key in other.part.compared for other in self.state.prepared.values()):
+            if key in self._locks or key in self._compared:
+                return key
+            if self._scanning and any(key in keys for keys in self._scanning.values()):
                 return key
         return None
 
@@ -216,8 +239,7 @@ class RangeMachine:
         prepared = state.prepared.pop(resolve.id, None)
         if prepared is None:
             return
-        for key in prepared.part.writes:
-            del self._locks[key]
+        self._unlock(prepared.part)
         if resolve.time:
             time = max(resolve.time, prepared.time)  # it is lower only if the ids of two transactions collide
             state.time = max(state.time, time)

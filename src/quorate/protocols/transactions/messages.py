@@ -11,6 +11,7 @@ COMMAND: Final = b"QUORATE.RANGES"
 KEY_BYTES_MAX: Final = 480
 KEY_COUNT_MAX: Final = 10_000
 """Keys and spans of one request, and so of a transaction that writes."""
+BUNDLE_COUNT_MAX: Final = 128
 READ_BYTES_MAX: Final = 16 << 20
 SCANNED_COUNT_MAX: Final = 100_000
 """Keys in the spans that a transaction compares."""
@@ -64,9 +65,17 @@ class Keys(msgspec.Struct, array_like=True, gc=False):
         at = bisect_right(self.spans, (key, END)) if self.spans else 0
         return at > 0 and key < self.spans[at - 1][1]
 
+    def is_within(self, start: bytes, end: bytes) -> bool:
+        """Return whether all keys are between two bounds."""
+        if self.points and not (start <= self.points[0] and self.points[-1] < end):
+            return False
+        return not self.spans or (start <= self.spans[0][0] and self.spans[-1][1] <= end)
+
     def within(self, start: bytes, end: bytes) -> "Keys":
         """Return the keys between two bounds."""
         points = self.points[bisect_left(self.points, start) : bisect_left(self.points, end)]
+        if not self.spans:
+            return Keys(points)
         return Keys(points, [(max(a, start), min(b, end)) for a, b in self.spans if a < end and start < b])
 
 
@@ -82,6 +91,8 @@ class Get(Tagged):
     staleness_us: Time = 0
     # Choose a time after all commits of these keys that were acknowledged before.
     is_latest: bool = False
+    # If not set, `is_latest` may choose another time for each range.
+    is_atomic: bool = True
 
 
 class Scan(Tagged):
@@ -134,6 +145,12 @@ class Commit(Tagged):
         """Return the part between two bounds."""
         writes = {key: value for key, value in self.writes.items() if start <= key < end}
         return Commit(self.id, self.since, self.compared.within(start, end), writes, self.owner, self.catalog_version)
+
+
+class Commits(Tagged):
+    """Make one attempt at each of several unrelated commits. Answered by `Votes`."""
+
+    commits: Annotated[list[Commit], msgspec.Meta(min_length=1, max_length=BUNDLE_COUNT_MAX)]
 
 
 class Describe(Tagged):
@@ -240,6 +257,12 @@ DONE: Final = Vote("committed")
 """The response to a request that succeeded and has no result."""
 
 
+class Votes(Tagged):
+    """The responses to several requests. None: repeat this one alone; it may have had its effect."""
+
+    votes: list[Vote | None]
+
+
 class Rows(Tagged):
     """The result of a read at a time."""
 
@@ -277,8 +300,8 @@ class Description(Tagged):
     indexes: dict[str, tuple[str, str]] = {}
 
 
-Request: TypeAlias = Get | Scan | Check | Claim | Commit | Describe
-Response: TypeAlias = Rows | Vote | Description
+Request: TypeAlias = Get | Scan | Check | Claim | Commit | Commits | Describe
+Response: TypeAlias = Rows | Vote | Votes | Description
 # Both start with the latest time that the sender has seen.
 REQUESTS: Final[Codec[tuple[int, Request]]] = Codec(tuple[Time, Request])
 RESPONSES: Final[Codec[tuple[int, Response]]] = Codec(tuple[int, Response])

@@ -150,6 +150,8 @@ class Versions:
         for key in keys.points:
             if (self.table.get(self._newest + key) or b"")[:8] > stamp:
                 return key
+        if not keys.spans:
+            return None
         # Deletions up to the floor do not count, because some replicas have already collected them.
         rows = (row for span in keys.spans for row in self._rows(*span) if row[2] or row[1] > floor)
         return next((row[0] for count, row in enumerate(rows) if row[1] > since or count > 2 * SCANNED_COUNT_MAX), None)

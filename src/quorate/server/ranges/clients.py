@@ -26,13 +26,14 @@ from quorate.protocols.transactions import (
     Check,
     Claim,
     Commit,
+    Commits,
     Get,
     Keys,
     Request,
     Rows,
     Scan,
+    Span,
     born_at,
-    make_id,
 )
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
@@ -105,9 +106,9 @@ class Clients:
         try:
             seen, request = REQUESTS.decode(body)
             await self._reach(seen, _validate(request))
-            if isinstance(request, Commit):  # so that different commits cannot share an id, and with it their votes
-                digest = hashlib.blake2b(REQUESTS.encode(request), digest_size=8).digest()
-                request.id = make_id(born_at(request.id), int.from_bytes(digest))
+            for one in request.commits if isinstance(request, Commits) else [request]:
+                if isinstance(one, Commit):  # so that different commits cannot share an id, and with it their votes
+                    one.id = one.id[:8] + hashlib.blake2b(REQUESTS.encode(one), digest_size=8).digest()
             response = await self._gateway.run(request)
         except Exception as cause:  # noqa: BLE001  (the caller must get a reply)
             self._answer(caller, _to_reply(cause))
@@ -208,6 +209,10 @@ def _to_reply(cause: Exception) -> Reply:
 def _validate(request: Request) -> int:
     """Return the latest time that a request needs. Raise Refused if it could break an invariant of a range."""
     match request:
+        case Commits(commits):
+            if sum([len(one.writes) + len(one.compared.points) for one in commits]) > KEY_COUNT_MAX:
+                raise Refused(f"a bundle may have {KEY_COUNT_MAX:,} keys")
+            return max(map(_validate, commits))
         case Get():
             keys, time = Keys(request.keys), request.at
         case Scan():
@@ -227,9 +232,12 @@ def _validate(request: Request) -> int:
                 raise Refused(f"a transaction must write 1 to {KEY_COUNT_MAX:,} strings or valid collections")
         case _:
             return 0
-    is_ordered = keys.points == sorted(keys.points) and all(start < end <= END for start, end in keys.spans)
-    is_ordered = is_ordered and all(one[1] <= other[0] for one, other in pairwise(keys.spans))
-    is_short = all(len(bound) <= len(END) for span in keys.spans for bound in span)
-    if not (is_ordered and is_short) or len(keys) > KEY_COUNT_MAX or not (keys or isinstance(request, Commit)):
+    is_ordered = keys.points == sorted(keys.points) and (not keys.spans or _are_ordered(keys.spans))
+    if not is_ordered or len(keys) > KEY_COUNT_MAX or not (keys or isinstance(request, Commit)):
         raise Refused(f"a request must have 1 to {KEY_COUNT_MAX:,} sorted keys or spans")
     return time
+
+
+def _are_ordered(spans: list[Span]) -> bool:
+    is_valid = all(start < end <= END and max(len(start), len(end)) <= len(END) for start, end in spans)
+    return is_valid and all(one[1] <= other[0] for one, other in pairwise(spans))

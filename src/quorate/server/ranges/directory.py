@@ -63,7 +63,13 @@ class Directory:
     def cover(self, keys: Keys) -> list[Report] | None:
         """Return the ranges of some keys; None if one is not known."""
         found: dict[int, Report] = {}
-        for start, end in [(key, key) for key in keys.points] + keys.spans:
+        at = 0
+        while at < len(keys.points):
+            if (report := self.find(keys.points[at])) is None:
+                return None
+            found[report.id] = report
+            at = bisect_left(keys.points, report.end, at + 1)
+        for start, end in keys.spans:
             report = self.find(start)
             while report is not None and report.end < end:
                 found[report.id] = report

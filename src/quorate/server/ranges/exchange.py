@@ -10,7 +10,7 @@ from quorate.env import Clock
 from quorate.kernel import Codec, GroupId, Instant, NodeId
 from quorate.protocols.ordering import SnapshotMarker
 from quorate.protocols.raft import RaftMessage
-from quorate.protocols.transactions import Change, Check, Claim, Get, Rows, Scan, Tagged, Vote
+from quorate.protocols.transactions import Change, Check, Claim, Get, Rows, Scan, Tagged, Vote, Votes
 from quorate.replication import Kind
 from quorate.server.part import PartContext
 from quorate.server.ranges.directory import Report
@@ -29,8 +29,14 @@ class Piece(Tagged):
     state: bytes | None
 
 
-Question: TypeAlias = Get | Scan | Check | Claim | Change | Piece
-Result: TypeAlias = Rows | Vote | Report | None
+class Changes(Tagged):
+    """Unrelated changes for one range. Answered by `Votes`."""
+
+    changes: list[Change]
+
+
+Question: TypeAlias = Get | Scan | Check | Claim | Change | Changes | Piece
+Result: TypeAlias = Rows | Vote | Votes | Report | None
 """A report or None means: ask again, perhaps another node. The request may have had its effect."""
 Respond: TypeAlias = Callable[[Result], None]
 

@@ -14,9 +14,11 @@ from quorate.protocols.transactions import (
     END,
     READ_BYTES_MAX,
     SECOND_US,
+    Change,
     Check,
     Claim,
     Commit,
+    Commits,
     Coordinator,
     Description,
     Forget,
@@ -28,10 +30,11 @@ from quorate.protocols.transactions import (
     Rows,
     Scan,
     Vote,
+    Votes,
     make_id,
 )
 from quorate.server.ranges.directory import Report
-from quorate.server.ranges.exchange import Ask, Question, Result
+from quorate.server.ranges.exchange import Ask, Changes, Question, Result
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.replica import RangeReplica
 from quorate.server.space import MAJORITY_SHORT
@@ -41,7 +44,7 @@ _DELAY_S_MAX: Final = 0.1
 
 
 class Gateway:
-    """Runs requests over any ranges. Only `commit` raises indefinite errors."""
+    """Runs requests over any ranges. Only commits raise indefinite errors."""
 
     def __init__(self, shared: Shared, replicas: Mapping[int, RangeReplica]) -> None:
         self.clock = shared.exchange.clock
@@ -59,6 +62,8 @@ class Gateway:
                 return await self.get(request)
             case Commit():
                 return await self.commit(request)
+            case Commits():
+                return await self._commit_all(request.commits)
             case Scan():
                 return await self.scan(request)
             case Check(keys, since):
@@ -78,7 +83,7 @@ class Gateway:
         """Ask all ranges of some keys in parallel until each has answered, or one reports a conflict."""
         shared, delay_s = self._shared, _DELAY_S_MIN
         deadline = shared.now() + shared.context.config.request_timeout
-        results: dict[tuple[int, int], Rows | Vote] = {}
+        results: dict[tuple[int, int], Rows | Vote | Votes] = {}
         while True:
             reports = shared.directory.cover(keys)
             asked = [(to, self._ask(to, make(to))) for to in reports or () if (to.id, to.epoch) not in results]
@@ -129,7 +134,7 @@ class Gateway:
         keys = Keys(get.keys)
         at = 0 if get.is_latest and not self.clock.error_us else get.at or self._recent(keys, get.staleness_us)
         pages = await self._read(keys, lambda to: Get(keys.within(to.start, to.end).points, at))
-        if not at and len(pages) > 1:
+        if not at and len(pages) > 1 and get.is_atomic:
             return await self._get_across(keys, max(page.at for page in pages))
         rows = [row for page in pages for row in page.rows]
         if sum([len(row[2] or b"") for row in rows]) > READ_BYTES_MAX:
@@ -225,6 +230,48 @@ class Gateway:
         votes = await self._scatter(coordinator.keys, lambda to: coordinator.question(to.start, to.end))
         return coordinator.advance(votes)
 
+    async def _commit_all(self, commits: list[Commit]) -> Votes:
+        """Like `commit`, with one request per range and round for all transactions, and without retries."""
+        coordinators = [Coordinator(commit.id, commit.keys, commit) for commit in commits]
+        for commit, coordinator in zip(commits, coordinators, strict=True):
+            self._check_space(commit, coordinator.keys)
+        if unresolved := await self._round_for_all(coordinators):
+            self._shared.spawn(self._resolve_all(unresolved))
+        times = [one.outcome.time for one in coordinators if one.outcome]
+        self.counts["aborts"] += times.count(0)
+        self.counts["commits"] += len(times) - times.count(0)
+        self.clock.observe(time := max(times, default=0))
+        if self.clock.error_us:
+            await self._outlast(time, is_commit=True)
+        return Votes([one.outcome for one in coordinators])
+
+    async def _round_for_all(self, coordinators: list[Coordinator]) -> list[Coordinator]:
+        """Ask each range once. Advance the coordinators that got all responses; return those with another round."""
+        votes: list[list[Vote]] = [[] for _ in coordinators]
+        covers = [self._shared.directory.cover(one.keys) or [] for one in coordinators]
+        by_range: dict[int, tuple[Report, list[Change], list[list[Vote]]]] = {}
+        for one, cover, received in zip(coordinators, covers, votes, strict=True):
+            for to in cover:
+                _to, changes, receivers = by_range.setdefault(to.id, (to, [], []))
+                changes.append(one.question(to.start, to.end))
+                receivers.append(received)
+        asked = [(to, self._ask(to, Changes(changes)), receivers) for to, changes, receivers in by_range.values()]
+        for to, future, receivers in asked:
+            if isinstance(result := await future, Votes):
+                for received, vote in zip(receivers, result.votes, strict=True):
+                    received.extend([vote] if vote else ())
+            else:
+                self._redirect(to, result if isinstance(result, Report) else None)
+        rounds = zip(coordinators, covers, votes, strict=True)
+        return [one for one, cover, received in rounds if 0 < len(received) == len(cover) and one.advance(received)]
+
+    async def _resolve_all(self, coordinators: list[Coordinator]) -> None:
+        for coordinator in await self._round_for_all(coordinators):
+            self._settle(coordinator)
+        for coordinator in coordinators:
+            if not coordinator.is_resolved:
+                self._shared.spawn(self._resolve(coordinator))
+
     async def _outlast(self, time: int, *, is_commit: bool = False) -> None:
         """Wait until a time has certainly passed, so that any later snapshot includes it (Spanner's commit wait)."""
         while (early_us := time + 1 - self.clock.earliest()) > 0:
@@ -244,8 +291,11 @@ class Gateway:
     async def _resolve(self, coordinator: Coordinator) -> None:
         with contextlib.suppress(Unreachable):  # the leaders of the ranges call `recover`
             if await self._round(coordinator):
-                for report in self._shared.directory.cover(coordinator.keys) or ():
-                    self._settled.setdefault(report.start, []).append(coordinator.id)
+                self._settle(coordinator)
+
+    def _settle(self, coordinator: Coordinator) -> None:
+        for report in self._shared.directory.cover(coordinator.keys) or ():
+            self._settled.setdefault(report.start, []).append(coordinator.id)
 
     async def recover(self, transaction: bytes, keys: Keys) -> None:
         """Finish a transaction whose gateway may have failed. This is safe even if it has not."""

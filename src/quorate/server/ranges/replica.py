@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.kernel import NodeId, Output, Received
+from quorate.kernel import NodeId, Output, Received, milliseconds
 from quorate.kernel.errors import StorageError
 from quorate.protocols.ordering import (
     Campaign,
@@ -27,21 +27,25 @@ from quorate.protocols.ordering import (
 from quorate.protocols.raft import AppendResult, Leader, RaftMessage
 from quorate.protocols.transactions import (
     BATCHES,
+    BUNDLE_COUNT_MAX,
     DONE,
     SECOND_US,
     Change,
     Check,
     Claim,
+    Forget,
     Get,
     Keys,
     Prepare,
+    Resolve,
     Rows,
     Scan,
     Vote,
+    Votes,
 )
 from quorate.server.ranges.claims import Claims
 from quorate.server.ranges.directory import Report
-from quorate.server.ranges.exchange import Respond, Sleep
+from quorate.server.ranges.exchange import Changes, Respond, Result, Sleep
 from quorate.server.ranges.host import RangeHost, Shared
 
 # How far the ceiling is ahead of the wall clock, and at least ahead of the entry. Greater: fewer entries for a range
@@ -49,6 +53,8 @@ from quorate.server.ranges.host import RangeHost, Shared
 _LEAD_US: Final = 250_000
 _LEAD_US_MIN: Final = 10_000
 _BATCH_BYTES: Final = 1 << 20
+_LINGER: Final = milliseconds(50)
+"""How long changes for which no client waits are held back, so that they can share the entry of the next commit."""
 _PENDING_COUNT_MAX: Final = 10_000
 SAMPLE_COUNT: Final = 64
 
@@ -79,7 +85,7 @@ class RangeReplica:
         self._writing: dict[bytes, int] = {}
         # Waiting reads: epoch, deadline, remaining steps, receiver.
         self._reads: list[tuple[int, int, Iterator[Rows | Vote | None], Respond]] = []
-        self._needs_entry = False
+        self._needs_entry = self._is_lingering = False
         # The numbers of the latest confirmation of leadership that is needed, was started, and has succeeded.
         self._round_needed = self._round_started = self._round_confirmed = 0
 
@@ -112,6 +118,7 @@ class RangeReplica:
         changes = [change for batch in (*self._proposed.values(), self._queued) for change in batch]
         responders = [change[-1] for change in changes] + [read[-1] for read in self._reads]
         self._queued, self._proposed, self._writing, self._reads, self.claims = deque(), {}, {}, [], Claims()
+        self._needs_entry = False
         for respond in responders:
             respond(self.report())
 
@@ -122,7 +129,7 @@ class RangeReplica:
 
     # -- requests --------
 
-    def ask(self, epoch: int, question: Get | Scan | Check | Claim | Change, respond: Respond) -> None:
+    def ask(self, epoch: int, question: Get | Scan | Check | Claim | Change | Changes, respond: Respond) -> None:
         """Handle a request for an epoch."""
         is_past = isinstance(question, (Get, Scan)) and self.can_read(question)
         is_full = len(self._queued) + len(self._reads) >= _PENDING_COUNT_MAX
@@ -138,23 +145,41 @@ class RangeReplica:
         elif isinstance(question, Claim):
             self.host.wake()
             respond(self.claims.take(question, self._shared.now()))
+        elif isinstance(question, Changes):
+            collect = _collector(len(question.changes), respond)
+            for change in question.changes:
+                self._accept(change, collect)
         else:
-            if isinstance(question, Prepare):
-                part = question.part
-                self._count(list(part.writes))
-                if self.claims:
-                    question = Prepare(part, question.everything, self.claims.against(part.owner, part.writes))
-            self.propose(question, respond)
+            self._accept(question, respond)
+
+    def _accept(self, change: Change, respond: Respond) -> None:
+        if isinstance(change, Prepare):
+            part = change.part
+            self._count(list(part.writes))
+            if self.claims:
+                change = Prepare(part, change.everything, self.claims.against(part.owner, part.writes))
+        self.propose(change, respond)
 
     def _count(self, keys: list[bytes]) -> None:
-        self.request_count += 1
-        if keys:
-            self.samples.append(keys[self.request_count % len(keys)])
+        """Record load. Each key counts as a request, because clients combine their reads."""
+        self.request_count += min(len(keys), BUNDLE_COUNT_MAX) or 1
+        self.samples.extend(keys[:: 1 + len(keys) // SAMPLE_COUNT])
 
     def propose(self, change: Change, respond: Respond = lambda _result: None) -> None:
         """Add a change for the current epoch to the next entry."""
         self._queued.append((self.state.epoch, change, respond))
-        self._touch()
+        if self._needs_entry:
+            return
+        if self._reads or not isinstance(change, (Resolve, Forget)):
+            self.tick()
+        elif not self._is_lingering:
+            self._is_lingering = True
+            self._shared.context.env.clock.call_after(_LINGER, self._stop_lingering)
+
+    def _stop_lingering(self) -> None:
+        self._is_lingering = False
+        if self._queued:
+            self.tick()
 
     def tick(self) -> None:
         """Advance the times of the range with an entry, even if there are no changes."""
@@ -168,7 +193,7 @@ class RangeReplica:
         if self._round_needed > self._round_started:
             self._round_started = self._round_needed
             self.host.call(Read(self._round_started))
-        if (self._queued or self._needs_entry) and not self._proposed:
+        if self._needs_entry and not self._proposed:
             self._propose_batch()
 
     def _propose_batch(self) -> None:
@@ -182,7 +207,7 @@ class RangeReplica:
             size_bytes += len(encoded[-1])
             if isinstance(change, Prepare):
                 self._writing.update(dict.fromkeys(change.part.writes, index))
-        self._needs_entry = False
+        self._needs_entry = bool(self._queued)
         time = self._clock.now()
         ceiling = max(self._clock.wall() + _LEAD_US, time + _LEAD_US_MIN)
         floor = time - self._shared.keyspace.history_s * SECOND_US
@@ -253,6 +278,8 @@ class RangeReplica:
 
     def _unlocked(self, keys: Keys, at: int) -> Iterator[None]:
         while self.machine.locked(keys, at) is not None:
+            if self._queued:  # it may be the outcome
+                self.tick()
             yield None
 
     # -- Raft --------
@@ -305,9 +332,21 @@ class RangeReplica:
             self._writing.clear()
         if self.is_leader and before != (self.state.epoch, copy.applied.epoch, copy.applied.configuration):
             self._shared.exchange.broadcast(self.report())
-        if self._queued:
+        if self._needs_entry:
             self._touch()
         self.serve_reads()
+
+
+def _collector(count: int, respond: Respond) -> Respond:
+    """Return a function that takes the results of changes, which arrive in order, and responds after the last one."""
+    votes: list[Vote | None] = []
+
+    def collect(result: Result) -> None:
+        votes.append(result if isinstance(result, Vote) else None)
+        if len(votes) == count:
+            respond(Votes(votes))
+
+    return collect
 
 
 def _keys_of(read: Get | Scan | Check) -> Keys:

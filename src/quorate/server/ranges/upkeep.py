@@ -39,7 +39,7 @@ class Upkeep:
         self._started_at = self._measured_at = self._active_at = self._reshaped_at = shared.now()
         # The epoch, and the applied index and number of requests, at the last look.
         self._epoch, self._activity = replica.state.epoch, (0, 0)
-        self._measured_count = 0
+        self._measured_count = self._compacted_bytes = 0
         # Epoch, floor and applied bytes at the last sweep, and the key that halved the data.
         self._swept_epoch = self._swept_floor = self._swept_bytes = 0
         self._middle = b""
@@ -87,7 +87,12 @@ class Upkeep:
         )
         # Raft compacts only once per index, so the last one is saved for that.
         index = LogIndex(replica.copy.applied.index - (not is_whole))
-        if replica.raft.snapshot.index < index:
+        # Raft visits all entries that it keeps, so it is not asked after every few small ones.
+        has_grown = (
+            replica.applied_bytes - self._compacted_bytes > shared.context.config.storage.trailing_entry_count * 64
+        )
+        if replica.raft.snapshot.index < index and (is_whole or has_grown):
+            self._compacted_bytes = replica.applied_bytes
             replica.host.call(Compact(index, is_whole))
 
     def _floor(self) -> int:
