@@ -31,6 +31,8 @@ def _check(bug: Bug) -> None:
     found = hunt(bug, first_seed=bug.first_seed, seed_count_max=bug.seeds_max)
     assert found.caught is not None, f"{bug.name} was not caught in {found.seed_count} seeds: the campaign is too weak"
     assert found.caught.kind in bug.caught_by
+    if not found.caught.simulated_ns:  # other tests run each scope and script without a bug
+        return
     options = found.caught.options
     assert run_one(options).trace_hash == found.caught.trace_hash, "the command that was printed runs it again"
     without = run_one(options, is_planted=False)

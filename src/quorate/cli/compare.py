@@ -228,6 +228,22 @@ def pbs(
 
 
 @app.command()
+def isolation(
+    trials: Annotated[int, typer.Option(help="Transactions per abort rate; 0: only anomalies.", min=0, max=100_000)] = 100,
+    seed: Seed = 1,
+) -> None:
+    """Try 15 anomalies at each isolation level on simulated servers, and measure round trips, latency and aborts.
+
+    Exit status 0: every result was as predicted; 3: some were not.
+    """
+    from quorate.lab.compare import isolation as lab
+
+    anomalies, costs = lab.try_anomalies(seed), lab.measure_costs(seed, trials) if trials else {}
+    Console().print(lab.isolation_table(anomalies, costs))
+    raise typer.Exit(0 if all(cell.is_predicted for row in (anomalies | costs).values() for cell in row) else 3)
+
+
+@app.command()
 def locks() -> None:
     """Compare Quorate's lock with models of ZooKeeper, Consul, a database row and Redlock, under the same faults."""
     from rich.table import Table

@@ -146,6 +146,8 @@ def print_failure(console: Console, outcome: Outcome, *, run_count_max: int = 10
 
 def smaller_lines(outcome: Outcome, smaller: Outcome) -> list[str]:
     """Return the description of a failure and its shrunk schedule, as lines."""
+    if not outcome.simulated_ns:  # an exploration or a script, which has no schedule
+        return f"{outcome.kind}: {outcome.sentence}".splitlines()
     text = [
         f"{smaller.kind}: {smaller.sentence}",
         (

@@ -47,7 +47,7 @@ def shrink_run(outcome: Outcome, *, run_count_max: int = 120) -> Outcome:
         return True
 
     plan = plan_of(outcome)
-    if not fails(plan):
+    if not outcome.simulated_ns or not fails(plan):
         return outcome
     shrink(plan, fails, run_count_max=run_count_max)
     return found["last"]

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from quorate.client import ISOLATIONS, RangeKeyspace, RemoteExecutor
 from quorate.kernel import Duration, NodeId, milliseconds, seconds
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
+from quorate.lab.campaigns.ranges.targeted import run_targeted
 from quorate.lab.campaigns.ranges.workload import ACCOUNTS, LISTS, REGISTERS, SLOTS, Workload
 from quorate.lab.campaigns.server_run import PROGRESS_BOUND, LoopRun, run_loop
 from quorate.protocols.transactions import STATES, Commit, Vote
@@ -203,7 +204,9 @@ def _content(part: RangesPart, range_id: int) -> object:
 
 
 def run_ranges(options: SimOptions, fixed: dict[str, object] | None = None, *, trace: bool = False) -> Outcome:
-    """Make one run and return its outcome; see `run_loop`."""
+    """Make one run and return its outcome; see `run_loop`, and `run_targeted` for a `scope` or an `anomaly`."""
+    if fixed and fixed.keys() & {"scope", "anomaly"}:
+        return run_targeted(options, fixed)
     always: dict[str, object] = {
         "damaged_max": 0,
         "group_count": 1,
