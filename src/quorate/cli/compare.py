@@ -244,6 +244,26 @@ def isolation(
 
 
 @app.command()
+def scaling(
+    nodes: Annotated[str, typer.Option(help="Cluster sizes, with commas.")] = "3,6,12,24,48",
+    rounds: Annotated[int, typer.Option(help="Measured transfers per client.", min=1, max=10_000)] = 5,
+    plot: Plot = None,
+) -> None:
+    """Simulate transfers on growing clusters with the CPU and packet costs of this machine, next to Amdahl's law."""
+    from quorate.lab.compare import scaling as lab
+
+    check_paths(plot)
+    packet_ns, points = lab.measure_packet_ns(), []
+    with Console(stderr=True).status("starting") as status:
+        for point in lab.measure_scaling(parse_numbers("--nodes", nodes), packet_ns, round_count=rounds):
+            points.append(point)
+            status.update(f"{point.node_count} nodes done")
+    Console().print(*lab.scaling_tables(points), f"CPU and packets are per transfer; a packet costs {packet_ns:,} ns.")
+    if plot is not None:
+        plot.write_text(lab.scaling_svg(points), encoding="utf-8")
+
+
+@app.command()
 def locks() -> None:
     """Compare Quorate's lock with models of ZooKeeper, Consul, a database row and Redlock, under the same faults."""
     from rich.table import Table
