@@ -1,7 +1,6 @@
 """Keyspaces in ranges on simulated servers: the API, isolation levels, reshaping, members and limits."""
 
 import asyncio
-import contextlib
 import functools
 import inspect
 import random
@@ -12,10 +11,9 @@ from typing import Any
 import pytest
 
 from quorate import transactional
-from quorate.client import ISOLATIONS, Connection, Isolation, RangeKeyspace, RangeTransaction, RemoteExecutor
+from quorate.client import Connection, RangeKeyspace, RangeTransaction, RemoteExecutor
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import (
-    Conflict,
     DiskFull,
     HistoryCollected,
     QuorateError,

@@ -229,7 +229,9 @@ def pbs(
 
 @app.command()
 def isolation(
-    trials: Annotated[int, typer.Option(help="Transactions per abort rate; 0: only anomalies.", min=0, max=100_000)] = 100,
+    trials: Annotated[
+        int, typer.Option(help="Transactions per abort rate; 0: only anomalies.", min=0, max=100_000)
+    ] = 100,
     seed: Seed = 1,
 ) -> None:
     """Try 15 anomalies at each isolation level on simulated servers, and measure round trips, latency and aborts.

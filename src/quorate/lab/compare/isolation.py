@@ -1,4 +1,4 @@
-"""`quorate compare isolation`: what each level allows and what it costs, predicted and measured on simulated servers."""
+"""`quorate compare isolation`: what each level allows and costs, predicted and measured on simulated servers."""
 
 import asyncio
 import contextlib
@@ -15,7 +15,10 @@ from quorate.kernel.errors import Conflict
 from quorate.lab.campaigns.ranges.anomalies import ANOMALIES, CLOCK_ERROR_MS, ThreeRanges, is_allowed
 from quorate.sim import DiskPolicy, LinkPolicy, World
 
-LEVELS: Final[tuple[tuple[Isolation, str], ...]] = (*((one, "hybrid") for one in ISOLATIONS), ("serializable", "interval"))
+LEVELS: Final[tuple[tuple[Isolation, str], ...]] = (
+    *((one, "hybrid") for one in ISOLATIONS),
+    ("serializable", "interval"),
+)
 _TRIP_MS, _SYNC_MS, _THINK_MS = 2, 1, 40
 # Round trips are counted on links on which all other waits are shorter than one of them.
 _LONG_TRIP_MS: Final = 10

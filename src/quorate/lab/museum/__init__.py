@@ -17,7 +17,20 @@ from quorate.lab.museum import (
 from quorate.lab.museum.bug import BUGS, Bug, bug_named, planted
 from quorate.lab.museum.epochs import WITHOUT_EPOCHS
 
-WINGS = (elections, replication, reads, membership, durability, state_machines, answers, leaderless, deletes, derived, votes, snapshots)
+WINGS = (
+    elections,
+    replication,
+    reads,
+    membership,
+    durability,
+    state_machines,
+    answers,
+    leaderless,
+    deletes,
+    derived,
+    votes,
+    snapshots,
+)
 """The modules that hold the bugs, in the order of the list."""
 
 __all__ = [

@@ -73,7 +73,9 @@ class ThreeRanges:
         far.jump_wall(milliseconds(-error_ms))
         for host in others:
             host.jump_wall(milliseconds(error_ms))
-            self.world.links.policies[host.number, far.number] = LinkPolicy(latency=milliseconds(30), jitter=Duration(0))
+            self.world.links.policies[host.number, far.number] = LinkPolicy(
+                latency=milliseconds(30), jitter=Duration(0)
+            )
         self.world.run_for(seconds(1))
 
     async def prevents(self, history: str, isolation: Isolation) -> str:

@@ -221,7 +221,9 @@ class Transactions(x.System[_State, _Step]):
             return state, _Agent(encode(coordinator), agent.request, tuple(votes.items()))
         continues = coordinator.advance([decode(one, type=t.Vote) for one in votes.values()])
         if coordinator.outcome is not None and coordinator.outcome.kind != "forgotten":
-            state = state._replace(outcomes=tuple(sorted({*state.outcomes, (coordinator.id, coordinator.outcome.time)})))
+            state = state._replace(
+                outcomes=tuple(sorted({*state.outcomes, (coordinator.id, coordinator.outcome.time)}))
+            )
         return state, self._begin(state, coordinator) if continues else None
 
     def _operate(self, state: _State, step: _Step) -> _State:

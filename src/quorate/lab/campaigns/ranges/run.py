@@ -78,8 +78,8 @@ class RangesRun(LoopRun):
 
         steps = []
         while self.world.now < span:
-            for _ in range(min(len(idle), self.conditions.worker_count + 1)):
-                steps.append(asyncio.create_task(step(idle.pop())))
+            burst_count = min(len(idle), self.conditions.worker_count + 1)
+            steps += [asyncio.create_task(step(idle.pop())) for _ in range(burst_count)]
             await asyncio.sleep(rng.random() * 0.02)
             self._operate(rng)
             await asyncio.sleep(rng.random() ** 2 * 0.5)
