@@ -34,10 +34,10 @@ def promised(example: dict[str, Any]) -> str:
 
 def test_every_example_is_run_by_a_test() -> None:
     """A new example needs a test here."""
-    assert sorted(EXAMPLES) == sorted([*ON_DATABASE, "embedded", "redis_client", "resilient_calls"])
+    assert sorted(EXAMPLES) == sorted([*ON_DATABASE, "edge_node", "embedded", "redis_client", "resilient_calls"])
 
 
-@pytest.mark.parametrize("name", [*ON_DATABASE, "resilient_calls"])
+@pytest.mark.parametrize("name", [*ON_DATABASE, "edge_node", "resilient_calls"])
 def test_an_example_prints_what_it_says_on_an_embedded_store(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     """Without an address an example opens a store of its own, if it needs one."""
     example = load(name)

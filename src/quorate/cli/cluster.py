@@ -133,6 +133,18 @@ def add_member(
     typer.echo(f"node {node} is now a voter")
 
 
+@members.command("add-edge")
+@for_admin
+def add_edge(
+    node: Annotated[int, typer.Argument(help="Id of the new node, never used before.")],
+    peer: Annotated[str, typer.Argument(help="Its peer address, host:port.")],
+    access: Access,
+) -> None:
+    """Add a node (with join = true) that shares only multi-leader keyspaces. It never votes, and may be offline."""
+    access.ask(b"MEMBERS", b"EDGE", str(node).encode(), peer.encode())
+    typer.echo(f"node {node} is now an edge node")
+
+
 @members.command("remove")
 @for_admin
 def remove_member(node: Annotated[int, typer.Argument(help="Id of the node.")], access: Access) -> None:

@@ -173,7 +173,7 @@ class Keyspace:
                 known = ", ".join(one[b"name"].decode() for one in listed)
                 raise UsageError(f"there is no keyspace {self.name!r}; known are: {known or 'none'}")
             self._described = Described(
-                is_leaderless=found[b"by"] == b"leaderless",
+                is_leaderless=found[b"by"] in {b"leaderless", b"multi-leader"},
                 keeps_siblings=found[b"conflicts"] == b"siblings" or found[b"conflicts"].startswith(b"merge:"),
                 is_causal=found[b"consistency"] == b"causal",
                 repairs_first=found[b"read_repair"] == b"blocking",

@@ -39,13 +39,16 @@ from quorate.kernel import (
 from quorate.protocols import anti_entropy, leaderless, swim
 from quorate.protocols.anti_entropy import AntiEntropy, AntiEntropyConfig, SharedRange, digest_of
 from quorate.protocols.leaderless import Leaderless, LeaderlessConfig, Preferences, Rule, Topology
+from quorate.protocols.multi_leader import Changes, Have, MultiLeader
 from quorate.protocols.swim import Swim, SwimConfig
 from quorate.replication.purge_agreements import Agreements
 
 SWIM: Final = "swim/"
 ENTROPY: Final = "entropy/"
 
-LeaderlessNodeMessage: TypeAlias = leaderless.Bundle | swim.SwimMessage | anti_entropy.AntiEntropyMessage
+LeaderlessNodeMessage: TypeAlias = (
+    leaderless.Bundle | swim.SwimMessage | anti_entropy.AntiEntropyMessage | Changes | Have
+)
 LEADERLESS_MESSAGES: Final[Codec[LeaderlessNodeMessage]] = Codec(LeaderlessNodeMessage)
 """Messages between the nodes of one keyspace."""
 
@@ -68,6 +71,9 @@ class LeaderlessNodeConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     # None: no anti-entropy; tombstones are then never purged by repair.
     anti_entropy: AntiEntropyConfig | None = None
+
+    # Replicate by feeds instead of quorums. This needs neither SWIM nor anti-entropy.
+    is_multi_leader: bool = False
 
     @property
     def node(self) -> NodeId:
@@ -113,7 +119,8 @@ class LeaderlessNode(Machine):
         self.rule = rule
         # Separate random streams, so that an extra draw in one part does not affect the others.
         seeds = [random.Random(rng.getrandbits(64)) for _ in range(3)]
-        self.leaderless = Leaderless(config.leaderless, records, seeds[0], rule=rule)
+        kind = MultiLeader if config.is_multi_leader else Leaderless
+        self.leaderless = kind(config.leaderless, records, seeds[0], rule=rule)
         self.swim = None if config.swim is None else Swim(_swim_config(config, self.leaderless), (), seeds[1])
         self.anti_entropy = None if config.anti_entropy is None else AntiEntropy(config.anti_entropy, (), seeds[2])
         self.agreements = Agreements()

@@ -12,7 +12,7 @@ from quorate.server.part import KeyspacePart, Part
 from quorate.store import OK, Caller, Reply, ReplyError
 
 _HELP: Final = (
-    "known are MEMBERS, ADD id peer-address redis-address, REMOVE id, TRANSFER id, SNAPSHOT, "
+    "known are MEMBERS, ADD id peer-address redis-address, EDGE id peer-address, REMOVE id, TRANSFER id, SNAPSHOT, "
     "REPAIR keyspace [timeout-ms], ABSORB keyspace rule [key piece-count piece ...]"
 )
 
@@ -59,7 +59,7 @@ class Administration:
     async def run(self, name: bytes, args: list[bytes]) -> Reply:
         """Run a command and return its reply.
 
-        Any node accepts MEMBERS, SNAPSHOT, REPAIR and ABSORB. ADD, REMOVE and TRANSFER need the leader.
+        Any node accepts MEMBERS, SNAPSHOT, REPAIR and ABSORB. ADD, EDGE, REMOVE and TRANSFER need the leader.
 
         Raises:
             DefiniteError: Refused, with the reason; NOTLEADER names the leader.
@@ -80,6 +80,8 @@ class Administration:
                 await self._members.transfer(NodeId(int(args[0])))
             case b"ADD":
                 await self._members.add(NodeId(int(args[0])), args[1].decode(), args[2].decode())
+            case b"EDGE":
+                await self._members.add_edge(NodeId(int(args[0])), args[1].decode())
             case b"REMOVE":
                 await self._members.remove(NodeId(int(args[0])))
             case _:

@@ -9,13 +9,18 @@ from typing import Final
 from quorate.kernel import GroupId
 from quorate.server.config import group_of, is_in_ranges, is_leaderless
 from quorate.server.leaderless.layout import settle
+from quorate.server.leaderless.multi_leader import MultiLeaderReplica
 from quorate.server.leaderless.part import LeaderlessReplica
 from quorate.server.part import KeyspacePart, PartContext
 from quorate.server.ranges.copies import Copies
 from quorate.server.ranges.part import RangesPart
 from quorate.storage import Base
 
-KEYSPACE_PARTS: Final[Mapping[str, type[KeyspacePart]]] = {"leaderless": LeaderlessReplica, "ranges": RangesPart}
+KEYSPACE_PARTS: Final[Mapping[str, type[KeyspacePart]]] = {
+    "leaderless": LeaderlessReplica,
+    "multi-leader": MultiLeaderReplica,
+    "ranges": RangesPart,
+}
 """`Keyspace.kind` → the part that holds such a keyspace. Other keyspaces share the Raft groups."""
 
 

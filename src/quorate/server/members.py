@@ -163,7 +163,7 @@ class Members:
         for node, (peer, redis) in self._table().items():
             if peer == _REMOVED:
                 self.redis_addresses.pop(node, None)
-            else:
+            elif redis:
                 self.redis_addresses.setdefault(node, redis)
         self._links.set_peers(self.addresses())
 
@@ -234,11 +234,24 @@ class Members:
 
     async def add(self, node: NodeId, peer: str, redis: str) -> None:
         """Add a running node."""
+        parse_address(redis, f"node {node}")
+        self._check_newcomer(node, peer)
+        await self._set(node, f"{peer} {redis}")
+        for part in self._parts.values():
+            await part.add_member(node)
+
+    async def add_edge(self, node: NodeId, peer: str) -> None:
+        """Connect to a node for multi-leader keyspaces. It never votes, and clients are not sent to it."""
+        if node in self.first.configuration.members:
+            raise Refused(f"node {node} is a member; an edge node needs a new id")
+        self._check_newcomer(node, peer)
+        await self._set(node, peer)
+
+    def _check_newcomer(self, node: NodeId, peer: str) -> None:
         self._require_changeable()
         if node < 1:
             raise Refused("node ids must be 1 or more")
-        for text in (peer, redis):
-            parse_address(text, f"node {node}")
+        parse_address(peer, f"node {node}")
         for other, address in self.addresses().items():
             if str(address) == peer and other != node:
                 raise Refused(f"{peer} is the address of node {other}")
@@ -246,9 +259,6 @@ class Members:
                 raise Refused(f"node {node} is a member and reachable at {address}")
         if self._table().get(node, ("", ""))[0] == _REMOVED:
             raise Refused(f"node id {node} belonged to a removed node and cannot be reused")
-        await self._set(node, f"{peer} {redis}")
-        for part in self._parts.values():
-            await part.add_member(node)
 
     async def remove(self, node: NodeId) -> None:
         """Remove a node permanently, after its data has moved to other nodes."""

@@ -11,6 +11,8 @@ def design_of(keyspace: Keyspace, config: Config) -> str:
     """Return replica counts and consistency levels as text: `leaderless N=3 R=QUORUM W=1 sloppy`."""
     if keyspace.kind == "ranges":
         return f"raft in ranges, N={keyspace.replication.replicas or min(3, len(config.peers))}"
+    if keyspace.is_multi_leader:
+        return "multi-leader, asynchronous"
     if not keyspace.is_leaderless:
         return f"{config.design} on {len(config.peers)} nodes"
     counts = replica_counts(keyspace, config.node_ids, config.sites)

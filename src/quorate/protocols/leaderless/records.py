@@ -71,7 +71,21 @@ class Gathered(Record, frozen=True, array_like=True, gc=False, tag=True):
     plan: int
 
 
-LeaderlessRecord = Born | Stored | Hinted | HintGone | Adopted | Streamed | Gathered
+class Numbered(Record, frozen=True, array_like=True, gc=False, tag=True):
+    """Multi-leader: the place of a key in this node's feed."""
+
+    key: bytes
+    sequence: int
+
+
+class Cursor(Record, frozen=True, array_like=True, gc=False, tag=True):
+    """Multi-leader: this node has merged the feed of another actor up to a sequence number."""
+
+    feed: int
+    sequence: int
+
+
+LeaderlessRecord = Born | Stored | Hinted | HintGone | Adopted | Streamed | Gathered | Numbered | Cursor
 RECORDS: Final[Codec[LeaderlessRecord]] = Codec(LeaderlessRecord)
 
 
@@ -89,6 +103,8 @@ class Recovered(msgspec.Struct):
     hints: dict[tuple[NodeId, bytes], Hinted] = {}
     # Owners in the order of their first hints: deliveries follow it.
     hinted: dict[NodeId, None] = {}
+    # By key or by feed.
+    sequences: dict[bytes | int, Numbered | Cursor] = {}
 
 
 def recover(records: Iterable[Record]) -> Recovered:
@@ -105,6 +121,8 @@ def recover(records: Iterable[Record]) -> Recovered:
                 found.hinted[owner] = None
             case HintGone(owner, key):
                 found.hints.pop((owner, key), None)
+            case Numbered(name) | Cursor(name):
+                found.sequences[name] = record
             case Born():
                 found.born = record
             case Adopted(topology, is_settled):
@@ -133,4 +151,5 @@ def canonical(records: Iterable[Record]) -> list[Record]:
     born = [] if found.born is None else [found.born]
     gathered = [] if found.gathered is None else [found.gathered]
     cells = [Stored(key, cell) for key, cell in found.cells.items()]
-    return [*born, *settled, *joint, *found.streams.values(), *gathered, *cells, *found.hints.values()]
+    heads = [*born, *settled, *joint, *found.streams.values(), *gathered]
+    return [*heads, *cells, *found.hints.values(), *found.sequences.values()]

@@ -22,6 +22,7 @@ from quorate.server.config.keyspaces import (
     NAME_MAX,
     Keyspace,
     Placement,
+    Replication,
     Site,
     group_of,
     replica_counts,
@@ -43,6 +44,10 @@ _AVAILABLE_ISOLATIONS: Final = ("read-uncommitted", "read-committed", "monotonic
 NO_LOST_UPDATES: Final = "no-lost-updates"
 ISOLATIONS: Final = ("none", *_AVAILABLE_ISOLATIONS, NO_LOST_UPDATES, *_UNAVAILABLE_ISOLATIONS)
 _RANGE_ISOLATIONS: Final = ("read-committed", "snapshot", "serializable", "strict-serializable")
+MULTI_LEADER_KEYS: Final = ("by", "request_timeout_ms", "sibling_count_max", "pending_count_max")
+NOT_FOR_MULTI_LEADER: Final = (
+    "with multi-leader, every node has all keys and commits alone; remove it or use leaderless"
+)
 BUILT_IN_MERGES: Final = ("lines", "max", "min")
 _READ_LEVELS: Final = tuple(level for level in LEVELS if level not in ("NONE", "ANY", "EACH_QUORUM"))
 
@@ -65,10 +70,12 @@ def refusals(keyspace: Keyspace, *, nodes: tuple[NodeId, ...], sites: Mapping[No
             found = _ranges(keyspace, nodes) if keyspace.kind == "ranges" else _raft(keyspace, nodes)
         case "leaderless":
             found = _leaderless(keyspace, nodes, dict(sites))
+        case "multi-leader":
+            found = _multi_leader(keyspace)
         case other if other in DESIGNS:
             return [Refusal("replication.by", f"{other} is chosen for a whole cluster: move the line to the top level")]
         case other:
-            return [Refusal("replication.by", f"{other!r} is not known; known are raft, leaderless")]
+            return [Refusal("replication.by", f"{other!r} is not known; known are raft, leaderless, multi-leader")]
     return [*_unknown_words(keyspace), *found, *_only_for_ranges(keyspace)]
 
 
@@ -198,6 +205,20 @@ def _leaderless(keyspace: Keyspace, nodes: tuple[NodeId, ...], sites: dict[NodeI
     yield from _unacknowledged(keyspace)
     yield from _isolation(keyspace)
     yield from _consistency(keyspace, n, *sizes)
+
+
+def _multi_leader(keyspace: Keyspace) -> Iterator[Refusal]:
+    for key in Replication.__struct_fields__:
+        if key not in MULTI_LEADER_KEYS and getattr(keyspace.replication, key) != getattr(Replication(), key):
+            yield Refusal(f"replication.{key}", NOT_FOR_MULTI_LEADER)
+    if keyspace.placement != Placement():
+        yield Refusal("placement", NOT_FOR_MULTI_LEADER)
+    if keyspace.consistency in ("linearizable", "sequential", "causal"):
+        why = "leaders do not wait for each other's writes"
+        yield Refusal("consistency", f"{keyspace.consistency} on multi-leader: {why}; declare it on Raft")
+    yield from _bounds(keyspace)
+    yield from _unacknowledged(keyspace)
+    yield from _isolation(keyspace)
 
 
 def _copies(counts: dict[str, int], nodes: tuple[NodeId, ...], sites: dict[NodeId, Site]) -> Iterator[Refusal]:

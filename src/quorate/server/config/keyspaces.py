@@ -41,7 +41,7 @@ class Replication(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """[keyspaces.NAME.replication]: how data is replicated."""
 
     # raft: one log orders all writes, and a majority must be up. leaderless: any node accepts writes, and quorums
-    # decide.
+    # decide. multi-leader: every node has all keys and commits alone, even while it is offline.
     by: str = "raft"
     # Copies of each key; for several data centres a table name → copies. Default: 3, or all nodes if there are fewer.
     replicas: int | dict[str, int] | None = None
@@ -139,13 +139,18 @@ class Keyspace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def kind(self) -> str:
-        """What holds the keyspace: raft (the groups that all nodes share), ranges or leaderless."""
+        """What holds the keyspace: raft (the groups that all nodes share), ranges, leaderless or multi-leader."""
         return "ranges" if (self.replication.by, self.placement.by) == ("raft", "range") else self.replication.by
 
     @property
     def is_leaderless(self) -> bool:
-        """Whether the keyspace is leaderless."""
-        return self.replication.by == "leaderless"
+        """Whether the keyspace has no single leader, so that a conflict rule merges concurrent writes."""
+        return self.replication.by == "leaderless" or self.is_multi_leader
+
+    @property
+    def is_multi_leader(self) -> bool:
+        """Whether every node commits writes alone."""
+        return self.replication.by == "multi-leader"
 
     @property
     def is_selectable(self) -> bool:

@@ -9,7 +9,7 @@ from typing import Any, Final, get_args, get_type_hints
 import msgspec
 
 from quorate.kernel.errors import ConfigError
-from quorate.server.config.feasibility import keyspace_problems
+from quorate.server.config.feasibility import MULTI_LEADER_KEYS, NOT_FOR_MULTI_LEADER, keyspace_problems
 from quorate.server.config.keyspaces import Keyspace
 from quorate.server.config.schema import Config, parse_address
 
@@ -150,6 +150,9 @@ def _refuse_unknown(tree: dict[str, Any], kind: type, name: str, prefix: str) ->
             near = difflib.get_close_matches(key, list(hints), n=1, cutoff=0.5)
             hint = f"; did you mean {prefix}{near[0]}?" if near else f"; known are {', '.join(sorted(hints))}"
             raise ConfigError(f"{name}: unknown key {prefix}{key}{hint}")
+        # Checked here too, because `write = "QUORUM"` cannot be told from the default later.
+        if tree.get("by") == "multi-leader" and key not in MULTI_LEADER_KEYS:
+            raise ConfigError(f"{name}: {prefix}{key}: {NOT_FOR_MULTI_LEADER}")
         inner = hints[key]
         if not isinstance(value, dict) and (
             _values_of(inner) or (isinstance(inner, type) and issubclass(inner, msgspec.Struct))

@@ -23,6 +23,7 @@ from quorate.protocols.leaderless import (
     canonical,
     rule_named,
 )
+from quorate.protocols.multi_leader import own_topology
 from quorate.server.config import Keyspace, Replication
 from quorate.server.leaderless.layout import Unwritten, decoded, meta_at_rest, records_at_rest
 from quorate.storage import Base, chunks_of
@@ -190,6 +191,8 @@ async def found_keyspace(
     base: Base, name: str, keyspace: Keyspace, topology: Topology, node: NodeId, joined: Joined
 ) -> int:
     """Write the first checkpoint of a restored keyspace to the empty base of a node; return the number of its cells."""
+    if keyspace.is_multi_leader:
+        topology = own_topology(node)
     preferences = Preferences(topology)
     share = Unwritten([Adopted(topology, is_settled=True)])
     for key, cell in joined.cells.items():

@@ -2,6 +2,7 @@
 
 c + key              the cell of a key
 h + owner + key      a hint, as its log record
+n + key, f + feed    multi-leader: the sequence number of a key, and the cursor in a feed, as their log records
 meta                 name and rule of the keyspace; records of the actor name, the topologies and the move in progress
 """
 
@@ -12,11 +13,13 @@ import msgspec
 
 from quorate.kernel import Codec, GroupId, Malformed, NodeId, Record
 from quorate.kernel.errors import Corrupt
-from quorate.protocols.leaderless import RECORDS, Hinted, HintGone, Stored, canonical
+from quorate.protocols.leaderless import RECORDS, Cursor, Hinted, HintGone, Numbered, Stored, canonical
 from quorate.storage import Base, WriteAheadLog
 
 _CELL: Final = b"c"
 _HINT: Final = b"h"
+_NUMBER: Final = b"n"
+_CURSOR: Final = b"f"
 _OWNER_BYTES: Final = 8
 
 
@@ -31,7 +34,7 @@ class Meta(msgspec.Struct, frozen=True, array_like=True):
 
 _METAS: Codec[Meta] = Codec(Meta)
 _RECORDS = msgspec.msgpack.Encoder()
-_OF_KEYS: Final = (Stored, Hinted, HintGone)
+_OF_KEYS: Final = (Stored, Hinted, HintGone, Numbered, Cursor)
 
 
 class Unwritten:
@@ -61,6 +64,11 @@ class Unwritten:
             case HintGone(owner, key):
                 self.changes[_hint_key(owner, key)] = None
                 self.log_bytes += len(key)
+            case Numbered(key):
+                self.changes[_NUMBER + key] = RECORDS.encode(record)
+                self.log_bytes += len(key)
+            case Cursor(feed):
+                self.changes[_CURSOR + b"%d" % feed] = RECORDS.encode(record)
             case _:
                 self.heads = canonical([*self.heads, record])
 
@@ -85,7 +93,7 @@ def records_at_rest(base: Base) -> Iterator[Record]:
         for place, data in base.scan(b"", None):
             if place[:1] == _CELL:
                 yield Stored(place[1:], data)
-            elif place[:1] == _HINT:
+            elif place[:1] in {_HINT, _NUMBER, _CURSOR}:
                 yield RECORDS.decode(data)
     except Malformed as cause:
         raise Corrupt(f"cannot decode the checkpoint of a leaderless keyspace: {cause}") from cause

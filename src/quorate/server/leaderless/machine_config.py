@@ -36,6 +36,8 @@ def machine_config(node: NodeId, keyspace: Keyspace, topology: Topology) -> Lead
         pending_count_max=declared.pending_count_max,
         sibling_count_max=declared.sibling_count_max,
     )
+    if keyspace.is_multi_leader:
+        return LeaderlessNodeConfig(leaderless=leaderless, swim=None, is_multi_leader=True)
     if not declared.anti_entropy:
         return LeaderlessNodeConfig(leaderless=leaderless, swim=declared.detector)
     cycle = seconds(declared.anti_entropy_interval_s)

@@ -13,7 +13,7 @@ from collections.abc import Hashable, Sequence
 from typing import Final
 
 from quorate.kernel import Call, Malformed, NodeId, Output, Record, milliseconds, seconds
-from quorate.kernel.errors import Conflict, DiskFull, Refused
+from quorate.kernel.errors import ConfigError, Conflict, DiskFull, Refused
 from quorate.protocols.anti_entropy import Agreed, Divergent
 from quorate.protocols.leaderless import (
     RECORDS,
@@ -31,6 +31,7 @@ from quorate.protocols.leaderless import (
     canonical,
     rule_named,
 )
+from quorate.protocols.multi_leader import own_topology
 from quorate.replication import LEADERLESS_MESSAGES, TURN_TIME, Gathering, Host, LeaderlessNode
 from quorate.server.config import STICKY, Keyspace
 from quorate.server.leaderless.backup_shares import cells_of
@@ -84,7 +85,6 @@ class LeaderlessReplica(KeyspacePart):
 
     def start(self) -> None:
         """Recover from disk and begin; a node without a topology waits until it finds one in the cluster's settings."""
-        config = self.context.config
         records: list[Record] = list(records_at_rest(self.base))
         for ordinal, record in decoded(self.group_id, self.context.wal.recovered(self.group_id)):
             self._note(record, ordinal)
@@ -92,10 +92,19 @@ class LeaderlessReplica(KeyspacePart):
         # The next checkpoint repeats the metadata records.
         self._unwritten.heads = Unwritten(records).heads
         topology = next((record.topology for record in records if isinstance(record, Adopted)), None)
-        if topology is None and config.founders:
-            topology = first_topology(self.keyspace, config.founders, config.sites)
+        if topology is None:
+            topology = self._first_topology()
+        elif (topology == own_topology(self.context.env.node)) != self.keyspace.is_multi_leader:
+            raise ConfigError(
+                f"keyspaces.{self.name}.replication.by: the stored data is not {self.keyspace.kind}; "
+                "undo the change, or restore a snapshot into a new cluster"
+            )
         if topology is not None:
             self._begin(canonical(records), topology)
+
+    def _first_topology(self) -> Topology | None:
+        config = self.context.config
+        return first_topology(self.keyspace, config.founders, config.sites) if config.founders else None
 
     def _begin(self, records: list[Record], topology: Topology) -> None:
         context = self.context
@@ -251,7 +260,7 @@ class LeaderlessReplica(KeyspacePart):
             taken, ordinal, record_count = self._unwritten, self._last_ordinal, self._record_count
             self._unwritten = Unwritten(taken.heads)
             try:
-                await self.base.checkpoint(taken.changes, taken.meta(self.name, self.keyspace.rule))
+                await self._save(taken)
             except DiskFull:
                 self._unwritten.changes = {**taken.changes, **self._unwritten.changes}
                 self._unwritten.log_bytes += taken.log_bytes
@@ -262,6 +271,9 @@ class LeaderlessReplica(KeyspacePart):
             if not self.context.failed.done():
                 self.context.wal.release(self.group_id, ordinal + 1)
                 self.context.turn.ask()
+
+    async def _save(self, taken: Unwritten) -> None:
+        await self.base.checkpoint(taken.changes, taken.meta(self.name, self.keyspace.rule))
 
     # -- members --------
 

@@ -142,19 +142,22 @@ def _admin(connection: Connection, name: bytes, args: list[bytes]) -> DoorReply 
     return NO_REPLY
 
 
+_MEMBERS_USAGE = "QUORATE.MEMBERS [ADD id peer-address redis-address | EDGE id peer-address | REMOVE id]"
+
+
 @_declare_admin(
     "QUORATE.MEMBERS",
     -1,
-    "Lists or changes the members: QUORATE.MEMBERS [ADD id peer-address redis-address | REMOVE id].",
+    f"Lists or changes the members: {_MEMBERS_USAGE}.",
 )
 def _members(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     match [args[1].upper() if len(args) > 1 else b"", len(args)]:
         case [b"", 1]:
             return _admin(connection, b"MEMBERS", [])
-        case [b"ADD", 5] | [b"REMOVE", 3] if _number(args[2], 1) is not None:
+        case [b"ADD", 5] | [b"EDGE", 4] | [b"REMOVE", 3] if _number(args[2], 1) is not None:
             return _admin(connection, args[1].upper(), args[2:])
         case _:
-            return ReplyError("ERR", "QUORATE.MEMBERS [ADD id peer-address redis-address | REMOVE id]")
+            return ReplyError("ERR", _MEMBERS_USAGE)
 
 
 @_declare_admin("QUORATE.TRANSFER", 2, "Transfers leadership to another node: QUORATE.TRANSFER id.")
