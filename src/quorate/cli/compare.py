@@ -81,6 +81,16 @@ def membership(
 
 
 @app.command()
+def commit() -> None:
+    """Compare two- and three-phase commit with Quorate's commit over ranges (exit status 3: a prediction is wrong)."""
+    from quorate.lab.compare import compare_commit
+
+    table, is_as_predicted = compare_commit()
+    Console().print(table)
+    raise typer.Exit(0 if is_as_predicted else 3)
+
+
+@app.command()
 def elections(
     kinds: Annotated[str, typer.Option(help="bully, ring; with commas.")] = "bully,ring",
     cures: Annotated[

@@ -46,7 +46,7 @@ def sim(
     seeds: Annotated[int, typer.Option(help="Number of seeds; 0: run until --hours.", min=0)] = 500,
     seed: Annotated[int | None, typer.Option(help="Replay this one seed instead.")] = None,
     first: Annotated[int, typer.Option(help="The first seed.", min=0)] = 1,
-    level: Annotated[str, typer.Option(help=_LEVEL_HELP)] = "loop",
+    level: Annotated[str, typer.Option(help=_LEVEL_HELP, show_default="loop, if the design has it")] = "",
     design: Annotated[str, typer.Option(help="The protocol, such as multipaxos:write=2.")] = "raft",
     nodes: Annotated[int, typer.Option(help="Number of nodes; 0: random.", min=0, max=9)] = 0,
     span: Annotated[
@@ -69,8 +69,9 @@ def sim(
     Exit status 0: all runs passed; 1: some failed; 3: none failed, but a required coverage mark was missed.
     """
     from quorate.kernel import seconds
-    from quorate.lab.campaigns import CampaignOptions, SimOptions, check_design
+    from quorate.lab.campaigns import UNORDERED_DESIGNS, CampaignOptions, SimOptions, check_design
 
+    level = level or ("core" if design in UNORDERED_DESIGNS else "loop")
     check_design(design, _levels(level), nodes, bug)
     if seed is not None:
         options = SimOptions(

@@ -11,6 +11,11 @@ POINTS = {
     "paxos": ["⇒ Decided(value=b'A')"],
     "dirty-read": ["read x = 1", "read-committed invalid", "g1a", "read x = 0"],
     "2pl": ["write x waits for T1", "read y = 0, shared lock (lock point)", "serializable valid"],
+    "2pc": ["blocked, waiting for 1", "⇒ committed\nOnly"],
+    "2pc-replicated": ["⇒ committed\nNode 2"],
+    "3pc": ["deliver 2→3 Move(phase='precommitted')", "⇒ committed\nNode 2"],
+    "3pc-split": ["violated: all nodes have the same outcome"],
+    "conflicts": ["150 ms        300      291"],
     "deadlock": ["deadlock T1 → T2 → T1", "serializable valid"],
 }
 

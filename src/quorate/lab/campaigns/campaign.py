@@ -1,8 +1,9 @@
 """A campaign: runs with many seeds, and their summed results. `runner` runs one on an engine."""
 
+import pkgutil
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, assert_never
+from typing import Any, Final, assert_never
 
 import msgspec
 
@@ -12,6 +13,12 @@ from quorate.lab.campaigns.marks import ENOUGH_SEEDS, MARKS, marks_of
 from quorate.lab.campaigns.options import Level, Outcome, SimOptions
 from quorate.lab.museum import bug_named, planted
 from quorate.protocols.ordering import Design
+
+UNORDERED_DESIGNS: Final = {
+    **dict.fromkeys(("2pc", "2pc-replicated", "3pc"), "commit_run:run_commit"),
+    "multi-leader": "leaderless.multi_leader:run_multi_leader",
+}
+"""Designs without an ordered log → the function of this package that runs them. They run at core level."""
 
 
 class CampaignOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -130,6 +137,12 @@ def check_design(text: str, levels: tuple[Level, ...], node_count: int, bug: str
     """Raise UsageError or ConfigError unless a design can run at these levels, on this many nodes, with this bug."""
     if bug is not None and bug_named(bug).design.partition(":")[0] != text.partition(":")[0]:
         raise UsageError(f"{bug} needs --design {bug_named(bug).design}, got {text}")
+    if text in UNORDERED_DESIGNS:
+        if levels != ("core",):
+            raise UsageError(f"--design {text} needs --level core, got {', '.join(levels)}")
+        if node_count == 1:
+            raise UsageError(f"--design {text} needs at least 2 nodes, got 1")
+        return
     design = Design.parse(text)
     if design.name != "raft" and not set(levels) <= {"loop", "core"}:
         raise UsageError(f"--design {text} needs --level loop, core or both, got {', '.join(levels)}")
@@ -142,13 +155,16 @@ def run_one(options: SimOptions, *, trace: bool = False, is_planted: bool = True
     """Make one run, with its planted bug if it has one; without `is_planted`, only under the conditions of that bug."""
     bug = bug_named(options.bug) if options.bug else None
     # Before planting, which replaces names only in modules that are loaded.
-    run = _runner_of(options.level)
+    run = _runner_of(options.level, options.design)
     with planted(bug if is_planted else None):
         return run(options, dict(bug.conditions) if bug is not None else None, trace=trace)
 
 
-def _runner_of(level: Level) -> Callable[..., Outcome]:
+def _runner_of(level: Level, design: str) -> Callable[..., Outcome]:
     # Imported here, so that a process loads only the levels it runs.
+    if design in UNORDERED_DESIGNS:
+        run: Callable[..., Outcome] = pkgutil.resolve_name(f"{__package__}.{UNORDERED_DESIGNS[design]}")
+        return run
     match level:
         case "loop":
             from quorate.lab.campaigns.server_run import run_loop

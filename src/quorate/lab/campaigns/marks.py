@@ -95,6 +95,10 @@ DESIGN_MARKS: Final[dict[str, tuple[str, ...]]] = {
         "multipaxos: a peer needs a snapshot",
         "multipaxos: filled a gap",
     ),
+    "2pc": ("commit: blocked", "commit: a node without a record aborts when it is asked"),
+    "2pc-replicated": ("commit: blocked", "commit: a node in doubt proposes abort"),
+    "3pc": ("commit: blocked", "commit: a backup coordinator takes over"),
+    "multi-leader": ("multi-leader: a stream continues at the cursor of its reader",),
 }
 """Name of a design other than Raft → the marks that its campaigns must reach."""
 

@@ -2,6 +2,7 @@
 
 from quorate.lab.compare.anomalies import show_anomaly
 from quorate.lab.compare.card import CompareOptions, compare_designs
+from quorate.lab.compare.commit import compare_commit
 from quorate.lab.compare.display import print_comparison
 from quorate.lab.compare.jobs import run_on
 from quorate.lab.compare.page import render_page
@@ -22,6 +23,7 @@ __all__ = [
     "CompareOptions",
     "PBSOptions",
     "RunPlan",
+    "compare_commit",
     "compare_designs",
     "compare_placements",
     "lookup_ns",

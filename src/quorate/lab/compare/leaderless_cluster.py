@@ -9,7 +9,7 @@ from quorate.kernel import MILLISECOND, Duration, NodeId, Output, Record, millis
 from quorate.kernel.errors import QuorateError, Refused, TimedOut, Unreachable
 from quorate.lab.compare.deployment import Deployment, Done
 from quorate.lab.compare.plan import RunPlan
-from quorate.lab.compare.spec import LeaderlessDesign
+from quorate.lab.compare.spec import LeaderlessDesign, MultiLeaderDesign
 from quorate.lab.compare.topology import (
     PROBE_INTERVAL_MS,
     PROBE_TIMEOUT_MS,
@@ -86,7 +86,7 @@ class LeaderlessCluster(Deployment):
         self._has_siblings = design.rule == "siblings"
         self._tuning = tuning or {}
         self._swim = "lan" if swim else None
-        self._topology = topology_for(design.n, plan.node_count)
+        self._topology = topology_for(design.copy_count(plan.node_count), plan.node_count)
         self.preferences = preferences_of(plan)
         self._waiting: dict[int, Waiting] = {}
         self._token = 0
@@ -121,6 +121,8 @@ class LeaderlessCluster(Deployment):
         config = LeaderlessNodeConfig(
             leaderless=leaderless, swim=self._swim, swim_fields=SWIM_FIELDS, anti_entropy=entropy
         )
+        if isinstance(design, MultiLeaderDesign):
+            config = LeaderlessNodeConfig(leaderless=leaderless, swim=None, is_multi_leader=True)
         return LeaderlessNode(config, records, rng, rule=self.rule)
 
     # -- life ---------------------------------------------------------------------------------------------------------

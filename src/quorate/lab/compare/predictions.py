@@ -15,7 +15,7 @@ from quorate.kernel import MILLISECOND, SECOND, Seeds
 from quorate.lab.compare.pbs import Prediction, Round, predict
 from quorate.lab.compare.plan import RunPlan
 from quorate.lab.compare.results import Moment, RunResult, Service
-from quorate.lab.compare.spec import LeaderlessDesign, OrderedDesign
+from quorate.lab.compare.spec import LeaderlessDesign, MultiLeaderDesign, OrderedDesign
 from quorate.lab.compare.topology import detection_ms, preferences_of, speculative_delay_ms
 from quorate.lab.load import percentile
 
@@ -128,7 +128,7 @@ def _leaderless_model(plan: RunPlan, design: LeaderlessDesign, rng: Random, link
         first = sorted(owners, key=lambda owner: owner != reader)[: design.read_quorum]
         # The remaining owners are asked only after the speculative delay.
         extra = [0.0 if design.eager or owner in first else wait_ms for owner in owners]
-        if design.rule == "siblings":
+        if design.rule == "siblings" or isinstance(design, MultiLeaderDesign):
             writes, acks = _dotted_write(writer, owners, link, sync)
         else:
             writes = [0.0 if owner == writer else link() for owner in owners]
@@ -238,7 +238,7 @@ def _overlap(plan: RunPlan, calm: Sequence[RunResult]) -> Predicted:
     why = "majorities meet"
     if isinstance(design, LeaderlessDesign):
         sign = ">" if is_overlapping else "<="
-        why = f"r + w = {design.read_quorum + design.write_quorum} {sign} n = {design.n}"
+        why = f"r + w = {design.read_quorum + design.write_quorum} {sign} n = {design.copy_count(plan.node_count)}"
         if not is_overlapping and design.read_quorum + design.write_quorum > design.n:
             why = "stand-ins may take writes"
     return Predicted(

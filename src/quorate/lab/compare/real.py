@@ -27,7 +27,7 @@ from quorate.lab.compare.measures import measure
 from quorate.lab.compare.plan import RunPlan
 from quorate.lab.compare.results import Observed, RunResult
 from quorate.lab.compare.scenarios import SLOW_JITTER, SLOW_LATENCY, zone_of
-from quorate.lab.compare.spec import Design, LeaderlessDesign, OrderedDesign, check_fits
+from quorate.lab.compare.spec import Design, LeaderlessDesign, MultiLeaderDesign, OrderedDesign, check_fits
 from quorate.lab.processes import Conditions, Links
 from quorate.lab.systems import Client, QuorateSystem
 
@@ -66,6 +66,8 @@ def configuration_of(design: Design, node_count: int) -> str:
     if not isinstance(design, LeaderlessDesign):
         interval_ms = max(1, design.election_ms // 5)
         return f"[timing]\nelection_timeout_ms = {design.election_ms}\nheartbeat_interval_ms = {interval_ms}\n"
+    if isinstance(design, MultiLeaderDesign):
+        return f'[keyspaces.compared]\ndatabase = 0\nconflicts = "{design.rule}"\nreplication.by = "multi-leader"\n'
     lines = [
         *("[keyspaces.compared]", "database = 0", f'conflicts = "{design.rule}"'),
         *(["acknowledge = false"] if design.w == "NONE" else []),

@@ -47,6 +47,10 @@ class LeaderlessDesign(msgspec.Struct, frozen=True, kw_only=True, tag="leaderles
     # Reads ask all owners at once, as in Dynamo, instead of only as many as needed.
     eager: bool = False
 
+    def copy_count(self, node_count: int) -> int:
+        """Return the number of copies of each key in a cluster."""
+        return min(self.n, node_count)
+
     def count_of(self, level: str) -> int:
         """Return how many of a key's owners a level waits for, in one data centre."""
         words = {"NONE": 0, "ANY": 1, "ONE": 1, "LOCAL_ONE": 1, "TWO": 2, "THREE": 3, "ALL": self.n}
@@ -69,7 +73,18 @@ class LeaderlessDesign(msgspec.Struct, frozen=True, kw_only=True, tag="leaderles
         return self.read_quorum + self.write_quorum > self.n and not (self.sloppy or self.w == "ANY")
 
 
-Design: TypeAlias = OrderedDesign | LeaderlessDesign
+class MultiLeaderDesign(LeaderlessDesign, frozen=True, kw_only=True, tag="multi-leader", omit_defaults=True):
+    """Every node has all keys and answers alone, whatever `n` is."""
+
+    r: str = "1"
+    w: str = "1"
+
+    def copy_count(self, node_count: int) -> int:
+        """Return the number of nodes."""
+        return node_count
+
+
+Design: TypeAlias = OrderedDesign | LeaderlessDesign | MultiLeaderDesign
 
 
 def parse_design(text: str) -> Design:
@@ -118,6 +133,8 @@ def design_text(design: Design) -> str:
         parts += [f"election={design.election_ms}"] if design.election_ms != OrderedDesign().election_ms else []
         return design.protocol + (":" + ",".join(parts) if parts else "")
     plain = LeaderlessDesign()
+    if isinstance(design, MultiLeaderDesign):
+        return "multi-leader" + (f":rule={design.rule}" if design.rule != plain.rule else "")
     parts = [f"n={design.n}", f"r={design.r.lower()}", f"w={design.w.lower()}"]
     parts += ["sloppy"] if design.sloppy else []
     parts += ["eager"] if design.eager else []
@@ -206,4 +223,5 @@ _FIELDS: Final = {"election": "election_ms", "anti-entropy": "anti_entropy"}
 KINDS: Final[dict[str, tuple[Callable[..., Design], _Options]]] = {
     "raft": (OrderedDesign, _RAFT),
     "leaderless": (LeaderlessDesign, _LEADERLESS),
+    "multi-leader": (MultiLeaderDesign, {"rule": _one_of(*RULES)}),
 }

@@ -36,7 +36,7 @@ def topology_for(copy_count: int, node_count: int) -> Topology:
 def preferences_of(plan: RunPlan) -> Preferences:
     """Return the placement of keys in a plan's cluster."""
     assert isinstance(plan.design, LeaderlessDesign), "only leaderless designs have owners"
-    return _preferences(plan.design.n, plan.node_count)
+    return _preferences(plan.design.copy_count(plan.node_count), plan.node_count)
 
 
 @lru_cache(maxsize=64)

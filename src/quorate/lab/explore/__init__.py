@@ -1,14 +1,25 @@
 """Systems that can be explored by name, each with a documented scope; also workers, checkpoints and diagrams."""
 
 # Each of these files adds its systems to the catalogue.
-from quorate.lab.explore import detectors, elections, leaderless, members, paxos, published, raft, ranges
+from quorate.lab.explore import (
+    commit,
+    commitment,
+    detectors,
+    elections,
+    leaderless,
+    members,
+    paxos,
+    published,
+    raft,
+    ranges,
+)
 from quorate.lab.explore.catalogue import filled, make_explorable
 from quorate.lab.explore.exploration import list_systems, run_exploration
 from quorate.lab.explore.options import ExploreOptions
 from quorate.lab.explore.pool import Workers
 from quorate.lab.explore.transcripts import draw_commands, replay_transcript
 
-SYSTEMS = (raft, paxos, elections, detectors, members, leaderless, ranges, published)
+SYSTEMS = (raft, paxos, elections, detectors, members, leaderless, ranges, commit, published, commitment)
 """The modules that define the systems."""
 
 __all__ = [

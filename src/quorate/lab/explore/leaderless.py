@@ -1,6 +1,7 @@
 """Leaderless replication, and its anti-entropy."""
 
 from collections.abc import Hashable
+from itertools import permutations
 from typing import Final, cast
 
 from quorate.check import explore as x
@@ -8,6 +9,7 @@ from quorate.kernel import HASH_COUNT, NodeId, Output, Record, errors, hash_key
 from quorate.lab.explore.catalogue import campaigns, explorable, nodes_of, scope_of
 from quorate.lab.explore.options import Explorable, ExploreOptions
 from quorate.protocols import anti_entropy, leaderless
+from quorate.protocols.multi_leader import MultiLeader
 
 _KEY: Final = b"key"
 _WALL_NS: Final = 1_700_000_000_000_000_000
@@ -101,6 +103,41 @@ def _reads_what_was_written(state: x.ClusterState) -> bool:
 def _has_settled(state: x.ClusterState) -> bool:
     held = [_on_disk(node) for node in state.nodes]
     return not state.network and not state.calls_left and held[0] != b"" and held.count(held[0]) == len(held)
+
+
+@explorable(
+    "multi-leader", "two leaders write one key concurrently", states=54, machines=(MultiLeader,), node_count=2,
+    campaign_count=0,
+)  # fmt: skip
+def multi_leader(options: ExploreOptions) -> Explorable:
+    """Return leaders that keep siblings, of which the first two write; `--campaigns` allows heartbeats."""
+    nodes, rule = nodes_of(options), leaderless.rule_named("siblings")
+    topology = leaderless.topology_of(nodes, replica_count=len(nodes))
+
+    def make(node: NodeId, records: tuple[Record, ...]) -> MultiLeader:
+        return MultiLeader(leaderless.LeaderlessConfig(node=node, topology=topology), records, x.Still(), rule=rule)
+
+    def are_cursors_true(state: x.ClusterState) -> bool:
+        return all(
+            leaderless.contains(rule, reader.cells.get(_KEY, b""), writer.cells.get(_KEY, b""))
+            for reader, writer in permutations(cast("list[MultiLeader]", state.machines()), 2)
+            if reader.cursors.get(writer.stamper.actor, 0) >= writer.feed.last
+        )
+
+    def has_merged(state: x.ClusterState) -> bool:
+        leaders = cast("list[MultiLeader]", state.machines())
+        return all(rule.sibling_count(one.cells.get(_KEY, b"")) == len(calls) for one in leaders)
+
+    writes = [leaderless.Request(_FIRST, _KEY, leaderless.Put(value)) for value in (b"one", b"two")]
+    calls = tuple((node, leaderless.Batch((write,), _WALL_NS)) for node, write in zip(nodes, writes, strict=False))
+    scope = scope_of(options, timers=(("heartbeat", campaigns(options)),), calls=calls, is_punctual=True)
+    # After a fault, the heartbeats that repair it may be used up.
+    finally_ = x.sometimes if scope.lose_count or scope.crash_count else x.eventually
+    claims = (
+        x.always("a leader that has read a whole feed has all its writes", are_cursors_true),
+        finally_("all leaders have both writes", has_merged),
+    )
+    return Explorable(x.Cluster(make, scope, ignore=_IGNORED), claims)
 
 
 @explorable(

@@ -24,7 +24,7 @@ import msgspec
 from rich.console import Console
 
 from quorate.check import explore as x
-from quorate.kernel import Machine, errors
+from quorate.kernel import Machine, errors, spacetime
 from quorate.lab.explore.catalogue import filled, make_explorable
 from quorate.lab.explore.options import WORDS, Explorable, ExploreOptions
 from quorate.lab.explore.simulated import simulate_example
@@ -251,7 +251,7 @@ def draw_commands(header: str, commands: str) -> str:
         outputs.append("".join(f" ⇒ {seen}" for old, new in nodes for seen in new.seen[len(old.seen) :]))
     rows = x.rows_of(reading.made.system, reading.example())
     rows = [msgspec.structs.replace(row, text=row.text + output) for row, output in zip(rows, outputs, strict=True)]
-    return "\n".join([x.draw_text(rows), *(f"violated: {name}" for name in reading.broken)])
+    return "\n".join([spacetime.to_text(rows), *(f"violated: {name}" for name in reading.broken)])
 
 
 def replay_transcript(path: Path, console: Console, *, is_simulated: bool = False) -> int:

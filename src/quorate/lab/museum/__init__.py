@@ -2,12 +2,14 @@
 
 from quorate.lab.museum import (
     answers,
+    commit,
     deletes,
     derived,
     durability,
     elections,
     leaderless,
     membership,
+    multi_leader,
     reads,
     replication,
     snapshots,
@@ -30,6 +32,8 @@ WINGS = (
     derived,
     votes,
     snapshots,
+    multi_leader,
+    commit,
 )
 """The modules that hold the bugs, in the order of the list."""
 

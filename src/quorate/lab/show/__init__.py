@@ -14,6 +14,11 @@ DEMONSTRATIONS: Final = {
     "dirty-read": ("locking:dirty_read", "read uncommitted returns a write that is later undone"),
     "2pl": ("locking:two_phase_locking", "two-phase locking: growing, lock point, shrinking"),
     "deadlock": ("locking:deadlock", "a cycle in the wait-for graph, and its victim"),
+    "2pc": ("commit:two_phase", "two-phase commit blocks while its coordinator is down"),
+    "2pc-replicated": ("commit:replicated", "with a replicated decision, the participants finish alone"),
+    "3pc": ("commit:three_phase", "three-phase commit: a backup coordinator takes over"),
+    "3pc-split": ("commit:three_phase_split", "a partition makes three-phase commit both commit and abort"),
+    "conflicts": ("multi_leader:conflicts", "concurrent writes of two leaders, predicted and counted"),
 }
 """Name → its function in this package, which is imported when it runs, and a description."""
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from quorate.check import Operation, txn
-from quorate.check import explore as x
+from quorate.kernel import spacetime
 from quorate.protocols.locking import LEVELS, Report, Scheduler, parse_schedule
 
 _VERBS = {"r": "read", "w": "write", "c": "commit", "a": "abort"}
@@ -29,10 +29,12 @@ def two_phase_locking(schedule: str = "r1[x] w2[x] w2[y] c2 r1[y] c1", level: st
     lock_points = [last_locks.get(number) for number in committed if level == "serializable"]
     yield f"{level}: {schedule}"
     rows = [
-        x.Row(f"T{report.step.transaction}", _describe(report) + (" (lock point)" if report in lock_points else ""))
+        spacetime.Row(
+            f"T{report.step.transaction}", _describe(report) + (" (lock point)" if report in lock_points else "")
+        )
         for report in reports
     ]
-    yield x.draw_text(rows)
+    yield spacetime.to_text(rows)
     isolation, findings = txn.judge_levels(history_of(reports), "rw-register", LEVELS)
     yield "checker: " + ", ".join(f"{name} {finding.verdict}" for name, finding in findings.items())
     if not findings["serializable"].is_valid:

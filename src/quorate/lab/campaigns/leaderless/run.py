@@ -380,13 +380,20 @@ def _nothing(_cell: bytes | None) -> None:
     """Ignore the cell; only the read repair matters."""
 
 
-def run_leaderless(options: SimOptions, fixed: dict[str, object] | None = None, *, trace: bool = False) -> Outcome:
+def run_leaderless(
+    options: SimOptions,
+    fixed: dict[str, object] | None = None,
+    *,
+    trace: bool = False,
+    kind: type[LeaderlessRun] = LeaderlessRun,
+) -> Outcome:
     """Run one plan on a leaderless keyspace and return its outcome; never raises for a failure of the machines.
 
     Args:
         options: the options of the run.
         fixed: conditions to use instead of drawn ones.
         trace: print one line per notable event to standard error.
+        kind: the class of the run.
     """
     began = time.process_time()
     marks.reset()
@@ -394,7 +401,7 @@ def run_leaderless(options: SimOptions, fixed: dict[str, object] | None = None, 
     conditions = draw_leaderless(world.choices, dict(fixed or {}), options.node_count)
     world.links.policy, world.disk_policy = conditions.link, conditions.disk
     with world:
-        run = LeaderlessRun(options, world, conditions, is_traced=trace)
+        run = kind(options, world, conditions, is_traced=trace)
         return conclude(
             options,
             world,
