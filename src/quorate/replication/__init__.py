@@ -1,6 +1,7 @@
 """Runs protocol machines and state machines on a node: hosts, links, groups, snapshots."""
 
 from quorate.replication.applying import TURN_TIME
+from quorate.replication.dirty_keys import DirtyKeys
 from quorate.replication.frames import FRAME_BYTES_MAX, PROTOCOL_VERSION, FrameReader, Kind, frame
 from quorate.replication.group import Group
 from quorate.replication.host import Host
@@ -14,6 +15,7 @@ from quorate.replication.leaderless_node import (
 from quorate.replication.links import Links, LinksConfig
 from quorate.replication.requests import STAMP, Caller, Gathering, GroupConfig, StateMachine, Vocabulary
 from quorate.replication.snapshots import PIECES, Sink, Snapshots, Source
+from quorate.replication.tentative import TentativeEntries
 from quorate.replication.turn import Turn
 
 __all__ = [
@@ -24,6 +26,7 @@ __all__ = [
     "STAMP",
     "TURN_TIME",
     "Caller",
+    "DirtyKeys",
     "FrameReader",
     "Gathering",
     "Group",
@@ -39,6 +42,7 @@ __all__ = [
     "Snapshots",
     "Source",
     "StateMachine",
+    "TentativeEntries",
     "Turn",
     "Vocabulary",
     "frame",

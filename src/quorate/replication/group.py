@@ -93,10 +93,11 @@ class Group:
         self.epoch = self.commit_index = self.applied_epoch = 0
         # The configuration in force at the applied index.
         self.configuration = Configuration(())
-        self._is_stopped = False
+        self.is_stopped = False
         # Error code and message for all writes that are not exempt, while the disk has no space; otherwise None.
         self.write_refusal: tuple[str, str] | None = None
         self.is_exempt: Callable[[Any], bool] = lambda _command: False
+        self.are_clean: Callable[[list[Any]], bool] = lambda _reads: False
         # Called for outputs that the node handles: snapshot requests, new configurations, results of admin calls.
         self.on_send_snapshot: Callable[[SendSnapshot], None] = lambda _output: None
         self.on_reconfigured: Callable[[Configuration], None] = lambda _configuration: None
@@ -160,7 +161,7 @@ class Group:
 
     def stop(self) -> None:
         """Fail all pending requests, with an indefinite error if they were proposed; refuse later requests."""
-        self._is_stopped = True
+        self.is_stopped = True
         self.host.stop()
         self._fail_all("STOPPED", "the node stopped while the request was in flight; it may have been executed")
         self._fail(self._callers, "UNREACHABLE", "the node stopped before the request was proposed")
@@ -168,9 +169,13 @@ class Group:
         self.reads.stop()
         self._for_others.clear()
         self.applying.stop()
-        self.write_refusal = ("UNREACHABLE", "the node has stopped; the request was not executed")
-        self.callers.pending_count = self.config.pending_count_max
+        self.refuse_all("the node has stopped; the request was not executed")
         self.callers.flush()
+
+    def refuse_all(self, text: str) -> None:
+        """Refuse all later reads and writes."""
+        self.write_refusal = ("UNREACHABLE", text)
+        self.callers.pending_count = self.config.pending_count_max
 
     def pause(self) -> None:
         """Stop applying and reading until `replaced` is called, because the state on disk is being replaced."""
@@ -183,7 +188,7 @@ class Group:
         if self.state.applied_index != self._paused_index:
             self.applying.unfinished = None
             # The snapshot may contain pending batches, so their result is unknown.
-            self._fail_all("TIMEDOUT", "this node installed a snapshot; the request may have been executed")
+            self._fail_all("TIMEDOUT", "this node replaced its state; the request may have been executed")
         self._turn.ask()
         self.serve_reads()
 
@@ -490,13 +495,13 @@ class Group:
             applied_index = self.state.applied_index - (self.applying.unfinished is not None)
             self.reads.serve(applied_index)
 
-    def _ask_for_barrier(self, token: int) -> None:
-        self.host.call(Read(token))
+    def _ask_for_barrier(self, token: int, commands: list[Any]) -> None:
+        self.host.call(Read(token, self.are_clean(commands)))
 
     # -- time --------
 
     def _tick(self) -> None:
-        if self._is_stopped:
+        if self.is_stopped:
             return
         now = self.env.clock.now()
         self.state.tidy()

@@ -34,7 +34,7 @@ class Reads:
         callers: the clients of the group.
         budget: limits the work of a turn.
         config: bounds of the group.
-        ask: requests a barrier from the machine; the argument is its token.
+        ask: requests a barrier from the machine; the arguments are its token and its reads.
         ticker: advances log time, which a read of an expired key waits for.
         on_failed: called when the state cannot be read from disk.
     """
@@ -49,7 +49,7 @@ class Reads:
         budget: Budget,
         config: GroupConfig,
         *,
-        ask: Callable[[int], None],
+        ask: Callable[[int, list[Any]], None],
         ticker: Ticker,
         on_failed: Callable[[StorageError], None],
     ) -> None:
@@ -107,7 +107,7 @@ class Reads:
         batch.token = self._token
         batch.asked_at = self._clock.now()
         self._by_token[batch.token] = batch
-        self._ask(batch.token)
+        self._ask(batch.token, batch.commands)
 
     def on_ready(self, token: int, index: int) -> bool:
         """Record a confirmed barrier; return whether a batch waited for it."""

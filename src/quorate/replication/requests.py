@@ -2,7 +2,7 @@
 
 import random
 import struct
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -162,6 +162,8 @@ class Vocabulary:
     # Returned by `query` for a key that has expired by the wall clock but not by log time.
     needs_log: object
     tick: Callable[[], Any]
+    # All keys that a command reads or writes; empty if they are not known.
+    keys: Callable[[Any], Sequence[Hashable]] = lambda _command: ()
 
     def holds_for_all(self, predicate: Callable[[Any], bool], batch: bytes) -> bool:
         """Return whether a predicate holds for all commands of an encoded batch; False for an invalid batch."""

@@ -5,7 +5,7 @@ import logging
 from typing import Final
 
 from quorate.kernel import Instant, seconds
-from quorate.kernel.errors import DiskFull, StorageError
+from quorate.kernel.errors import DiskFull, Stopped, StorageError
 from quorate.server.part import Part
 
 log = logging.getLogger("quorate.checkpoints")
@@ -61,6 +61,8 @@ class Checkpoints:
                 what = f" of {part.name}" if part.name else ""
                 log.error("node %d: no checkpoint%s: %s", part.context.env.node, what, cause)
             self._failed_at[part] = part.context.env.clock.now()
+        except Stopped:
+            pass  # the next start replays the log
         except StorageError as cause:
             part.context.fail(cause)
 

@@ -177,13 +177,21 @@ class Members:
         return [
             MemberInfo(
                 node=member,
-                part="voter" if first.configuration.is_voter(member) else "learner",
+                part=self._part_of(member),
                 peer=str(addresses.get(member, "?")),
                 redis=self.redis_addresses.get(member, "?"),
                 reachable=member == self._env.node or self._links.is_up(member),
             ).to_reply()
             for member in first.configuration.members
         ]
+
+    def _part_of(self, node: NodeId) -> str:
+        configuration = self.first.configuration
+        if not configuration.is_voter(node):
+            return "learner"
+        if configuration.view is None or node in configuration.view.replicas:
+            return "voter"
+        return "witness" if node in configuration.view.witnesses else "behind"
 
     def info(self) -> NodeInfo:
         """Return the status of the first group on this node, and of the peers."""
@@ -271,7 +279,7 @@ class Members:
         if node == self._env.node:
             # A removed leader can no longer write its removal to the log, so another leader must do the whole removal.
             others = [voter for voter in first.configuration.voters if voter != node]
-            await self.transfer(max(others, key=first.match_index_of))
+            await self.transfer(max(others, key=lambda one: (self._part_of(one) == "voter", first.match_index_of(one))))
             raise NotLeader(f"this node gave up leadership to be removed; ask the leader at {self._leader_address()}")
         for part in parts:
             part.check_removal(node)
@@ -288,7 +296,7 @@ class Members:
 
     def _require_changeable(self) -> None:
         name = self._config.design.name
-        if name != "raft":
+        if not self.first.machine.CHANGES_MEMBERS:
             raise Refused(f"{name} cannot change its members; restore a backup into a new cluster instead")
 
     async def _set(self, node: NodeId, addresses: str) -> None:

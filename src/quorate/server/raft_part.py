@@ -16,7 +16,9 @@ from quorate.protocols.ordering import (
     Configuration,
     PeerLost,
     Reconfigure,
+    Reconfigured,
     Replicator,
+    Revoked,
     RoleChanged,
     SendSnapshot,
     SnapshotMarker,
@@ -24,14 +26,38 @@ from quorate.protocols.ordering import (
     TransferLeadership,
 )
 from quorate.protocols.raft import Raft
-from quorate.replication import PIECES, STAMP, Group, GroupConfig, Host, Kind, Sink, Snapshots, Source, Vocabulary
+from quorate.replication import (
+    PIECES,
+    STAMP,
+    DirtyKeys,
+    Group,
+    GroupConfig,
+    Host,
+    Kind,
+    Sink,
+    Snapshots,
+    Source,
+    TentativeEntries,
+    Vocabulary,
+)
 from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
 from quorate.server.part import Lanes, Part, PartContext
 from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
 from quorate.server.space import DISK_FULL, MAJORITY_SHORT
 from quorate.storage import Base
-from quorate.store import BATCHES, NEEDS_LOG, Batch, Caller, Command, KeyValueStore, Reply, ReplyError, needs_space
+from quorate.store import (
+    BATCHES,
+    NEEDS_LOG,
+    Batch,
+    Caller,
+    Command,
+    KeyValueStore,
+    Reply,
+    ReplyError,
+    all_keys,
+    needs_space,
+)
 
 log = logging.getLogger("quorate.replica")
 
@@ -40,6 +66,15 @@ _CATCH_UP_TIMEOUT: Final = seconds(60)
 _ELEMENTS_PER_ENTRY: Final = 10
 _TOKEN_MIN: Final = 1 << 62
 """Tokens of administrative requests are greater, so that they differ from those of `Group`."""
+_WITNESS: Final = "this node is a witness and holds no data; nothing was done. Connect to another node"
+_VOCABULARY: Final = Vocabulary(
+    encode=lambda commands: BATCHES.encode(Batch(commands)),
+    decode=lambda data: BATCHES.decode(data).commands,
+    error=ReplyError,
+    needs_log=NEEDS_LOG,
+    tick=lambda: Command(0, [b"QUORATE.TICK"]),
+    keys=all_keys,
+)
 
 
 class Replica(Part):
@@ -62,6 +97,9 @@ class Replica(Part):
         self._copy_count = context.config.design.promises(context.config.node_ids).copy_count
         self._journal = open_journal(context, group_id)
         self.machine = self.make_machine()
+        self._tentative = TentativeEntries(self.machine, self.group, self._reload)
+        if self.machine.USES_CLEAN_READS:
+            self.group.are_clean = DirtyKeys(self.machine, self.state, _VOCABULARY).are_clean
         mark = self.mark
         self.group.configuration = mark.configuration if mark is not None else Configuration(context.config.founders)
         self.host = Host(
@@ -96,13 +134,7 @@ class Replica(Part):
             context.turn,
             context.links,
             self.state,
-            Vocabulary(
-                encode=lambda commands: BATCHES.encode(Batch(commands)),
-                decode=lambda data: BATCHES.decode(data).commands,
-                error=ReplyError,
-                needs_log=NEEDS_LOG,
-                tick=lambda: Command(0, [b"QUORATE.TICK"]),
-            ),
+            _VOCABULARY,
             group=self.group_id,
             config=GroupConfig(
                 request_timeout=config.request_timeout,
@@ -173,7 +205,7 @@ class Replica(Part):
 
     def _read_local(self, command: Command, caller: Caller) -> None:
         try:
-            reply = self.query(command)
+            reply = ReplyError("UNREACHABLE", _WITNESS) if self.is_witness else self.query(command)
         except StorageError as cause:
             self.context.fail(cause)
             reply = ReplyError("UNREACHABLE", "the node's state cannot be read")
@@ -207,9 +239,13 @@ class Replica(Part):
         self.host.call(PeerLost(peer))
 
     def _on_output(self, output: Output) -> None:
-        self.group.on_output(output)
+        self._tentative.on_output(output)
         if isinstance(output, Committed):
             self._log_bytes += sum(len(entry.payload) for entry in output.entries)
+        elif isinstance(output, Revoked):
+            log.warning("group %d: %d acknowledged batches of writes may be lost", self.group_id, output.entry_count)
+        elif isinstance(output, Reconfigured) and output.configuration.view is not None and self.group.is_leader:
+            log.info("group %d: nodes %s are in sync", self.group_id, list(output.configuration.view.replicas))
         elif isinstance(output, RoleChanged) and output.leader is not None:
             leadership = (output.leader, output.epoch)
             if leadership != self._seen_leadership:
@@ -228,7 +264,9 @@ class Replica(Part):
             is_short = voters != () and not machine.quorum.has(with_space)
         else:
             is_short = len(with_space) < self._copy_count
-        if context.wal.is_full:
+        if self.is_witness:
+            group.refuse_all(_WITNESS)
+        elif context.wal.is_full:
             group.write_refusal, group.is_exempt = ("DISKFULL", DISK_FULL), lambda _command: False
         elif is_short:
             text = MAJORITY_SHORT.format(context.config.storage.free_bytes_min)
@@ -241,7 +279,9 @@ class Replica(Part):
                 self.host.call(TransferLeadership(max(successors, key=self.match_index_of), 0))
 
     def look(self) -> None:
-        """Measure the leases of tenures."""
+        """Measure the leases of tenures, and undo revoked entries."""
+        if not self._lock.locked():
+            self._tentative.undo()
         self._leases.look()
 
     # -- checkpoints --------
@@ -258,7 +298,7 @@ class Replica(Part):
     async def checkpoint(self) -> LogIndex:
         """Make the applied state durable and release the log before it; return the index."""
         async with self._lock:
-            await self.group.applying.whole()
+            await self._tentative.settle()
             index = self.state.applied_index
             if index > self._checkpointed_index:
                 log_bytes = self._log_bytes
@@ -275,6 +315,13 @@ class Replica(Part):
                     self.host.call(Compact(index, is_whole))
                     self._release(is_whole=is_whole)
             return index
+
+    def _reload(self) -> None:
+        """Return to the last checkpoint."""
+        self.state.reload()
+        mark = self.mark or Mark(0, self.machine.snapshot.configuration)
+        self.group.applied_epoch, self.group.configuration = mark.term, mark.configuration
+        self.context.replaced()
 
     def rewrite_log(self) -> None:
         """Write the remaining entries again, so that an idle group needs no old log files."""
@@ -305,6 +352,7 @@ class Replica(Part):
 
     async def _replace(self, sink: Sink, marker: SnapshotMarker) -> None:
         async with self._lock:
+            self._tentative.undo()
             if marker.index <= self.state.applied_index:
                 raise Refused("the log has already passed this snapshot")
             # Pause applying while the stored state is replaced. Otherwise entries would be lost, or read a mix of both
@@ -319,6 +367,7 @@ class Replica(Part):
                 marks.hit("replica: the state was replaced by a snapshot")
             finally:
                 self.group.replaced()
+                self._tentative.undo()
             self.context.replaced()
 
     # -- members --------
@@ -333,7 +382,8 @@ class Replica(Part):
         voters, learners = self.configuration.voters, self.configuration.learners
         if node not in voters:
             await self._reconfigure(voters, tuple(sorted({*learners, node})))
-            await self._wait_for_learner(node)
+            if node not in self.machine.witnesses:
+                await self._wait_for_learner(node)
             await self._reconfigure(tuple(sorted({*voters, node})), _without(learners, node))
 
     async def remove_member(self, node: NodeId) -> None:
@@ -348,13 +398,13 @@ class Replica(Part):
     async def _reconfigure(self, voters: tuple[NodeId, ...], learners: tuple[NodeId, ...]) -> None:
         if not self.group.is_leader:
             raise NotLeader(f"group {self.group_id} is led by node {self.group.leader}; transfer it first")
-        wanted = Configuration(voters, learners)
-        if self.configuration != wanted:
+
+        def is_done() -> bool:
+            return self.configuration == Configuration(voters, learners, view=self.configuration.view)
+
+        if not is_done():
             await self._ask(lambda token: Reconfigure(voters, learners, token))
-            await self.context.until(
-                lambda: self.configuration == wanted,
-                "the membership change was proposed but has not been committed yet",
-            )
+            await self.context.until(is_done, "the membership change was proposed but has not been committed yet")
 
     async def _ask(self, call: Callable[[int], Call]) -> None:
         """Pass an administrative request to the machine, and wait until it is accepted."""
@@ -402,15 +452,21 @@ class Replica(Part):
     # -- status --------
 
     @property
+    def is_witness(self) -> bool:
+        """Whether this node votes but holds no data."""
+        return self.machine.node in self.machine.witnesses
+
+    @property
     def role(self) -> str:
         """The role of this node in the group."""
         is_learner = not (self.group.is_leader or self.configuration.is_voter(self.context.env.node))
-        return "learner" if is_learner else self.group.role
+        return "witness" if self.is_witness else "learner" if is_learner else self.group.role
 
     def counters(self) -> dict[str, int]:
         """Return metrics of the group on this node, by name."""
-        counters = self.group.counters
+        counters, view = self.group.counters, self.configuration.view
         return {
+            **({"replicas_in_sync": len(view.replicas)} if view is not None else {}),
             "writes": counters.write_count,
             "reads": self.group.reads.served_count,
             "batches": counters.batch_count,

@@ -14,7 +14,7 @@ from quorate.store.backend import (
     keyspace_reply,
 )
 from quorate.store.caller import Answer, Caller
-from quorate.store.command import BATCHES, COMMANDS, Batch, Command, CommandSpec, find, keys_of
+from quorate.store.command import BATCHES, COMMANDS, Batch, Command, CommandSpec, all_keys, find, keys_of
 from quorate.store.commands.arguments import ScanOptions
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
@@ -93,6 +93,7 @@ __all__ = [
     "SimpleString",
     "StreamRead",
     "Watch",
+    "all_keys",
     "all_tenures",
     "find",
     "format_double",

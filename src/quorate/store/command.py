@@ -177,3 +177,12 @@ def keys_of(spec: CommandSpec, args: Sequence[bytes]) -> list[bytes]:
     if spec.more_keys is not None:
         keys.extend(spec.more_keys(args))
     return keys
+
+
+def all_keys(command: Command) -> list[bytes]:
+    """Return the keys of a command, in any database; empty if it may access others too, as scripts and SORT do."""
+    spec = COMMANDS.get(command.args[0])
+    if spec is None or not spec.first_key or spec.name.startswith("sort"):
+        return []
+    is_service = spec.name.startswith("quorate.") and spec.name not in {"quorate.get", "quorate.put", "quorate.delete"}
+    return [] if is_service else keys_of(spec, command.args)

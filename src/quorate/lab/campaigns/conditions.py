@@ -90,15 +90,17 @@ def draw_conditions(
     # Drawn even if it is given: shrinking fixes it, and all later draws must stay the same.
     drawn_count = Design.parse(design).machine.NODE_COUNTS[dice.chance(0.3)]
     nodes = node_count or fixed.get("node_count", drawn_count)
+    promises = Design.parse(design).promises(range(1, nodes + 1))
     weights: dict[str, Any] = {name: dice.below(6) if dice.chance(0.7) else 0 for name in MISFORTUNES}
     drawn_exercises = tuple(name for name in NAMES if dice.chance(0.2))
-    exercises = fixed.get("exercises", drawn_exercises)
+    exercises = fixed.get("exercises", () if promises.may_lose_writes or promises.has_stale_reads else drawn_exercises)
     if "expiry" in exercises:
         weights["skew"] = 0  # keys expire by wall clocks, which must not jump while expiry is checked
     if not any(weights.values()):
         weights["partition"] = 1
     gap = Duration(dice.between(50, 800) * MILLISECOND)
-    damaged_max = int(dice.chance(0.1) and Design.parse(design).promises(range(1, nodes + 1)).crash_count > 0)
+    # With views, a damaged node may be the only one in sync.
+    damaged_max = int(dice.chance(0.1) and promises.crash_count > 0 and not promises.has_views)
     mix = Mix(
         **weights,
         rot=3 * damaged_max,

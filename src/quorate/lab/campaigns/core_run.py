@@ -10,6 +10,8 @@ from functools import partial
 from random import Random
 from typing import cast
 
+from msgspec.structs import replace
+
 from quorate.kernel import (
     MILLISECOND,
     SECOND,
@@ -34,6 +36,7 @@ from quorate.lab.campaigns.invariants import moments_of, step_line
 from quorate.lab.campaigns.options import Failed, Kind, Outcome, SimOptions
 from quorate.lab.campaigns.outcome import conclude, require_linearizable
 from quorate.lab.campaigns.server_run import KEY_COUNT, OPERATIONS_PER_KEY_MAX
+from quorate.lab.campaigns.views import Losses, await_full_views
 from quorate.lab.clusters import Change, OrderedCluster, Reply
 from quorate.lab.load import Call, Intent, Recorder, Workload
 from quorate.protocols.ordering import (
@@ -89,6 +92,8 @@ class CoreRun:
         self.replies: dict[int, list[Reply]] = {}
         numbers = range(1, conditions.node_count + 1)
         self.founders = Configuration(tuple(NodeId(node) for node in numbers))
+        self.promises = self.design.promises(numbers)
+        self._losses = Losses()
         self.cluster = OrderedCluster(
             world,
             self._make,
@@ -101,7 +106,8 @@ class CoreRun:
         self.hosts = self.cluster.core.hosts
         self.cluster.core.after_step.append(self._after_step)
         for node in self.cluster.nodes.values():
-            node.checkpoint_state.on_applied = self._applied
+            # Tentative entries differ between nodes. The loop level tells them from committed ones.
+            node.checkpoint_state.on_applied = None if self.promises.may_lose_writes else self._applied
             node.host.on_step = partial(self._on_step, node.host)
         self.nemesis = Nemesis(world, {int(node): host for node, host in self.hosts.items()}, atlas=conditions.atlas)
         self.aimer = Aimer(
@@ -175,6 +181,7 @@ class CoreRun:
             self._break("divergence", f"entry {index} was answered with {replies!r}, on another node with {known!r}")
 
     def _on_output(self, host: CoreHost[Replicator], output: Output) -> None:
+        self._losses.note(1, output)
         match output:
             case RoleChanged(role) if role == "leader":
                 self.aimer.happened("led", host.node)
@@ -291,7 +298,8 @@ class CoreRun:
             self._operate(world.choices.random("operator"), span)
         world.run_for(seconds(span / SECOND))
         self._second_phase()
-        require_linearizable(self.recorder.history())
+        if not (self._losses.uncommitted or self.promises.has_stale_reads):
+            require_linearizable(self.recorder.history())
 
     def _second_phase(self) -> None:
         world = self.world
@@ -301,6 +309,8 @@ class CoreRun:
         for host in self.hosts.values():
             host.resume()
         world.run_for(Duration(1))
+        if self.promises.has_views:
+            await_full_views(world, self.nemesis, lambda: self.cluster.machines, 1)
         kept = self._choose_kept()
         self.nemesis.mend(keep=[int(node) for node in kept])
         began_at = world.now
@@ -322,9 +332,9 @@ class CoreRun:
         """Return the nodes to keep: as few as the design claims to need, or all during a change of members."""
         dice = self.world.choices.stream("quorum")
         # Stopped nodes count too: their logs contain the configuration of their last run.
-        configurations = {host.machine.configuration for host in self.hosts.values()}
+        configurations = {replace(host.machine.configuration, view=None) for host in self.hosts.values()}
         if configurations == {self.founders}:
-            needed_count = len(self.nodes) - self.design.promises(self.nodes).crash_count
+            needed_count = len(self.nodes) - self.promises.crash_count
             return [NodeId(node) for node in choose_quorum(self.nodes, dice, needed_count)]
         # Members are being exchanged, or some node has not received the last change: keep all nodes.
         return self.nodes

@@ -13,6 +13,7 @@ from typing import Any
 from quorate.kernel import Event, GroupId, Instant, LogIndex, NodeId, Output, Record
 from quorate.lab.campaigns.derived import check_derived
 from quorate.lab.campaigns.options import Failed
+from quorate.lab.campaigns.views import Losses
 from quorate.protocols.ordering import (
     Committed,
     DeliveredOrder,
@@ -51,6 +52,7 @@ class Watcher:
         self.trace = trace
         # The first failed check. A program may catch the exception, but the run still fails.
         self.broken: Failed | None = None
+        self.losses = Losses()
         self._machines = machines
         self._checks: dict[GroupId, tuple[Callable[[Sequence[Any]], None], DeliveredOrder]] = {}
         self._effects: dict[tuple[GroupId, LogIndex], tuple[Effect, NodeId]] = {}
@@ -118,6 +120,8 @@ class Watcher:
                     replies = inner(index, time_ms, commands)
                     if len(replies) < len(commands):  # the rest follows; the place of the split may differ
                         return replies
+                    if self.machine.commit_index < index:  # tentative
+                        return replies
                     effect = (
                         zlib.crc32(repr(replies).encode()),
                         state.revision,
@@ -145,6 +149,7 @@ class Watcher:
 
             def _on_output(self, output: Output) -> None:
                 super()._on_output(output)
+                watcher.losses.note(self.group_id, output)
                 match output:
                     case RoleChanged(role):
                         watcher.check(self.group.group, self.machine)

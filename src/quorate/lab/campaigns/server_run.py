@@ -23,6 +23,7 @@ from quorate.lab.campaigns.exercises import Sessions, make_exercises
 from quorate.lab.campaigns.invariants import Watcher
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
 from quorate.lab.campaigns.outcome import conclude, require_linearizable
+from quorate.lab.campaigns.views import await_full_views
 from quorate.lab.load import Bucket, Intent, Recorder, Worker, Workload, final_reads
 from quorate.lab.systems import Client
 from quorate.protocols.ordering import Replicator
@@ -80,6 +81,8 @@ class LoopRun:
             keyspaces=self._keyspaces(),
         )
         hosts = {host.number: host for host in self.cluster.hosts}
+        self.promises = self.cluster.design.promises(sorted(hosts))
+        self._data_count = len(hosts) - self.promises.witness_count
         self.nemesis = Nemesis(world, hosts, atlas=conditions.atlas)
         self.cluster.is_damaged = self.nemesis.is_damaged
         replayed = options.faults is not None
@@ -104,6 +107,9 @@ class LoopRun:
     def _machines(self, group: GroupId) -> Sequence[Replicator]:
         return [server.node.replicas[group].machine for server in self.cluster.live().values()]
 
+    def _all_machines(self) -> Sequence[Replicator]:
+        return [replica.machine for server in self.cluster.live().values() for replica in server.node.replicas.values()]
+
     def _tell(self, node: NodeId, text: str) -> None:
         self.world.trace(f"node-{node}", text)
 
@@ -121,7 +127,8 @@ class LoopRun:
         self._end_faults()
         world.run(self._prove_progress(), timeout=seconds(PROGRESS_BOUND / SECOND + 60))
         self._raise_if_broken()
-        require_linearizable(self.recorder.history())
+        if not (self.watcher.losses.uncommitted or self.promises.has_stale_reads):
+            require_linearizable(self.recorder.history())
 
     def _revive(self) -> None:
         """Restart nodes that stopped after a failed sync, as a supervisor would. Nodes with damaged files stay down.
@@ -173,7 +180,7 @@ class LoopRun:
         bucket = Bucket(rate=conditions.operations_per_second)
         workers = self._clients()
         tasks = [worker.run(self.workload, bucket, span) for worker in workers]
-        addresses = [self.cluster.address_of(place) for place in range(len(self.cluster.hosts))]
+        addresses = [self.cluster.address_of(place) for place in range(self._data_count)]
         stop_at = self.lab.clock.now() + span - world.now
         tasks += [exercise.run(addresses, stop_at) for exercise in self.exercises]
         if conditions.has_chores:
@@ -200,12 +207,14 @@ class LoopRun:
         for host in self.cluster.hosts:
             host.disk.policy = type(host.disk.policy)(sync_max=host.disk.policy.sync_max)
         world.links.policy = type(world.links.policy)()
+        if self.promises.has_views:
+            await_full_views(world, self.nemesis, self._all_machines, self.conditions.group_count)
         self.nemesis.mend(keep=kept)
-        self.kept = kept
+        self.kept = [node for node in kept if node <= self._data_count]
 
     def _survivors(self, sound: list[int]) -> Sequence[int]:
         nodes = sorted(self.nemesis.targets)
-        needed_count = len(nodes) - self.cluster.design.promises(nodes).crash_count
+        needed_count = len(nodes) - self.promises.crash_count
         return choose_quorum(sound, self.world.choices.stream("quorum"), needed_count)
 
     async def _prove_progress(self) -> None:
@@ -245,7 +254,9 @@ class LoopRun:
         """Save the state of every kept node, and compare the saved values, expiry indexes, sessions and members."""
         servers = self.cluster.live()
         for group in next(iter(servers.values())).node.replicas:
-            replicas = {node: server.node.replicas[group] for node, server in servers.items()}
+            replicas = {
+                node: server.node.replicas[group] for node, server in servers.items() if node <= self._data_count
+            }
             for _ in range(100):
                 indexes = [await self._result(node, replica.checkpoint) for node, replica in replicas.items()]
                 if len(dict.fromkeys(indexes)) == 1:

@@ -27,7 +27,7 @@ from quorate.protocols.ordering import (
     SnapshotRefused,
     SnapshotSent,
 )
-from quorate.replication import Group, GroupConfig, Kind, Turn
+from quorate.replication import DirtyKeys, Group, GroupConfig, Kind, TentativeEntries, Turn
 from quorate.sim import CoreCluster, CoreHost, World
 
 M = TypeVar("M", bound=Replicator)
@@ -103,6 +103,9 @@ class OrderedNode(Generic[M]):
             config=cluster.config,
         )
         self._adopt(self.checkpoint_marker)
+        self._tentative = TentativeEntries(machine, self.group, self._reload)
+        if machine.USES_CLEAN_READS:
+            self.group.are_clean = DirtyKeys(machine, self.state, VOCABULARY).are_clean
         self.group.on_send_snapshot = self._send_checkpoint
         turn.add(self.group.end_turn)
         turn.add(self.group.callers.flush)
@@ -140,23 +143,28 @@ class OrderedNode(Generic[M]):
                     self.staged.pop(marker.index, None)
             case _:
                 pass
-        self.group.on_output(output)
+        self._tentative.on_output(output)
+        self._tentative.undo()
 
     def checkpoint(self) -> None:
         """Make the applied state durable, and compact the log."""
         index = self.state.applied_index
-        if index > self.checkpoint_marker.index:
+        if self.checkpoint_marker.index < index <= self.delivered_index:
             self.checkpoint_state = self.state.copy()
             self.checkpoint_marker = SnapshotMarker(index, self.group.applied_epoch, self.group.configuration)
             self.host.call(Compact(index))
+
+    def _reload(self) -> None:
+        state = self.checkpoint_state
+        self.state.applied_index, self.state.time_ms = state.applied_index, state.time_ms
+        self.state.values = dict(state.values)
+        self._adopt(self.checkpoint_marker)
 
     def _install(self, marker: SnapshotMarker) -> None:
         _, state = self.staged[marker.index]
         self.checkpoint_marker, self.checkpoint_state = marker, state.copy()
         self.group.pause()
-        self.state.applied_index, self.state.time_ms = state.applied_index, state.time_ms
-        self.state.values = dict(state.values)
-        self._adopt(marker)
+        self._reload()
         self.group.replaced()
         self.delivered_index = marker.index
         self.staged = {at: pair for at, pair in self.staged.items() if at > marker.index}
@@ -247,6 +255,8 @@ class OrderedCluster(Generic[M]):
         one = self.nodes[node]
         if not one.host.is_running:
             done(None, Unreachable("the node is down"))
+        elif node in one.host.machine.witnesses:
+            done(None, Unreachable("the node is a witness"))
         elif change.f == "read":
             one.group.read(change, _Client(done))
         else:

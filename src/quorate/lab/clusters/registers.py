@@ -33,6 +33,7 @@ VOCABULARY: Final = Vocabulary(
     error=from_code,
     needs_log=object(),
     tick=lambda: Change("increment", "tick"),
+    keys=lambda change: (change.key,),
 )
 
 

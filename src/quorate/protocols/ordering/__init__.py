@@ -11,6 +11,7 @@ A host calls `Propose`, `Read`, `Compact` and the others, and receives outputs. 
 6. `Refused` means that the call had and will have no effect.
 
 `Reconfigure` and `TransferLeadership` are optional: a protocol may refuse them. `order.py` checks rules 1 to 3.
+A design whose `Promises` say so gives up rule 4 (`may_lose_writes`) or rule 5 (`has_stale_reads`).
 
 Source      Junqueira, Reed & Serafini 2011, section III (rule 3, primary order); Schneider 1990 (rules 1 and 2).
 """
@@ -39,6 +40,7 @@ from quorate.protocols.ordering.entries import (
     Epoch,
     Index,
     SnapshotMarker,
+    View,
 )
 from quorate.protocols.ordering.order import DeliveredOrder, InvariantBroken, in_primary_order
 from quorate.protocols.ordering.outputs import (
@@ -50,21 +52,22 @@ from quorate.protocols.ordering.outputs import (
     ReadReady,
     Reconfigured,
     Refused,
+    Revoked,
     RoleChanged,
     SendSnapshot,
     SnapshotRefused,
+    Tentative,
     Transferred,
 )
 from quorate.protocols.ordering.replicator import Replicator
 from quorate.protocols.ordering.settings import Options, Promises, Settings
 
 __all__ = [
-    "COMMAND", "CONFIGURATION", "CONFIGURATIONS", "DESIGNS", "EMPTY", "AuthoredEntry",
-    "BasicReplicator", "Campaign", "Committed",
-    "Compact", "Configuration", "DeliveredOrder", "Design", "EntriesLost", "Entry", "Epoch", "Index",
-    "InstallSnapshot", "InvariantBroken", "Options", "PeerLost", "Promises", "Propose", "Proposed", "Read",
-    "ReadFailed", "ReadReady", "Reconfigure", "Reconfigured", "Refused", "Replicator", "RoleChanged", "SendSnapshot",
-    "Settings", "SnapshotMarker", "SnapshotReceived", "SnapshotRefused", "SnapshotSent", "TransferLeadership",
-    "Transferred", "first_entries",
-    "in_primary_order",
+    "COMMAND", "CONFIGURATION", "CONFIGURATIONS", "DESIGNS", "EMPTY", "AuthoredEntry", "BasicReplicator", "Campaign",
+    "Committed",
+    "Compact", "Configuration", "DeliveredOrder", "Design", "EntriesLost", "Entry", "Epoch", "Index", "InstallSnapshot",
+    "InvariantBroken", "Options", "PeerLost", "Promises", "Propose", "Proposed", "Read", "ReadFailed", "ReadReady",
+    "Reconfigure", "Reconfigured", "Refused", "Replicator", "Revoked", "RoleChanged", "SendSnapshot", "Settings",
+    "SnapshotMarker", "SnapshotReceived", "SnapshotRefused", "SnapshotSent", "Tentative", "TransferLeadership",
+    "Transferred", "View", "first_entries", "in_primary_order",
 ]  # fmt: skip

@@ -18,6 +18,8 @@ class Read(Call, frozen=True, gc=False, tag=True):
     """Request an index that makes a read of the state machine linearizable. Answered by `ReadReady` or `ReadFailed`."""
 
     token: int
+    # Whether the host knows that no entry in this node's log, beyond the applied ones, can change the replies.
+    is_clean: bool = False
 
 
 class Reconfigure(Call, frozen=True, gc=False, tag=True):

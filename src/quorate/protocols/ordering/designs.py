@@ -15,6 +15,9 @@ from quorate.protocols.ordering.settings import Options, Promises, Settings
 DESIGNS: Final = {
     "raft": "quorate.protocols.raft:Raft",
     "multipaxos": "quorate.protocols.multipaxos:MultiPaxos",
+    "primary-backup": "quorate.protocols.views:PrimaryBackup",
+    "chain": "quorate.protocols.views:Chain",
+    "craq": "quorate.protocols.views:CRAQ",
 }
 """Name → its `Replicator`, which is imported when it is first used."""
 

@@ -37,6 +37,23 @@ class AuthoredEntry(Entry, frozen=True):
     author: NodeId
 
 
+class View(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The replicas that must all have an entry before it is committed (`protocols.views`)."""
+
+    # The entry that begins the view.
+    epoch: Epoch
+    index: Index
+    # The primary or head first; in a chain, the tail last.
+    replicas: Annotated[tuple[NodeId, ...], msgspec.Meta(min_length=1)]
+    # Nodes without data, also removed ones.
+    witnesses: tuple[NodeId, ...]
+
+    @property
+    def position(self) -> tuple[int, int]:
+        """Epoch and index; greater for a newer view."""
+        return self.epoch, self.index
+
+
 class Configuration(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A set of members; joint if `outgoing` is not empty. All tuples are sorted, without duplicates."""
 
@@ -47,6 +64,8 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, gc=False):
     learners: tuple[NodeId, ...] = ()
     # The previous voters during a change: every decision then needs a majority of both sets.
     outgoing: tuple[NodeId, ...] = ()
+    # None in protocols that commit by quorums.
+    view: View | None = None
 
     @property
     def is_joint(self) -> bool:

@@ -29,6 +29,19 @@ class Committed(Output, frozen=True, gc=False, tag=True):
     entries: tuple[Entry, ...]
 
 
+class Tentative(Output, frozen=True, gc=False, tag=True):
+    """Entries to apply and acknowledge early. `Committed` delivers them again; until then, no checkpoint has them."""
+
+    entries: tuple[Entry, ...]
+
+
+class Revoked(Output, frozen=True, gc=False, tag=True):
+    """The tentative entries, which follow `index`, may never be committed: the host must undo them."""
+
+    index: LogIndex
+    entry_count: int
+
+
 class ReadReady(Output, frozen=True, gc=False, tag=True):
     """A read is linearizable on any state that has applied the entry at `index`."""
 

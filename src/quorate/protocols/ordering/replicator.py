@@ -21,6 +21,10 @@ class Replicator(Machine):
     NODE_COUNTS: ClassVar[tuple[int, int]] = (3, 5)
     # Records that promise something about epochs, not entries. Simulations aim other faults at them.
     VOTES: ClassVar[tuple[type[Record], ...]] = ()
+    # Whether the host must compute `Read.is_clean`.
+    USES_CLEAN_READS: ClassVar[bool] = False
+    # Whether it accepts `Reconfigure`.
+    CHANGES_MEMBERS: ClassVar[bool] = False
 
     node: NodeId
     commit_index: LogIndex
@@ -71,6 +75,11 @@ class Replicator(Machine):
     @abstractmethod
     def recovery_records(self) -> tuple[Record, ...]:
         """Return records that, replayed alone, reproduce what this node has persisted or asked to persist."""
+
+    @property
+    def witnesses(self) -> tuple[NodeId, ...]:
+        """The nodes that vote but hold no data."""
+        return ()
 
     def held_entries(self) -> Sequence[Entry]:
         """Return entries after the checkpoint, committed or not, to find replaced directories right after a restart."""

@@ -54,3 +54,10 @@ class Promises(msgspec.Struct, frozen=True, kw_only=True):
     sync_count: int = 1
     # Whether requests at other nodes take one more round trip, to the leader.
     is_forwarding: bool = True
+    # Whether writes wait for all replicas of a view. `crash_count` then holds while all replicas are in sync.
+    has_views: bool = False
+    # This many of the nodes, the last ones, hold no data and serve no clients.
+    witness_count: int = 0
+    # Whether a failover may lose acknowledged writes, and whether reads may miss them without any fault.
+    may_lose_writes: bool = False
+    has_stale_reads: bool = False

@@ -3,6 +3,7 @@
 from quorate.protocols.raft.config import RaftConfig
 from quorate.protocols.raft.core import Raft
 from quorate.protocols.raft.invariants import ClusterHistory, check_cluster
+from quorate.protocols.raft.leader import Shared
 from quorate.protocols.raft.log import RaftLog
 from quorate.protocols.raft.messages import (
     MESSAGES,
@@ -44,6 +45,7 @@ __all__ = [
     "Replicate",
     "RequestVote",
     "Role",
+    "Shared",
     "Snapshotting",
     "TimeoutNow",
     "VoteResult",

@@ -87,6 +87,7 @@ class Raft(Elections, Membership, Reads, Following):
 
     MESSAGES = MESSAGES
     RECORDS = RECORDS
+    CHANGES_MEMBERS = True
 
     # Handlers by name, so that subclasses can override them.
     _MESSAGE_HANDLERS: ClassVar[dict[type[Message], str]] = {

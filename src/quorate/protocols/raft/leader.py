@@ -225,15 +225,21 @@ class Leading(RaftState):
         §5.4.2, Figure 8: a later leader can overwrite an entry of an older term even if a majority has it. So replicas
         are counted only for entries of the leader's own term, which also commit all earlier entries.
         """
-        match_index = {peer: progress.match_index for peer, progress in role.progress.items()}
-        # The leader counts only its durable entries, and only if it is a voter (checked by the quorum).
-        match_index[self.node] = self.durable_index
-        reached = LogIndex(self.quorum.commit_index(match_index))
+        reached = self._replicated_index(role)
         if reached <= self.commit_index or not self._may_commit(role, reached):
             return False
         role.uncommitted_bytes -= entries_bytes(self.log.slice(self.commit_index + 1, reached))
         self._advance_commit(reached)
         return True
+
+    def _replicated_index(self, role: Leader) -> LogIndex:
+        return LogIndex(self.quorum.commit_index(self._matches(role)))
+
+    def _matches(self, role: Leader) -> dict[NodeId, LogIndex]:
+        match_index = {peer: progress.match_index for peer, progress in role.progress.items()}
+        # The leader counts only its durable entries, and only if it is a voter (checked by the quorum).
+        match_index[self.node] = self.durable_index
+        return match_index
 
     def _may_commit(self, role: Leader, index: LogIndex) -> bool:
         """Return whether replicas of this entry may be counted: only from the first entry of this term on."""

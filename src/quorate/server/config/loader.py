@@ -123,12 +123,23 @@ def check(config: Config, *, name: str = "configuration") -> None:
 
 def _check_design(config: Config, name: str) -> None:
     try:
-        config.design.promises(config.node_ids)
+        promises = config.design.promises(config.node_ids)
     except ConfigError as cause:
         raise ConfigError(f"{name}: replication: {cause}") from cause
-    for key in ("join", "lease_reads"):
-        if getattr(config, key) and config.design.name != "raft":
-            raise ConfigError(f"{name}: {key}: only raft supports it, but replication.by is {config.design.name!r}")
+    design = config.design
+    if config.lease_reads and design.name != "raft":
+        raise ConfigError(f"{name}: lease_reads: only raft supports it, but replication.by is {design.name!r}")
+    if config.join and not design.machine.CHANGES_MEMBERS:
+        raise ConfigError(f"{name}: join: {design.name} cannot change its members; list all nodes from the start")
+    is_weak = promises.may_lose_writes or promises.has_stale_reads
+    for key, keyspace in config.keyspaces.items():
+        if keyspace.kind != "raft" and (promises.witness_count or is_weak):
+            raise ConfigError(
+                f"{name}: keyspaces.{key}: every node needs the current placement of its keys, which {design} "
+                "does not provide. Use raft, or a synchronous design with witnesses = 0"
+            )
+        if is_weak and keyspace.consistency == "linearizable":
+            raise ConfigError(f"{name}: keyspaces.{key}.consistency: {design} is not linearizable; remove one of them")
 
 
 def check_keyspaces(config: Config, *, name: str = "configuration") -> None:

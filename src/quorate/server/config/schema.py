@@ -105,7 +105,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Number of Raft groups over which the keys are spread, by hash slot; fixed when the cluster is created.
     group_count: int = 1
     # The protocol of these groups and its options, such as { by = "multipaxos", write = 2 }; fixed when the cluster is
-    # created. Default: Raft, the only one that can change members.
+    # created. Default: Raft. Only raft, primary-backup, chain and craq can change members.
     replication: dict[str, int | str] = {}
     # Password that clients must send with AUTH; "" for none.
     password: str = ""
@@ -160,7 +160,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def design_label(self) -> str:
         """What all nodes and their directories must agree on: the design, and its members if they are fixed."""
-        return "raft" if self.design.name == "raft" else f"{self.design} on nodes {list(self.node_ids)}"
+        design = self.design
+        return str(design) if design.machine.CHANGES_MEMBERS else f"{design} on nodes {list(self.node_ids)}"
 
     @property
     def sites(self) -> dict[NodeId, Site]:
