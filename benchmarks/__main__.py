@@ -85,6 +85,21 @@ def workflows(rounds: int = 5, seconds: float = 2.0) -> None:
 
 
 @app.command()
+def protocols(
+    designs: Annotated[list[str] | None, typer.Argument(help="Such as primary-backup:mode=async; none: all.")] = None,
+    clients: int = 256,
+    rounds: int = 3,
+    seconds: float = 1.0,
+) -> None:
+    """Benchmark durable writes of ordered protocols against Raft, and reads of CRAQ against a plain chain."""
+    from benchmarks.protocols import compare_protocols
+    from quorate.protocols.ordering import DESIGNS
+    from quorate.runtime import run
+
+    typer.echo("\n".join(run(compare_protocols(designs or list(DESIGNS), clients, rounds, seconds)) or []))
+
+
+@app.command()
 def dns(rounds: int = 5, seconds: float = 1.0) -> None:
     """Benchmark the DNS port of one node with dnsperf, compared with one thread of Unbound."""
     from benchmarks.dns import compare_dns

@@ -201,6 +201,23 @@ def designs(
 
 
 @app.command()
+def reads(seed: Seed = 1, plot: Plot = None) -> None:
+    """Compare the read throughput of chain replication and CRAQ, by chain length and by writes to the key."""
+    from rich.table import Table
+
+    from quorate.lab.compare import COSTS, compare_reads, reads_svg
+
+    check_paths(plot)
+    rows = compare_reads(seed=seed)
+    table = Table("nodes", "writes/s", "chain reads/s", "CRAQ reads/s", "dirty/s", "CRAQ / chain", caption=COSTS)
+    for row in rows:
+        table.add_row(*map(str, row), f"{row.craq_rate / row.chain_rate:.2f}")
+    Console().print(table)
+    if plot is not None:
+        plot.write_text(reads_svg(rows), encoding="utf-8")
+
+
+@app.command()
 def pbs(
     fits: Annotated[
         str, typer.Option(help="Published latency distributions, with commas.")

@@ -217,6 +217,7 @@ class Members:
             counters=first.counters(),
             write_refusal=refusal,
             design=str(self._config.design),
+            in_sync=first.configuration.view.replicas if first.configuration.view is not None else (),
         )
 
     # -- changes --------
@@ -279,7 +280,7 @@ class Members:
         if node == self._env.node:
             # A removed leader can no longer write its removal to the log, so another leader must do the whole removal.
             others = [voter for voter in first.configuration.voters if voter != node]
-            await self.transfer(max(others, key=lambda one: (self._part_of(one) == "voter", first.match_index_of(one))))
+            await self.transfer(max(others, key=first.match_index_of))
             raise NotLeader(f"this node gave up leadership to be removed; ask the leader at {self._leader_address()}")
         for part in parts:
             part.check_removal(node)

@@ -31,7 +31,7 @@ class MemberInfo(NamedTuple):
     """A member of the cluster, as `MEMBERS` reports it."""
 
     node: NodeId
-    # "voter" or "learner".
+    # "voter" or "learner"; with views also "witness", or "behind" for a voter that is not in sync.
     part: str
     # Addresses for other nodes and for Redis clients, `host:port`; "?" if unknown.
     peer: str
@@ -73,7 +73,7 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     """The status of a node, as shown by INFO and `quorate status`."""
 
     node: NodeId
-    # "leader", "follower", "candidate" or "learner".
+    # "leader", "follower", "candidate", "learner" or "witness".
     role: str
     # The leader and the address of its Redis port, if known.
     leader: NodeId | None
@@ -90,6 +90,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     write_refusal: str | None = None
     # The protocol of the groups that all nodes share, with its options.
     design: str = "raft"
+    # The replicas of the newest view, the primary first; empty in designs without views.
+    in_sync: tuple[NodeId, ...] = ()
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

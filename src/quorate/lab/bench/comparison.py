@@ -66,6 +66,7 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
     load: LoadResult
     # CPU usage of all server processes, in cores.
     server_cpu: float
+    node_cpu: dict[NodeId, float] = {}
 
 
 @dataclass(kw_only=True)
@@ -158,10 +159,17 @@ async def start_cluster(
 
 
 async def measure(
-    system: StartedSystem, name: str, kind: str, client_count: int, number: int, options: BenchOptions
+    system: StartedSystem,
+    name: str,
+    kind: str,
+    client_count: int,
+    number: int,
+    options: BenchOptions,
+    *,
+    node: NodeId | None = None,
 ) -> Measurement:
-    """Run the load generator once against the leader of a cluster."""
-    leader = (await system.leader()).node
+    """Run the load generator once against a node of a cluster, by default its leader."""
+    leader = node or (await system.leader()).node
     if leader is None:
         raise errors.Unreachable(f"{name} has no leader")
     door = system.door(leader)
@@ -186,9 +194,10 @@ async def measure(
         generator.stdin.write(msgspec.json.encode(wanted))
         generator.stdin.close()
         await generator.stdout.readline()
-        cpu_s, begin = system.cpu_s(), loop.time()
+        cpu_s, by_node, begin = system.cpu_s(), system.cpu_s_by_node(), loop.time()
         answer = await generator.stdout.read()
         server_cpu = (system.cpu_s() - cpu_s) / (loop.time() - begin)
+        node_cpu = {one: (used - by_node[one]) / options.measure_s for one, used in system.cpu_s_by_node().items()}
         await generator.wait()
     finally:
         if generator.returncode is None:
@@ -196,7 +205,13 @@ async def measure(
             await generator.wait()
     load = msgspec.json.decode(answer, type=LoadResult)
     return Measurement(
-        system=name, kind=kind, client_count=client_count, round=number, load=load, server_cpu=server_cpu
+        system=name,
+        kind=kind,
+        client_count=client_count,
+        round=number,
+        load=load,
+        server_cpu=server_cpu,
+        node_cpu=node_cpu,
     )
 
 

@@ -15,17 +15,21 @@ from quorate.lab.compare.placements import (
     placements,
 )
 from quorate.lab.compare.plan import RunPlan
+from quorate.lab.compare.read_scaling import COSTS, compare_reads, reads_svg
 from quorate.lab.compare.real import run_really
-from quorate.lab.compare.simulated import run_plan
+from quorate.lab.compare.simulated import deploy, run_plan
 from quorate.lab.compare.spec import parse_design
 
 __all__ = [
+    "COSTS",
     "CompareOptions",
     "PBSOptions",
     "RunPlan",
     "compare_commit",
     "compare_designs",
     "compare_placements",
+    "compare_reads",
+    "deploy",
     "lookup_ns",
     "parse_design",
     "pbs_svg",
@@ -35,6 +39,7 @@ __all__ = [
     "predict_rows",
     "print_comparison",
     "print_rows",
+    "reads_svg",
     "render_page",
     "run_on",
     "run_plan",

@@ -40,7 +40,7 @@ class Clients:
         self._missing: dict[str, int] = {}
         self._last: dict[str, int | None] = {}
         self.registers = [f"r{number}" for number in range(plan.load.key_count)]
-        self._nodes = list(range(1, plan.node_count + 1))
+        self._nodes = list(plan.data_nodes)
         self._free: dict[int, list[int]] = {node: [] for node in self._nodes}
         self._made: dict[int, int] = dict.fromkeys(self._nodes, 0)
         self._last_value = 0
@@ -52,7 +52,7 @@ class Clients:
     def begin(self) -> None:
         """Schedule all operations."""
         began_at = self.target.now()
-        gap_ns = SECOND * self.plan.node_count / self.plan.load.rate
+        gap_ns = SECOND * len(self._nodes) / self.plan.load.rate
         for node in self._nodes:
             rng = self.target.random("arrivals", node)
             # Separate streams, so that changing the arrival times does not change the operations.

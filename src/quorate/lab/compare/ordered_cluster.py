@@ -38,6 +38,7 @@ class OrderedDeployment(Deployment):
             on_frame=lambda kind, byte_count: self.meter.sent(kind.name.capitalize(), byte_count),
         )
         self.cluster = self._ordered.core
+        self._replicas = list(self._ordered.nodes.values())[: node_count - design.promises(node_count).witness_count]
 
     def _make(self, node: NodeId, records: list[Record], rng: Random) -> Replicator:
         election = Duration(self.design.election_ms * MILLISECOND)
@@ -64,7 +65,7 @@ class OrderedDeployment(Deployment):
             leader = self._ordered.leader
             if leader is not None and leader != first:
                 self.cluster.hosts[leader].call(TransferLeadership(first, _TRANSFER_TOKEN))
-            applied = {node.state.applied_index for node in self._ordered.nodes.values()}
+            applied = {node.state.applied_index for node in self._replicas}
             return leader == first and len(applied) == 1 and min(applied) > 0
 
         done = self.cluster.run_until(is_ready, timeout=READY_BOUND, period=Duration(50 * MILLISECOND))
@@ -76,8 +77,7 @@ class OrderedDeployment(Deployment):
 
     def has_converged(self) -> bool:
         """Return whether every node runs and has applied the marked index."""
-        nodes = self._ordered.nodes.values()
-        return all(node.host.is_running and node.state.applied_index >= self._target for node in nodes)
+        return all(node.host.is_running and node.state.applied_index >= self._target for node in self._replicas)
 
     def copies(self) -> dict[int, int]:
         """Return how many keys each node has."""

@@ -18,7 +18,8 @@ AVAILABLE_SHARE: Final = 0.99
 RULES: Final = (
     f"PA: each side served {AVAILABLE_SHARE:.0%} of reads and writes in the last third of every zone partition.",
     "PC: a side was refused service, and no run with a fault (one-way links included) refutes linearizability.",
-    "P-: a side was refused service, and a run with a fault refutes linearizability: neither A nor C was kept.",
+    "PC with EL: a side was refused service, and no partition refutes sequential consistency or a weaker model.",
+    "P-: a side was refused service, and no rule for PC applies: neither A nor C was kept.",
     "EC: no run without a partition (none, slow-link) refutes linearizability.",
     "EL: a run without a partition refutes linearizability: reads did not wait for the newest value.",
     "A letter in brackets: these runs kept both properties; longer runs may show which one the design gives up.",
@@ -67,6 +68,10 @@ def _under_partition(runs: Sequence[RunResult]) -> tuple[str, list[str]]:
     harmed = [run for run in runs if run.plan.scenario not in {"none", "slow-link"}]
     refuted = _refuted(harmed)
     is_available = share >= AVAILABLE_SHARE
+    # Abadi on PNUTS: PC means that a partition does not reduce consistency below the level of normal operation.
+    is_ordered = all(run.judgement.weakest in {"", "linearizable"} for run in harmed if run.plan.fault.cuts)
+    if refuted is not None and not is_available and is_ordered and _otherwise(runs)[0] == "EL":
+        return "PC", [least, "reads are stale as without a partition, but no partition refutes sequential consistency"]
     if refuted is not None:
         seen = f"linearizability is refuted under {refuted.plan.scenario} (weakest: {refuted.judgement.weakest})"
         return ("PA" if is_available else "P-"), [least, seen]

@@ -5,7 +5,8 @@ import msgspec
 from quorate.kernel import MICROSECOND, Duration, milliseconds, seconds
 from quorate.kernel.errors import UsageError
 from quorate.lab.compare.scenarios import Scenario, scenario_named
-from quorate.lab.compare.spec import Design
+from quorate.lab.compare.spec import Design, OrderedDesign
+from quorate.protocols.ordering import Promises
 
 RATE_MAX = 2_000.0
 SPAN_MAX = seconds(600)
@@ -67,6 +68,16 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     timeline: Timeline = Timeline()
     load: Load = Load()
     network: Network = Network()
+
+    @property
+    def data_nodes(self) -> range:
+        """The nodes that hold data and have clients: all but witnesses."""
+        return range(1, self.node_count + 1 - (self.promises.witness_count if self.promises else 0))
+
+    @property
+    def promises(self) -> Promises | None:
+        """What an ordered design claims; None for other designs."""
+        return self.design.promises(self.node_count) if isinstance(self.design, OrderedDesign) else None
 
     @property
     def fault(self) -> Scenario:

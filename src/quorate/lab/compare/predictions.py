@@ -17,6 +17,7 @@ from quorate.lab.compare.plan import RunPlan
 from quorate.lab.compare.results import Moment, RunResult, Service
 from quorate.lab.compare.spec import LeaderlessDesign, MultiLeaderDesign, OrderedDesign
 from quorate.lab.compare.topology import detection_ms, preferences_of, speculative_delay_ms
+from quorate.lab.compare.views import view_model, view_outage
 from quorate.lab.load import percentile
 
 TRIAL_COUNT = 20_000
@@ -57,7 +58,7 @@ def predictions(plan: RunPlan, runs: Sequence[RunResult]) -> list[Predicted]:
     found = [_overlap(plan, calm)] if calm else []
     if calm and not is_real:
         model = model_of(plan, calm[0].observed.delays_ns)
-        found += [*_latency(model, calm), *_staleness(model, calm)]
+        found += [*_latency(model, calm), *([] if _has_local_reads(plan) else _staleness(model, calm))]
     found += [
         row
         for name in dict.fromkeys([run.plan.scenario for run in runs])
@@ -67,6 +68,10 @@ def predictions(plan: RunPlan, runs: Sequence[RunResult]) -> list[Predicted]:
     if calm and not is_real:
         found.append(_balance(plan, calm))
     return found
+
+
+def _has_local_reads(plan: RunPlan) -> bool:
+    return plan.promises is not None and plan.promises.has_stale_reads
 
 
 # -- latency and staleness --------------------------------------------------------------------------------------------
@@ -85,7 +90,8 @@ def model_of(plan: RunPlan, delays_ns: Sequence[int]) -> Prediction:
         return (network.sync_min + rng.random() * (network.sync_max - network.sync_min)) / MILLISECOND
 
     if isinstance(plan.design, OrderedDesign):
-        return _ordered_model(plan.design, plan.node_count, rng, link, sync)
+        model = view_model if plan.design.promises(plan.node_count).has_views else _ordered_model
+        return model(plan.design, plan.node_count, rng, link, sync)
     return _leaderless_model(plan, plan.design, rng, link, sync)
 
 
@@ -235,7 +241,9 @@ def _overlap(plan: RunPlan, calm: Sequence[RunResult]) -> Predicted:
     reads = sum([run.staleness.read_count for run in calm])
     design = plan.design
     is_overlapping = isinstance(design, OrderedDesign) or design.is_overlapping
-    why = "majorities meet"
+    why = "writes reach all replicas in sync" if plan.promises and plan.promises.has_views else "majorities meet"
+    if _has_local_reads(plan):
+        is_overlapping, why = False, "reads are local"
     if isinstance(design, LeaderlessDesign):
         sign = ">" if is_overlapping else "<="
         why = f"r + w = {design.read_quorum + design.write_quorum} {sign} n = {design.copy_count(plan.node_count)}"
@@ -307,8 +315,15 @@ def served_share(plan: RunPlan, nodes: Sequence[int], *, is_write: bool, with_st
     cut = {frozenset(pair) for pair in scenario.cuts}
     everyone = range(1, plan.node_count + 1)
     living = [node for node in everyone if node not in down]
+    data_nodes = plan.data_nodes
+    serving = [node for node in living if node in data_nodes]
+    nodes = [node for node in nodes if node in data_nodes]
+    if not nodes or not serving:
+        return 0.0
     # Clients of a dead node use the next live node.
-    asked = [next(n for n in [*everyone[node - 1 :], *everyone[: node - 1]] if n in living) for node in nodes]
+    asked = [next(n for n in [*everyone[node - 1 :], *everyone[: node - 1]] if n in serving) for node in nodes]
+    if _has_local_reads(plan) and not is_write:
+        return 1.0
 
     def reach(node: int) -> list[int]:
         # Both directions must work: a request needs a response.
@@ -318,7 +333,10 @@ def served_share(plan: RunPlan, nodes: Sequence[int], *, is_write: bool, with_st
         # Node 1 leads, and needs only the copies of a write; a side without it needs an election.
         promises = plan.design.promises(plan.node_count)
         elect_count = plan.node_count - promises.crash_count
-        needed = {True: min(promises.copy_count, elect_count), False: elect_count}
+        needed = {
+            True: elect_count if promises.has_views else min(promises.copy_count, elect_count),
+            False: elect_count,
+        }
         return sum([len(reach(node)) >= needed[1 in reach(node)] for node in asked]) / len(asked)
     design = plan.design
     need = design.write_quorum if is_write else design.read_quorum
@@ -353,7 +371,8 @@ def _failover(runs: Sequence[RunResult]) -> list[Predicted]:
             if served_share(plan, side.nodes, is_write=True, with_stand_ins=not run.is_real) < 1.0:
                 continue
             budget_ms, why = _budget(plan, side.nodes)
-            bound = budget_ms + _longest_pause_ms(plan, len(side.nodes)) + (REAL_PAUSE_MS if run.is_real else 0.0)
+            client_count = sum(node in plan.data_nodes for node in side.nodes)
+            bound = budget_ms + _longest_pause_ms(plan, client_count) + (REAL_PAUSE_MS if run.is_real else 0.0)
             found.append(
                 Predicted(
                     name=f"without writes, {plan.scenario}, {side.name}",
@@ -372,6 +391,9 @@ def _budget(plan: RunPlan, nodes: Sequence[int]) -> tuple[float, str]:
     is_leader_gone = 1 in (*scenario.killed, *scenario.unpowered) or (
         1 not in nodes and any(1 in pair for pair in scenario.cuts)
     )
+    if isinstance(plan.design, OrderedDesign) and plan.design.promises(plan.node_count).has_views:
+        timeout_count, why = view_outage(plan.design, is_leader_gone=is_leader_gone)
+        return timeout_count * plan.design.election_ms + SETTLE_MS, why
     if isinstance(plan.design, OrderedDesign) and is_leader_gone:
         return 2.0 * plan.design.election_ms + SETTLE_MS, f"2T until an election, {SETTLE_MS:.0f} ms for votes"
     if isinstance(plan.design, LeaderlessDesign) and plan.design.sloppy:
@@ -382,7 +404,7 @@ def _budget(plan: RunPlan, nodes: Sequence[int]) -> tuple[float, str]:
 def _longest_pause_ms(plan: RunPlan, node_count: int) -> float:
     """Return the gap between writes through some nodes that 1 % of runs exceed (Poisson arrivals)."""
     load = plan.load
-    rate = load.rate * (load.write_share + load.insert_share) * node_count / plan.node_count
+    rate = load.rate * (load.write_share + load.insert_share) * node_count / len(plan.data_nodes)
     count = max(1.0, rate * (plan.timeline.harm + plan.timeline.healed) / SECOND)
     return 1000.0 * math.log(100.0 * count) / max(rate, 0.001)
 
@@ -396,7 +418,7 @@ def _balance(plan: RunPlan, calm: Sequence[RunResult]) -> Predicted:
     total = max(1, sum(copies))
     measured = max(copies) * plan.node_count / total
     if isinstance(plan.design, OrderedDesign):
-        shares = [1 / plan.node_count] * plan.node_count
+        shares = [1 / len(plan.data_nodes)]
         chance = 0.01
     else:
         counts = dict.fromkeys(range(1, plan.node_count + 1), 0)

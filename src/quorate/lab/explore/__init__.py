@@ -12,6 +12,7 @@ from quorate.lab.explore import (
     published,
     raft,
     ranges,
+    views,
 )
 from quorate.lab.explore.catalogue import filled, make_explorable
 from quorate.lab.explore.exploration import list_systems, run_exploration
@@ -19,7 +20,7 @@ from quorate.lab.explore.options import ExploreOptions
 from quorate.lab.explore.pool import Workers
 from quorate.lab.explore.transcripts import draw_commands, replay_transcript
 
-SYSTEMS = (raft, paxos, elections, detectors, members, leaderless, ranges, commit, published, commitment)
+SYSTEMS = (raft, paxos, views, elections, detectors, members, leaderless, ranges, commit, published, commitment)
 """The modules that define the systems."""
 
 __all__ = [

@@ -13,7 +13,14 @@ from quorate.protocols.ordering import COMMAND, Committed, Configuration, Design
 
 
 def ordered(
-    text: str, words: str, *, states: int, timers: tuple[str, ...], ignore: tuple[str, ...] = (), **defaults: Any
+    text: str,
+    words: str,
+    *,
+    states: int,
+    timers: tuple[str, ...],
+    ignore: tuple[str, ...] = (),
+    without: tuple[str, ...] = (),
+    **defaults: Any,
 ) -> None:
     """Register a design with the explorer. Node 1 proposes the commands.
 
@@ -23,6 +30,7 @@ def ordered(
         states: number of states of its documented scope.
         timers: the timers that may fire.
         ignore: attributes of the machines on which no decision depends.
+        without: switches of the machine's `create` to turn off, because they depend on clocks.
         defaults: the documented scope, as fields of `ExploreOptions`.
     """
     design = Design.parse(text)
@@ -35,7 +43,7 @@ def ordered(
         def make(node: NodeId, records: tuple[Record, ...]) -> Replicator:
             given = {**kind.OPTIONS, **design.options}
             settings = Settings(node=node, configuration=Configuration(nodes), options=given)
-            return kind.create(settings, records, x.Still())
+            return kind.create(settings, records, x.Still(), **dict.fromkeys(without, False))
 
         numbers = range(1, (options.proposal_count or 0) + 1)
         calls = tuple((nodes[0], Propose((b"x%d" % number,), number)) for number in numbers)

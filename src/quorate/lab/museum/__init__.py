@@ -14,6 +14,7 @@ from quorate.lab.museum import (
     replication,
     snapshots,
     state_machines,
+    views,
     votes,
 )
 from quorate.lab.museum.bug import BUGS, Bug, bug_named, planted
@@ -34,6 +35,7 @@ WINGS = (
     snapshots,
     multi_leader,
     commit,
+    views,
 )
 """The modules that hold the bugs, in the order of the list."""
 

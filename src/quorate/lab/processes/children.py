@@ -129,6 +129,10 @@ class Children:
         running = sum(self._family_cpu_s(child.pid) for child in self._children.values() if child.poll() is None)
         return running + sum(self._spent_cpu_s.values())
 
+    def cpu_s_by_node(self) -> dict[NodeId, float]:
+        """Return the CPU time of each running process so far, seconds."""
+        return {node: self._family_cpu_s(pid) for node, pid in self.pids().items()}
+
     def close(self) -> None:
         """Kill and reap every process."""
         for node, child in self._children.items():

@@ -11,6 +11,7 @@ from quorate.kernel.errors import UsageError
 
 DEMONSTRATIONS: Final = {
     "paxos": ("paxos:paxos", "two proposers, a crash, and one chosen value"),
+    "failover": ("failover:failover", "what each mode of primary-backup loses with its primary"),
     "dirty-read": ("locking:dirty_read", "read uncommitted returns a write that is later undone"),
     "2pl": ("locking:two_phase_locking", "two-phase locking: growing, lock point, shrinking"),
     "deadlock": ("locking:deadlock", "a cycle in the wait-for graph, and its victim"),

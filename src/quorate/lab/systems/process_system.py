@@ -83,6 +83,10 @@ class StartedSystem(System):
         """Return the CPU time of all nodes so far, seconds."""
         return sum(children.cpu_s() for children in self._process_groups())
 
+    def cpu_s_by_node(self) -> dict[NodeId, float]:
+        """Return the CPU time of each node's main process so far, seconds."""
+        return self._children.cpu_s_by_node()
+
     def _process_groups(self) -> tuple[Children, ...]:
         """Return all groups of processes. Adapters with several kinds of servers override this."""
         return (self._children,)

@@ -94,6 +94,16 @@ class QuorateSystem(StartedSystem):
             leaders = (leaders or sorted(infos))[:1]  # every node accepts proposals
         return newest_leader(terms, leaders)
 
+    async def replicas_in_sync(self) -> list[NodeId]:
+        """Return the leader's view, in order; empty without a leader or in a design without views."""
+        leader = (await self.leader()).node
+        info = await self._ask(leader, lambda client: client.info("quorate")) if leader is not None else None
+        return [NodeId(int(node)) for node in (info or {}).get("quorate_in_sync", "").split()]
+
+    def _node_of_client(self, process: int) -> NodeId:
+        nodes = sorted(self._addresses)
+        return nodes[process % (len(nodes) - self.design.promises(nodes).witness_count)]
+
     def client(self, process: int) -> Client:
         """Return a client of one node, which may be a leader or a follower."""
         return self.keyspace_client("ledger", self._node_of_client(process))

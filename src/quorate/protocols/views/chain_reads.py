@@ -51,7 +51,9 @@ class Chain(ChainWrites):
     def promises(cls, nodes: tuple[NodeId, ...], options: Options) -> Promises:
         """Return the claims for requests at the head."""
         found = super().promises(nodes, options)
-        return replace(found, write_delay_count=found.write_message_count, read_message_count=2)
+        return replace(
+            found, write_delay_count=found.write_message_count, read_message_count=2, sync_count=found.copy_count
+        )
 
     def _send_now(self, to: NodeId, message: Message) -> None:
         # Eager: leases and queries promise nothing about this node's disk.

@@ -18,6 +18,7 @@ from quorate.protocols.ordering import (
     View,
 )
 from quorate.protocols.raft import AppendResult, Candidate, Leader, Progress, RaftConfig
+from quorate.protocols.views.invariants import ViewChecker
 from quorate.protocols.views.witnesses import Witnesses
 
 REVIEW = "review"
@@ -58,6 +59,11 @@ class ViewChanges(Witnesses):
             witness_count=witness_count,
             has_views=True,
         )
+
+    @classmethod
+    def checker(cls) -> ViewChecker:
+        """Return a check of the invariants."""
+        return ViewChecker()
 
     @property
     def _data_voters(self) -> list[NodeId]:

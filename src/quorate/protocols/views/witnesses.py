@@ -50,6 +50,10 @@ class Witnesses(Raft):
         """The nodes that hold no data."""
         return self.view.witnesses
 
+    def match_index_of(self, peer: NodeId) -> LogIndex:
+        """Return the highest index that a peer is known to have."""
+        return LogIndex(0) if peer in self.witnesses else super().match_index_of(peer)
+
     # Elections.
 
     @property

@@ -171,6 +171,8 @@ def _quorate(connection: Connection) -> Fields:
         "quorate_applied_index": info.applied_index,
         "quorate_groups": info.counters.get("groups", 1),
     }
+    if info.in_sync:
+        fields["quorate_in_sync"] = " ".join(map(str, info.in_sync))
     for name, value in sorted(info.counters.items()):
         if name != "groups" and not name.startswith(("keys_db", "expires_db")):
             fields[f"quorate_{name}"] = value

@@ -70,15 +70,15 @@ for _names, _reason in _REFUSED.items():
         )
 
 
-def _held_count(connection: Connection) -> int:
-    """Return the minimum number of other nodes that hold all acknowledged writes of this connection.
+def _held_count(connection: Connection, index: int) -> int:
+    """Return the minimum number of other nodes that hold all acknowledged writes up to an index.
 
-    Acknowledged writes are committed, so a majority holds them. The leader also knows about further nodes.
+    A majority holds them, except in designs with views. The leader also knows about further nodes.
     """
     info = connection.server.backend.info()
     majority = (len(info.peers) + 1) // 2 + 1
-    known = sum(peer.match_index >= info.commit_index for peer in info.peers) if info.role == "leader" else 0
-    return max(majority - 1, known)
+    known = sum(peer.match_index >= index for peer in info.peers) if info.role == "leader" else 0
+    return known if info.in_sync else max(majority - 1, known)
 
 
 @door_command(
@@ -95,7 +95,7 @@ def _wait(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     if timeout_ms < 0:
         return ReplyError("ERR", "timeout is negative")
     info = connection.server.backend.info()
-    count = _held_count(connection)
+    count = _held_count(connection, info.commit_index)
     session = connection.session
     is_queued = session is not None and session.queue is not None
     # Do not wait for more nodes than exist, or for progress that only the leader can see.
@@ -105,10 +105,11 @@ def _wait(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     deadline = clock.now() + timeout_ms * MILLISECOND if timeout_ms else None
 
     def look() -> None:
-        held = _held_count(connection)
+        is_deposed = connection.server.backend.info().term != info.term  # the index may now be another entry
+        held = count if is_deposed else _held_count(connection, info.commit_index)
         if connection.transport is None:
             return
-        if held >= wanted or (deadline is not None and clock.now() >= deadline):
+        if held >= wanted or is_deposed or (deadline is not None and clock.now() >= deadline):
             connection.set_waiting(is_waiting=False)
             connection.reply(held)
             connection.flush()
