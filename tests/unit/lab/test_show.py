@@ -9,6 +9,7 @@ from quorate.lab.show import DEMONSTRATIONS, demonstrate
 
 POINTS = {
     "paxos": ["⇒ Decided(value=b'A')"],
+    "failover": ["semi-sync  ######|.", "async      ######|x.", "semi-sync  ######|xxx", "down:\nsync       ######|."],
     "dirty-read": ["read x = 1", "read-committed invalid", "g1a", "read x = 0"],
     "2pl": ["write x waits for T1", "read y = 0, shared lock (lock point)", "serializable valid"],
     "2pc": ["blocked, waiting for 1", "⇒ committed\nOnly"],

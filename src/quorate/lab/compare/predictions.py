@@ -183,13 +183,18 @@ def _latency(model: Prediction, calm: Sequence[RunResult]) -> list[Predicted]:
         value = percentile(expected, 0.5)
         # 20 %, or 0.5 ms for local operations.
         is_within = abs(measured - value) <= max(0.5, TIME_TOLERANCE * value)
+        predicted, rule = f"{value:.2f} ms", "within 20 % or 0.5 ms"
+        low, high = percentile(expected, 0.4), percentile(expected, 0.6)
+        if 0 < 2 * low < high:
+            predicted, rule = f"{low:.2f} to {high:.2f} ms", "p40 to p60: half of the requests take a shorter path"
+            is_within = low <= measured <= high
         found.append(
             Predicted(
                 name=name,
-                predicted=f"{value:.2f} ms",
+                predicted=predicted,
                 measured=f"{measured:.2f} ms",
                 is_within=is_within,
-                rule="within 20 % or 0.5 ms",
+                rule=rule,
             )
         )
     return found

@@ -22,6 +22,7 @@ _chain = partial(
 
 @_backup(
     name="stale-backup-promoted",
+    first_seed=4,
     story="The witness votes for any backup, also for one that was removed from the view and has missed writes.",
     source="Kafka: unclean leader election (KIP-106)",
 )
@@ -34,6 +35,7 @@ class StaleBackupPromoted(PrimaryBackup):
 
 @_backup(
     name="witness-forgets-the-view",
+    first_seed=2,
     story="The witness keeps the view in memory. After a restart it helps to elect a backup that has missed writes.",
     source="Liskov et al. 1991 (Harp): views are on disk",
 )
@@ -58,6 +60,7 @@ class ContinuesAlone(PrimaryBackup):
 
 @_backup(
     name="old-primary-keeps-its-writes",
+    first_seed=4,
     story="An asynchronous primary returns as a backup. It repairs its log, but its state keeps the lost writes.",
     source="PostgreSQL: a former primary without pg_rewind",
     design="primary-backup:mode=async",
@@ -88,6 +91,7 @@ class ForwardsEarly(Chain):
 
 @_chain(
     name="removed-tail-serves-reads",
+    first_seed=4,
     story="A tail that is cut off answers reads without a lease, while the shorter chain commits new writes.",
     source="3FS design notes: a node stops itself before the manager removes it",
 )
