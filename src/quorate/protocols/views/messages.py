@@ -1,6 +1,6 @@
 """The messages besides those of Raft. Any of them may be delayed, repeated, reordered or lost."""
 
-from typing import Final
+from typing import Any, Final
 
 from quorate.kernel import Codec, Message
 from quorate.protocols.ordering import Configuration, Entry, Epoch, Index
@@ -67,7 +67,7 @@ class Version(Message, frozen=True):
     index: Index
 
 
-BACKUP_MESSAGES: Final[Codec[Message]] = Codec(RaftMessage | ShowView)
-CHAIN_MESSAGES: Final[Codec[Message]] = Codec(
+BACKUP_MESSAGES: Final[Codec[Any]] = Codec(RaftMessage | ShowView)
+CHAIN_MESSAGES: Final[Codec[Any]] = Codec(
     RaftMessage | ShowView | Forward | Ack | Resend | Renew | Lease | VersionQuery | Version
 )
