@@ -27,6 +27,10 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
     key: Value = None
     # Operations that violate the model by themselves, in the order of their calls; empty unless invalid.
     witness: tuple[Operation, ...] = ()
+    # Of transactions: the name of each operation of the witness, as in the explanation.
+    names: tuple[str, ...] = ()
+    # Of a cycle: the kind of dependency from each operation of the witness to the next.
+    edges: tuple[str, ...] = ()
     # The first operation whose result no order explains.
     blame: Operation | None = None
     # Descriptions of the states that were possible just before that result.
@@ -44,6 +48,10 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
     def __str__(self) -> str:
         """Return the verdict, the explanation and the witness, one operation per line."""
         return "\n".join([f"{self.verdict}: {self.explanation}", *self.witness_lines(lambda each: f"  {each}")])
+
+    def prefix_of(self, operation: Operation) -> str:
+        """Return the name of an operation of the witness, followed by a space; empty if it has no name."""
+        return f"{self.names[self.witness.index(operation)]} " if self.names else ""
 
     def witness_lines(self, describe: Callable[[Operation], str]) -> list[str]:
         """Return one line per operation of the witness; of a long one only the last operations."""

@@ -12,6 +12,7 @@ from quorate.cli.arguments import check_paths
 
 placement = typer.Typer(help="Ways to place keys on nodes.", add_completion=False, no_args_is_help=True)
 
+Keys = Literal["sequential", "linearizable"]
 On = Annotated[
     str | None, typer.Option("--on", help="With --walks: run them on local:N, dask://HOST:PORT, ray://HOST:PORT …")
 ]
@@ -49,14 +50,18 @@ class Judging(TyperCommand):
 def check(
     history: Annotated[Path | None, typer.Argument(help="A recorded history; see docs/checking.md.")] = None,
     model: Annotated[
-        str, typer.Option(help="kv, register, list-append, set-full, …; all: every consistency model.")
-    ] = "kv",
+        str | None, typer.Option(help="kv, list-append, …; all: every consistency model; default: detected.")
+    ] = None,
     budget: Annotated[int | None, typer.Option(help="Search steps before giving up.", min=1)] = None,
     notation: Annotated[
         str | None,
-        typer.Option("--format", help="jsonl, edn, edn-keyed, etcd-log, maelstrom; default: by file extension."),
+        typer.Option("--format", help="jsonl, edn, edn-keyed, etcd-log, maelstrom; default: detected."),
     ] = None,
     level: Annotated[str | None, typer.Option(help="Isolation level (strict-serializable).")] = None,
+    anomalies: Annotated[str, typer.Option(help="Search for these instead of a level: G1,lost-update.")] = "",
+    keys: Annotated[Keys | None, typer.Option(help="Assume sequential or linearizable keys.", metavar="ORDER")] = None,
+    html: Annotated[Path | None, typer.Option(help="Write a page with the witness here.")] = None,
+    show: Annotated[bool, typer.Option("--open", help="Open that page in a browser.")] = False,
     initial: Annotated[str | None, typer.Option(help="Initial value, as JSON.")] = None,
     total: Annotated[int | None, typer.Option(help="bank: sum of all accounts.")] = None,
     versions: Annotated[int | None, typer.Option(help="bounded-staleness: maximum versions behind.", min=0)] = None,
@@ -86,25 +91,27 @@ def check(
         return _list_models()
     if history is None:
         raise UsageError("no history given: pass a file, or --models to list the models")
-    if level is not None and (stream or model not in histories.LEVEL_MODELS):
-        raise UsageError(f"--level needs --model {', '.join(histories.LEVEL_MODELS)}, and no --stream")
+    if (level or anomalies or keys) and stream:
+        raise UsageError("--stream checks linearizability: omit --level, --anomalies and --keys")
     if to is not None:
         return _convert(history, notation, to, output)
-    if stream:
-        raise typer.Exit(
-            histories.judge_stream(history, model, budget, Console(), initial=histories.read_value(initial))
-        )
+    page = html or (Path(f"{history.name}.html") if show else None)
+    check_paths(page)
     options = histories.JudgeOptions(
-        initial=histories.read_value(initial),
-        level=level or histories.LEVEL_DEFAULT,
-        total=total,
-        across_keys=across_keys,
-        versions_by_time=by_time,
-        version_count_max=versions,
-        age_ns_max=None if age_ms is None else round(age_ms * 1e6),
+        initial=histories.read_value(initial), level=level or histories.LEVEL_DEFAULT, keys=keys, total=total,
+        anomalies=tuple(filter(None, anomalies.split(","))), across_keys=across_keys, versions_by_time=by_time,
+        version_count_max=versions, age_ns_max=None if age_ms is None else round(age_ms * 1e6),
         order=None if order is None else histories.read_order(order),
-    )
-    raise typer.Exit(histories.judge_file(history, model, budget, Console(), notation=notation, options=options))
+    )  # fmt: skip
+    if stream:
+        status = histories.judge_stream(history, model or "kv", budget, initial=options.initial, page=page)
+    else:
+        status = histories.judge_file(history, model, budget, notation=notation, options=options, page=page)
+    if page is not None:
+        typer.echo(f"page: {page}")
+        if show:
+            typer.launch(page.absolute().as_uri())
+    raise typer.Exit(status)
 
 
 def _list_models() -> None:

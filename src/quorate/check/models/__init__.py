@@ -12,6 +12,7 @@ from quorate.check.models.registers import (
     counter,
     key_value,
     multi_register,
+    put_get_append,
     register,
 )
 from quorate.kernel import errors
@@ -35,6 +36,7 @@ __all__ = [
     "multi_register",
     "mutex",
     "priority_queue",
+    "put_get_append",
     "register",
     "stack",
     "together",
@@ -51,6 +53,7 @@ MODELS: Final[Mapping[str, Callable[[], Model]]] = {
     "multi-register": multi_register,
     "mutex": mutex,
     "priority-queue": priority_queue,
+    "put-get-append": put_get_append,
     "register": register,
     "set": grow_set,
     "stack": stack,

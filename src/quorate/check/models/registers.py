@@ -172,6 +172,21 @@ def key_value(initial: object = None) -> Model:
     )  # fmt: skip
 
 
+def _text_step(state: State, operation: Operation) -> tuple[State, ...]:
+    if operation.f == "get":
+        return (state,) if operation.outcome == "info" or operation.result == state else ()
+    if not isinstance(operation.value, str):
+        raise BadHistory(f"{operation.f} needs a string as its value: {operation}")
+    return (operation.value if operation.f == "put" else f"{state}{operation.value}",)
+
+
+def put_get_append() -> Model:
+    """Return the model of Porcupine's store of strings, in which every key is the empty string at first."""
+    return Model(
+        name="put-get-append", initial="", step=_text_step, functions=("put", "get", "append"), readonly=("get",)
+    )
+
+
 def _counter_step(state: State, operation: Operation) -> tuple[State, ...]:
     assert isinstance(state, int), "a counter is an integer"
     if operation.f == "read":

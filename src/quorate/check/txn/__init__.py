@@ -1,7 +1,8 @@
 """Check transactions: which isolation levels a history refutes, and by which anomaly."""
 
-from quorate.check.txn.anomalies import Anomaly, Isolation, finding_of
+from quorate.check.txn.anomalies import Anomaly, Isolation, find_anomalies, finding_of
 from quorate.check.txn.exact import ExactLevel, check_exactly
+from quorate.check.txn.key_orders import KeyOrder
 from quorate.check.txn.levels import LEVEL_NAMES, level_named, shows
 from quorate.check.txn.list_append import check_list_append
 from quorate.check.txn.predicates import check_closed_predicate
@@ -18,6 +19,7 @@ __all__ = [
     "ExactLevel",
     "Isolation",
     "IsolationKind",
+    "KeyOrder",
     "Kind",
     "SnapshotLevel",
     "StatedLevel",
@@ -30,6 +32,7 @@ __all__ = [
     "check_stated_order",
     "check_stated_snapshots",
     "check_weak",
+    "find_anomalies",
     "finding_of",
     "judge_levels",
     "level_named",

@@ -26,11 +26,11 @@ class Cycle(msgspec.Struct, frozen=True):
 
 
 def find_cycles(graph: Graph, within: Sequence[int]) -> list[Cycle]:
-    """Return the shortest cycle found of each kind, most severe kind first.
+    """Return the different cycles that were found: the most severe kind first, and of each kind the shortest.
 
     Complexity: O(kinds × edges of the knots × tries).
     """
-    found: dict[str, Cycle] = {}
+    found: dict[Cycle, None] = {}
     for extra in (0, PROCESS, PROCESS | REALTIME):
         for needed, others in (
             (WW, WW),
@@ -40,11 +40,8 @@ def find_cycles(graph: Graph, within: Sequence[int]) -> list[Cycle]:
             (RWP, _BASE),
             (ANTI, _BASE | ANTI),
         ):
-            for cycle in _through(graph, needed, others | extra, within):
-                known = found.get(cycle.name)
-                if known is None or len(cycle.members) < len(known.members):
-                    found[cycle.name] = cycle
-    return sorted(found.values(), key=lambda cycle: SEVERITY.index(cycle.name))
+            found |= dict.fromkeys(_through(graph, needed, others | extra, within))
+    return sorted(found, key=lambda cycle: (SEVERITY.index(cycle.name), len(cycle.members)))
 
 
 _WR: Final = WR | WRP
@@ -56,8 +53,8 @@ SEVERITY: Final = tuple(name + suffix for suffix in ("", "-process", "-realtime"
 
 
 def _through(graph: Graph, needed: int, kinds: int, within: Sequence[int]) -> list[Cycle]:
-    """Return the shortest cycles through single edges of the needed kind, one for each name."""
-    best: dict[str, Cycle] = {}
+    """Return the shortest cycles through single edges of the needed kind."""
+    found: list[Cycle] = []
     tries = 0
     for part in graph.knots(kinds | needed, within):
         members = dict.fromkeys(part)
@@ -67,14 +64,11 @@ def _through(graph: Graph, needed: int, kinds: int, within: Sequence[int]) -> li
                     continue
                 tries += 1
                 if tries > _TRIES:
-                    return list(best.values())
+                    return found
                 back = graph.path(target, source, kinds, members)
-                if back is None:
-                    continue
-                cycle = _named(graph, [source, *back[:-1]], kinds | needed)
-                if cycle.name not in best or len(cycle.members) < len(best[cycle.name].members):
-                    best[cycle.name] = cycle
-    return list(best.values())
+                if back is not None:
+                    found.append(_named(graph, [source, *back[:-1]], kinds | needed))
+    return found
 
 
 def _named(graph: Graph, members: list[int], allowed: int) -> Cycle:

@@ -10,6 +10,7 @@ real-time variants, and the lattice).
 """
 
 from collections.abc import Sequence
+from functools import cache
 from typing import Final, Literal
 
 import msgspec
@@ -54,6 +55,9 @@ _MONOTONIC: Final = (*_COMMITTED, "otv")
 _VIEW: Final = (*_MONOTONIC, "lost-update", "internal")
 _ATOMIC: Final = (*_MONOTONIC, "internal", "fractured-read")
 _SNAPSHOT: Final = (*_ATOMIC, "lost-update", "pmp", "predicate-read-miss")
+# Adya defines these by when reads and starts took place, which clients do not see. As in Elle, they are refuted through
+# weaker levels. They are proved through stronger ones, and never reported as the strongest.
+_TIMED: Final = ("monotonic-view", "monotonic-snapshot-read", "forward-consistent-view")
 
 
 def _family(prefix: str, more: int) -> tuple[Level, ...]:
@@ -76,27 +80,46 @@ LEVELS: Final = (
     Level("cursor-stability", WW | _WR, ("read-committed",), (*_COMMITTED, "lost-update")),
     Level("monotonic-atomic-view", WW | _WR, ("read-committed",), _MONOTONIC),
     Level("read-atomic", _ALL, ("monotonic-atomic-view",), _ATOMIC, "atomic"),
+    Level("monotonic-view", WW | _WR, ("read-committed",), _MONOTONIC),
+    Level("monotonic-snapshot-read", WW | _WR, ("read-committed",), _COMMITTED),
+    Level("update-atomic", _ALL, ("read-atomic", "cursor-stability"), (*_ATOMIC, "lost-update"), "atomic"),
+    Level("causal-cerone", _ALL, ("read-atomic",), _ATOMIC, "one-anti", before_anti=_WR),
     # Causality includes process order, so only levels that keep process order imply it.
-    Level("causal", _ALL | PROCESS, ("read-atomic",), _ATOMIC, "one-anti", before_anti=_WR | PROCESS),
-    Level("prefix", _ALL, ("read-atomic",), (*_ATOMIC, "long-fork"), "prefix", before_anti=_WR),
-    Level("consistent-view", _ALL, ("cursor-stability", "monotonic-atomic-view"), _VIEW, "one-anti"),
-    Level("parallel-snapshot-isolation", _ALL, ("read-atomic", "consistent-view"), _SNAPSHOT, "one-anti"),
-    Level("snapshot-isolation", _ALL, ("prefix", "parallel-snapshot-isolation"), _SNAPSHOT, "snapshot"),
+    Level("causal", _ALL | PROCESS, ("causal-cerone",), _ATOMIC, "one-anti", before_anti=_WR | PROCESS),
+    Level("prefix", _ALL, ("causal-cerone",), (*_ATOMIC, "long-fork"), "prefix", before_anti=_WR),
+    Level("consistent-view", _ALL, ("cursor-stability", "monotonic-atomic-view", "monotonic-view"), _VIEW, "one-anti"),
+    Level("forward-consistent-view", _ALL, ("consistent-view",), _VIEW, "one-anti"),
+    Level(
+        "parallel-snapshot-isolation",
+        _ALL,
+        ("causal-cerone", "update-atomic", "consistent-view"),
+        _SNAPSHOT,
+        "one-anti",
+    ),
+    Level("snapshot-isolation", _ALL, ("prefix", "parallel-snapshot-isolation", *_TIMED), _SNAPSHOT, "snapshot"),
     Level("repeatable-read", _ITEM, ("cursor-stability", "monotonic-atomic-view"), _VIEW),
-    Level("update-serializable", _ALL, ("consistent-view",), _VIEW, "updates"),
+    Level("update-serializable", _ALL, ("forward-consistent-view",), _VIEW, "updates"),
     Level("serializable", _ALL, ("repeatable-read", "update-serializable", "snapshot-isolation"), _SNAPSHOT),
     *_family("strong-session-", PROCESS),
     *_family("strong-", PROCESS | REALTIME),
 )
 # Levels that are refuted by shapes and not only by cycles, so some violations may be missed.
-SHAPED: Final = ("cursor-stability", "monotonic-atomic-view", "read-atomic")
+SHAPED: Final = ("cursor-stability", "monotonic-atomic-view", "read-atomic", "update-atomic", *_TIMED)
 LEVEL_NAMES: Final = tuple(level.name for level in LEVELS)
 _BY_NAME: Final = {level.name: level for level in LEVELS}
+# The names of Adya and Elle.
+_ALIASES: Final = {
+    "pl-1": "read-uncommitted", "pl-2": "read-committed", "pl-cs": "cursor-stability", "pl-2l": "monotonic-view",
+    "pl-msr": "monotonic-snapshot-read", "pl-2+": "consistent-view", "pl-fcv": "forward-consistent-view",
+    "pl-si": "snapshot-isolation", "pl-2.99": "repeatable-read", "pl-3u": "update-serializable", "pl-3": "serializable",
+    "conflict-serializable": "serializable", "pl-ss": "strict-serializable",
+    "strong-serializable": "strict-serializable",
+}  # fmt: skip
 
 
 def level_named(name: str) -> Level | None:
-    """Return a level by its name, or None."""
-    return _BY_NAME.get(name)
+    """Return a level by one of its names, or None."""
+    return _BY_NAME.get(_ALIASES.get(name.lower(), name))
 
 
 def names_above(name: str) -> tuple[str, ...]:
@@ -115,7 +138,7 @@ def graph_of_level(graph: Graph, name: str) -> Graph:
 
 def strongest_of(names: Sequence[str]) -> tuple[str, ...]:
     """Return the given levels without those that another one implies."""
-    held = [level for level in LEVELS if level.name in names]
+    held = [level for level in LEVELS if level.name in names and level.name not in _TIMED]
     return tuple(
         level.name for level in held if not any(other is not level and implies(other, level) for other in held)
     )
@@ -147,9 +170,10 @@ def shows(name: str, level: Level) -> bool:
     return is_forbidden and bool(level.kinds & anti)
 
 
-_NO_SINGLE: Final = ("consistent-view", "parallel-snapshot-isolation")
+_NO_SINGLE: Final = ("consistent-view", "forward-consistent-view", "parallel-snapshot-isolation")
 
 
+@cache
 def implies(stronger: Level, weaker: Level) -> bool:
     """Return whether every history that keeps one level also keeps the other."""
     return stronger is weaker or any(implies(_BY_NAME[name], weaker) for name in stronger.weaker)

@@ -84,9 +84,9 @@ def parse_predicates(operations: Iterable[Operation]) -> tuple[dict[str, Hashabl
 
 
 def _step(raw: object, operation: Operation) -> Step:
-    if not isinstance(raw, list | tuple) or len(raw) != 3:
-        raise BadHistory(f"a step must have three parts: {operation}")
-    f, key, value = raw
+    if not isinstance(raw, list | tuple) or len(raw) not in {2, 3}:
+        raise BadHistory(f"a step must have a function, a key and usually a value: {operation}")
+    f, key, value = (*raw, None)[:3]
     if f == "rp":
         predicate = freeze(key)
         matches(predicate, 0)

@@ -6,6 +6,7 @@ committed are exceptions: any version order that agrees with the certain facts s
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 from quorate.check.collector import collector_paused
@@ -14,6 +15,7 @@ from quorate.check.history import Operation
 from quorate.check.txn.anomalies import Isolation, finding_of
 from quorate.check.txn.exact import ExactLevel, check_exactly
 from quorate.check.txn.exact_snapshots import EXACT_SNAPSHOT_LEVELS
+from quorate.check.txn.key_orders import KeyOrder
 from quorate.check.txn.levels import names_above
 from quorate.check.txn.list_append import infer_lists
 from quorate.check.txn.predicates import check_closed_predicate
@@ -34,6 +36,7 @@ def judge_levels(
     levels: Sequence[str],
     *,
     budget: int = BUDGET_DEFAULT,
+    keys: KeyOrder | None = None,
 ) -> tuple[Isolation, dict[str, Finding]]:
     """Return the inferred isolation of a history, and a finding for each of the given levels.
 
@@ -42,17 +45,20 @@ def judge_levels(
         kind: the type of their steps.
         levels: names from `LEVEL_NAMES`.
         budget: steps of each exact search, the last resort for small histories. A step counts once per transaction.
+        keys: what the system is known to guarantee for each register by itself; it orders more versions.
 
     Complexity: that of the inference and of `find_schedule`, then exponential within the budget.
     """
     operations = tuple(history)
     with collector_paused():
-        prover = _Prover(operations, kind, budget)
+        prover = _Prover(operations, kind, budget, keys)
         return prover.isolation, {level: prover.judge(level) for level in levels}
 
 
 class _Prover:
-    def __init__(self, operations: Sequence[Operation], kind: IsolationKind, budget: int) -> None:
+    def __init__(
+        self, operations: Sequence[Operation], kind: IsolationKind, budget: int, keys: KeyOrder | None
+    ) -> None:
         self.operations = operations
         self.kind = kind
         self.budget = budget
@@ -63,7 +69,7 @@ class _Prover:
             self.isolation = check_closed_predicate(operations)
             return
         self.transactions = parse(operations, kind)
-        infer = infer_lists if kind == "list-append" else infer_registers
+        infer = infer_lists if kind == "list-append" else partial(infer_registers, keys=keys)
         self.isolation, self.graph_of = infer(self.transactions)
 
     def judge(self, name: str) -> Finding:

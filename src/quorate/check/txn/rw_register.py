@@ -19,6 +19,7 @@ from quorate.check.graphs import acyclic_order
 from quorate.check.history import Operation, show
 from quorate.check.txn.anomalies import Inference, Isolation, judge
 from quorate.check.txn.graph import ANTI, RW, WR, WW, Graph
+from quorate.check.txn.key_orders import KeyOrder, add_key_orders
 from quorate.check.txn.levels import graph_of_level, names_above, strongest_of
 from quorate.check.txn.transactions import Transaction, parse
 
@@ -40,11 +41,13 @@ def check_rw_register(history: Iterable[Operation], *, saturate: bool = True) ->
 
 
 def infer_registers(
-    transactions: Sequence[Transaction], *, saturate: bool = True
+    transactions: Sequence[Transaction], *, saturate: bool = True, keys: KeyOrder | None = None
 ) -> tuple[Isolation, Callable[[str], Graph]]:
     """Return the refuted levels, and a function from any other level to its dependency graph."""
     inferring = _Inferring(transactions)
     inference = inferring.run()
+    if keys is not None:
+        add_key_orders(inference, transactions, inferring.writers, keys)
     result = judge(inference, transactions)
     known: dict[str, Graph] = {}
     refuted: dict[str, Isolation] = {}
@@ -70,8 +73,9 @@ _SATURATED: Final = (
 
 def _merged(plain: Isolation, saturated: dict[str, Isolation]) -> Isolation:
     """Add the levels that only saturation refutes, and all levels that imply them."""
-    anomalies = dict(plain.anomalies)
+    anomalies, counts = dict(plain.anomalies), plain.counts
     for isolation in saturated.values():
+        counts = {**isolation.counts, **counts}
         for name, rows in isolation.anomalies.items():
             anomalies.setdefault(name, rows)
     gone = dict.fromkeys(plain.refuted)
@@ -83,6 +87,7 @@ def _merged(plain: Isolation, saturated: dict[str, Isolation]) -> Isolation:
     held = tuple(level for level in plain.not_refuted if level not in gone)
     return Isolation(
         anomalies=anomalies,
+        counts=counts,
         refuted=tuple(gone),
         not_refuted=held,
         strongest=strongest_of(held),

@@ -1,7 +1,7 @@
 """Parse the transactions of a history into numbered transactions with steps and outcomes."""
 
 from collections.abc import Hashable, Iterable
-from typing import Final, Literal
+from typing import Literal
 
 import msgspec
 
@@ -11,7 +11,6 @@ from quorate.check.history import BadHistory, Operation, Outcome, freeze, show
 Step = tuple[str, Hashable, Hashable]
 Kind = Literal["list-append", "rw-register"]
 IsolationKind = Kind | Literal["closed-predicate"]
-_SEQUENCE: Final = (list, tuple)
 
 
 class Transaction(msgspec.Struct, frozen=True, gc=False):
@@ -83,9 +82,13 @@ def parse(history: Iterable[Operation], kind: Kind) -> list[Transaction]:
 def _parse_steps(raw: Iterable[object], write: str, operation: Operation, *, is_list: bool) -> tuple[Step, ...]:
     steps: list[Step] = []
     for step in raw:
-        if not isinstance(step, _SEQUENCE) or len(step) != 3:
-            raise BadHistory(f'a step is ["r" or "{write}", key, value]: {operation}')
-        f, key, value = step
+        match step:
+            case [f, key, value]:
+                pass
+            case ["r" as f, key]:
+                value = None
+            case _:
+                raise BadHistory(f'a step is ["r" or "{write}", key, value]: {operation}')
         # Integers and strings need no freezing, which saves most calls.
         kind = type(key)
         if kind is not str and kind is not int:

@@ -115,7 +115,7 @@ def _sums(rows: list[tuple[int, int]]) -> tuple[list[int], list[int], list[int]]
 
 @workload("total-queue")
 def check_total_queue(operations: list[Operation], *, exactly_once: bool = False) -> Finding:
-    """Check that a drained queue returned every enqueued element: enqueue v; dequeue → element or null.
+    """Check that a drained queue lost nothing: enqueue v; dequeue → element or null; drain → list.
 
     An element is lost if it was acknowledged but never dequeued, and unexpected if it was dequeued but never enqueued.
     An element that is dequeued twice is a violation only with `exactly_once`.
@@ -132,6 +132,11 @@ def check_total_queue(operations: list[Operation], *, exactly_once: bool = False
             acknowledged[freeze(operation.value)] += operation.outcome == "ok"
         elif operation.f == "dequeue" and operation.outcome == "ok" and operation.result is not None:
             taken.setdefault(freeze(operation.result), []).append(operation)
+        elif operation.f == "drain" and operation.outcome != "fail":
+            if not isinstance(operation.result, list | tuple):
+                return unknown("a drain did not return a list, so it may have taken any elements")
+            for element in operation.result:
+                taken.setdefault(freeze(element), []).append(operation)
         elif operation.f == "dequeue" and operation.outcome == "info":
             crashed += 1
     for value, rows in taken.items():

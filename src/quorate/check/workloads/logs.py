@@ -3,8 +3,10 @@
 Source: the Jepsen and Maelstrom workloads named kafka.
 """
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
 from itertools import pairwise
+
+from msgspec.structs import replace
 
 from quorate.check.finding import Finding
 from quorate.check.history import BadHistory, Operation, freeze
@@ -24,6 +26,7 @@ def check_kafka(operations: list[Operation]) -> Finding:
 
     Complexity: O(n log n + messages polled).
     """
+    operations = [step for operation in operations for step in _steps(operation)]
     log = _Log()
     for operation in operations:
         if operation.outcome == "fail":
@@ -40,6 +43,26 @@ def check_kafka(operations: list[Operation]) -> Finding:
     if not log.messages:
         return unknown("no message has a known offset")
     return valid(f"{len(log.messages)} messages were kept and polled in order")
+
+
+def _steps(operation: Operation) -> Iterator[Operation]:
+    """Yield an operation, or each of its steps if it has Jepsen's form: a list of ["send", key, v] and ["poll"]."""
+    if operation.key is not None or operation.f not in {"send", "poll", "txn"} or not isinstance(operation.value, list):
+        yield operation
+        return
+    for step in operation.result or operation.value:
+        match step:
+            case ["send", key, [offset, message]]:
+                yield replace(operation, f="send", key=key, value=message, result=offset)
+            case ["send", key, message]:
+                yield replace(operation, f="send", key=key, value=message, result=None)
+            case ["poll", *_] if operation.outcome == "info":
+                # The position of the consumer is no longer known.
+                yield replace(operation, f="assign")
+            case ["poll", *polled]:
+                yield replace(operation, f="poll", value=None, result=polled[0] if polled else {})
+            case _:
+                raise BadHistory(f'a step is ["send", key, message] or ["poll"]: {operation}')
 
 
 class _Log:

@@ -37,6 +37,10 @@ class JudgeOptions(msgspec.Struct, frozen=True, kw_only=True):
     initial: object = None
     # Isolation level to check transactions against.
     level: str = LEVEL_DEFAULT
+    # If given, these anomalies are searched instead of checking the level.
+    anomalies: tuple[str, ...] = ()
+    # rw-register: what is known of each key by itself.
+    keys: txn.KeyOrder | None = None
     # Sum of all accounts of a bank.
     total: int | None = None
     # Session guarantees: check across all keys; assume that versions are ordered by the time of their writes.
@@ -95,14 +99,17 @@ def _staleness(history: History, options: JudgeOptions) -> Finding:
 
 def _isolation(history: History, options: JudgeOptions, kind: txn.IsolationKind) -> Finding:
     """Check one level, and append the other anomalies and the strongest level not refuted."""
-    if txn.level_named(options.level) is None:
+    level = txn.level_named(options.level)
+    if level is None:
         raise errors.UsageError(f"unknown level {options.level!r}; choose from {', '.join(txn.LEVEL_NAMES)}")
-    isolation, findings = txn.judge_levels(history, kind, [options.level], budget=options.budget)
-    finding = findings[options.level]
+    levels = [] if options.anomalies else [level.name]
+    isolation, findings = txn.judge_levels(history, kind, levels, budget=options.budget, keys=options.keys)
+    finding = findings[level.name] if levels else txn.find_anomalies(isolation, options.anomalies)
     strongest = " and ".join(isolation.strongest) or "none"
     sentence = finding.explanation
     if isolation.anomalies:
-        sentence += f" All anomalies: {', '.join(isolation.anomalies)}."
+        counts = ", ".join(f"{name} ({isolation.counts[name]:,})" for name in isolation.anomalies)
+        sentence = f"{sentence.rstrip('.')}. All anomalies: {counts}."
     return msgspec.structs.replace(
         finding, explanation=f"{sentence.rstrip('.')}. Strongest level not refuted: {strongest}."
     )

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -23,7 +24,9 @@ from quorate.check import (
     refutes,
 )
 from quorate.kernel import errors
-from quorate.lab.histories.checkers import JudgeOptions, judge_named
+from quorate.lab.histories.checkers import LEVEL_DEFAULT, LEVEL_MODELS, JudgeOptions, judge_named
+from quorate.lab.histories.detection import detect_format, detect_model
+from quorate.lab.histories.page import findings_page
 
 FORMATS: Final = ("jsonl", "edn", "edn-keyed", "etcd-log", "maelstrom")
 """Formats that can be read."""
@@ -34,6 +37,7 @@ TARGETS: Final = ("jsonl", "edn", "edn-keyed", "shiviz")
 _MEMORY_FACTOR: Final = 6
 _SMALLER: Final = "check linearizability of JSON lines with --stream, or check a part of the history"
 
+_HEAD_BYTES: Final = 1 << 20
 _STATUSES: Final = {"valid": 0, "invalid": 1, "unknown": 2}
 _SUFFIXES: Final = {".edn": "edn", ".log": "etcd-log"}
 
@@ -43,7 +47,7 @@ def read_history(path: Path, notation: str | None = None) -> History:
 
     Args:
         path: the file.
-        notation: one of `FORMATS`; None: chosen by the file extension, JSON lines by default.
+        notation: one of `FORMATS`; None: detected.
 
     Raises:
         UsageError: the file cannot be read, or the format is unknown.
@@ -51,7 +55,7 @@ def read_history(path: Path, notation: str | None = None) -> History:
 
     Complexity: O(n); the whole history is held in memory.
     """
-    chosen = _SUFFIXES.get(path.suffix, "jsonl") if notation is None else notation
+    chosen = notation or _format_of(path)
     try:
         _refuse_too_large(path)
         match chosen:
@@ -75,6 +79,16 @@ def read_history(path: Path, notation: str | None = None) -> History:
         raise errors.UsageError(f"cannot read {path}: {cause.strerror}") from cause
     except MemoryError as cause:
         raise errors.UsageError(f"{path} does not fit in memory; {_SMALLER}") from cause
+
+
+def _format_of(path: Path) -> str:
+    head = b""
+    # A pipe can be read only once. Errors are reported when the history is read.
+    with suppress(OSError):
+        if path.is_file():
+            with path.open("rb") as file:
+                head = file.read(_HEAD_BYTES)
+    return detect_format(head) or _SUFFIXES.get(path.suffix, "jsonl")
 
 
 def _refuse_too_large(path: Path) -> None:
@@ -203,15 +217,17 @@ def read_order(path: Path) -> dict[int, tuple[int, ...]]:
 
 def judge_file(
     history: Path,
-    model: str = "kv",
+    model: str | None = None,
     budget: int | None = None,
     console: Console | None = None,
     *,
     notation: str | None = None,
     options: JudgeOptions | None = None,
+    page: Path | None = None,
 ) -> int:
     """Check a history in a file and print the findings. Return the exit status: 0 valid, 1 invalid, 2 unknown.
 
+    A model or format that is not given is detected. The findings are also written to `page`, as HTML.
     With "all" the status is 1 if any model is refuted, else 2 if any is unknown.
 
     Raises:
@@ -227,21 +243,39 @@ def judge_file(
     if budget is not None:
         chosen = msgspec.structs.replace(chosen, budget=budget)
     output = console or Console()
-    if model != "all":
+    if model is not None and model != "all":
         # Report an unknown model before reading a large file.
         judge_named(model)
     judged = read_history(history, notation)
     if not judged.operations:
         raise BadHistory(f"{history} has no client operations to check")
+    if model is None:
+        model = detect_model(judged)
+        level = f" at level {chosen.level}" if model in LEVEL_MODELS and not chosen.anomalies else ""
+        found = f"{len(judged.operations):,} operations, format {notation or _format_of(history)}, model {model}{level}"
+        output.print(f"detected {found} (change with --format, --model)", highlight=False, soft_wrap=True)
+    _check_options(model, chosen)
     if model == "all":
         findings = refutes(judged, budget=chosen.budget)
         print_summary(findings, output)
-        verdicts = [finding.verdict for finding in findings.values()]
     else:
-        finding = judge_named(model).run(judged, chosen)
-        _print_finding(finding, output, judged.line_of)
-        verdicts = [finding.verdict]
+        findings = {model: judge_named(model).run(judged, chosen)}
+        _print_finding(findings[model], output, judged.line_of)
+    if page is not None:
+        page.write_text(findings_page(history.name, findings.values(), judged.line_of), "utf-8")
+    verdicts = [finding.verdict for finding in findings.values()]
     return next((_STATUSES[verdict] for verdict in ("invalid", "unknown") if verdict in verdicts), 0)
+
+
+def _check_options(model: str, options: JudgeOptions) -> None:
+    """Refuse options that the model would ignore."""
+    for option, is_given, models in (
+        ("--level", options.level != LEVEL_DEFAULT, LEVEL_MODELS),
+        ("--anomalies", options.anomalies, ("list-append", "rw-register", "closed-predicate")),
+        ("--keys", options.keys, ("rw-register",)),
+    ):
+        if is_given and model not in models:
+            raise errors.UsageError(f"{option} needs --model {', '.join(models)}, got {model}")
 
 
 def judge_stream(
@@ -251,6 +285,7 @@ def judge_stream(
     console: Console | None = None,
     *,
     initial: object = None,
+    page: Path | None = None,
 ) -> int:
     """Check a file of JSON lines while reading it, in bounded memory. Return the exit status.
 
@@ -270,6 +305,8 @@ def judge_stream(
         raise BadHistory(f"{history} has no client operations to check")
     # A streamed operation's places are its line numbers.
     _print_finding(finding, console or Console(), lambda line: line)
+    if page is not None:
+        page.write_text(findings_page(history.name, [finding], lambda line: line), "utf-8")
     return _STATUSES[finding.verdict]
 
 
@@ -279,7 +316,7 @@ def _print_finding(finding: Finding, console: Console, line_of: Callable[[int], 
 
     def describe(operation: Operation) -> str:
         line = line_of(operation.done if operation.done != NEVER else operation.call)
-        return f"{'→' if operation == finding.blame else ' '} line {line}: {operation}"
+        return f"{'→' if operation == finding.blame else ' '} line {line}: {finding.prefix_of(operation)}{operation}"
 
     for text in finding.witness_lines(describe):
         console.print(text, highlight=False, markup=False)
