@@ -9,7 +9,7 @@ import typer
 from rich.console import Console
 
 from benchmarks.checkers import print_cases
-from benchmarks.porcupine import print_contests
+from benchmarks.porcupine import compare_published, print_contests
 from benchmarks.timing import to_text
 from quorate.kernel.errors import QuorateError
 
@@ -32,6 +32,12 @@ def check(
         print_contests(porcupine, scale=scale, only=only, seed=seed, console=Console())
     else:
         print_cases(scale=scale, only=only, seed=seed, console=Console())
+
+
+@app.command()
+def porcupine(binary: Path, test_data: Path) -> None:
+    """Compare a build of tools/porcupine with our checker, on the files that Porcupine publishes."""
+    typer.echo("\n".join(compare_published(binary, test_data)))
 
 
 @app.command()

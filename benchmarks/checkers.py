@@ -4,6 +4,7 @@ It measures CPU time, not wall-clock time, because the machine may be busy.
 """
 
 import random
+import resource
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
@@ -12,7 +13,7 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from quorate.check import MODELS, NEVER, History, Operation, Recipe, check, explore, generate, txn, weak
+from quorate.check import MODELS, NEVER, History, Operation, Recipe, check, check_stream, explore, generate, txn, weak
 from quorate.kernel import Seeds, errors
 
 Timed = Callable[[], object]
@@ -162,6 +163,31 @@ def _reading(count: int, rng: random.Random) -> Timed:
     return lambda: f"{len(History.from_lines(lines).operations)} operations"
 
 
+def _streaming(count: int, rng: random.Random) -> Timed:
+    """Return a check of lines that are generated as they are read: 50 registers, 20 clients, a crash in 2,000 calls."""
+    line = '{"index":%d,"time":0,"process":%d,"type":"%s","f":"%s","key":%d,"value":%s}'
+
+    def lines() -> Iterator[str]:
+        values: list[object] = ["null"] * 50
+        running: dict[int, tuple[str, int, object]] = {}
+        for index in range(2 * count):
+            process, dice = divmod(int(rng.random() * 40_000), 2_000)
+            if process not in running:
+                running[process] = ("write", dice % 50, index) if dice < 1_000 else ("read", dice % 50, "null")
+                yield line % (index, process, "invoke", *running[process])
+                continue
+            f, key, value = running.pop(process)
+            if f == "write":
+                values[key] = value
+            yield line % (index, process, "ok" if dice else "info", f, key, values[key])
+
+    def timed() -> str:
+        verdict = check_stream(lines(), "register").verdict
+        return f"{verdict}, peak memory {resource.getrusage(resource.RUSAGE_SELF).ru_maxrss >> 10} MB"
+
+    return timed
+
+
 def _register(count: int, rng: random.Random) -> Timed:
     history = register_history(count, rng)
     return lambda: check(history, "register").verdict
@@ -205,6 +231,11 @@ def _list_append(count: int, rng: random.Random) -> Timed:
     return lambda: f"{len(txn.check_list_append(history).refuted)} levels refuted"
 
 
+def _list_append_proved(count: int, rng: random.Random) -> Timed:
+    history, level = transaction_history(count, rng, "list-append"), "strict-serializable"
+    return lambda: txn.judge_levels(history, "list-append", [level])[1][level].verdict
+
+
 def _rw_register(count: int, rng: random.Random) -> Timed:
     history = transaction_history(count, rng, "rw-register")
     return lambda: f"{len(txn.check_rw_register(history).refuted)} levels refuted"
@@ -237,6 +268,7 @@ def _two_phase_commit(count: int, _rng: random.Random) -> Timed:
 
 
 CASES: Final = (
+    Case("stream", "operations", 1_000_000, _streaming),
     Case("read JSON lines", "operations", 1_000_000, _reading),
     Case("register, distinct values", "operations", 1_000_000, _register),
     Case("register, half the size", "operations", 500_000, _register),
@@ -244,6 +276,7 @@ CASES: Final = (
     Case("cas-register, 10 % crashed", "operations", 17_000, _crashing),
     Case("kv, values repeat, 1 % of writes open", "operations", 20_000, _keys),
     Case("list-append", "transactions", 200_000, _list_append),
+    Case("list-append, with a proof", "transactions", 200_000, _list_append_proved),
     Case("list-append, stated order", "transactions", 200_000, _stated),
     Case("rw-register", "transactions", 20_000, _rw_register),
     Case("closed-predicate, 20 rows", "transactions", 2_000, _predicates),

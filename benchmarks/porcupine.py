@@ -21,6 +21,7 @@ from rich.table import Table
 from benchmarks.checkers import interleaved, register_history
 from quorate.check import MODELS, History, Operation, Recipe, check, generate
 from quorate.kernel import Seeds, errors
+from quorate.lab.histories import read_history
 
 Draw = Callable[[random.Random], tuple[str, object, Sequence[object]]]
 Make = Callable[[random.Random], list[Operation]]
@@ -198,8 +199,9 @@ def _hold(contest: Contest, histories: list[list[Operation]], binary: Path, fold
     mine: list[str] = []
     theirs: list[str] = []
     for _ in range(rounds):
-        theirs, seconds = _ask(binary, contest.model, paths)
-        theirs_s.append(seconds)
+        rows = _ask(binary, contest.model, paths)
+        theirs = [row[0] for row in rows]
+        theirs_s.append(sum(float(row[1]) for row in rows))
         parsed = [History.from_lines(path.read_text("utf-8").splitlines()) for path in paths]
         begin = time.process_time()
         mine = [check(history, contest.model, budget=_STEPS_MAX, explain=False).verdict for history in parsed]
@@ -219,15 +221,48 @@ def _hold(contest: Contest, histories: list[list[Operation]], binary: Path, fold
     )
 
 
-def _ask(binary: Path, model: str, paths: Sequence[Path]) -> tuple[list[str], float]:
-    """Return Porcupine's verdicts and the total duration of its checks, seconds."""
+def _ask(binary: Path, model: str, paths: Sequence[Path]) -> list[list[str]]:
+    """Return for each file Porcupine's verdict, and its seconds without and with reading."""
     command = [str(binary), model, str(_SECONDS_MAX), *map(str, paths)]
     environment = {**os.environ, "GOMAXPROCS": "1"}
     answer = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
     rows = [line.split() for line in answer.stdout.splitlines()]
-    if answer.returncode or len(rows) != len(paths) or any(len(row) != 2 for row in rows):
+    if answer.returncode or len(rows) != len(paths) or any(len(row) != 3 for row in rows):
         raise errors.UsageError(f"{binary} gave no verdicts: {answer.stderr.strip() or answer.stdout[:200]}")
-    return [verdict for verdict, _ in rows], sum(float(seconds) for _, seconds in rows)
+    return rows
+
+
+def compare_published(binary: Path, data: Path, rounds: int = 3) -> Iterator[str]:
+    """Compare on the files in Porcupine's `test_data`, converted to JSON lines; yield the results as text."""
+    for pattern, model in (("jepsen/*.log", "cas-register"), ("kv/*.txt", "put-get-append")):
+        histories = {file.stem: read_history(file) for file in sorted(data.glob(pattern))}
+        with tempfile.TemporaryDirectory() as folder:
+            paths = [Path(folder, name) for name, history in histories.items() if history.operations]
+            for path in paths:
+                path.write_text("\n".join(histories[path.name].to_lines()), "utf-8")
+            runs = [(_ask(binary, model, paths), [_timed(path, model) for path in paths]) for _ in range(rounds)]
+        assert [row[0] for row in runs[0][0]] == [row[0] for row in runs[0][1]], "the verdicts agree"
+        for column, what in ((1, "check alone"), (2, "read and check")):
+            theirs, ours = (
+                [1e3 * statistics.median(float(run[side][at][column]) for run in runs) for at in range(len(paths))]
+                for side in (0, 1)
+            )
+            ratios = sorted((a / b, a, path.name) for a, b, path in zip(ours, theirs, paths, strict=True))
+            worst, worst_ms, name = ratios[-1]
+            yield (
+                f"{pattern}, {what}: ours {sum(ours):.0f} ms, Porcupine {sum(theirs):.0f} ms; at most twice on "
+                f"{sum(row[0] <= 2 for row in ratios)} of {len(paths)}; worst {worst:.1f} ({name}, {worst_ms:.1f} ms)"
+            )
+
+
+def _timed(path: Path, model: str) -> list[str]:
+    """Return what `_ask` returns for one file, from our checker."""
+    opened = time.process_time()
+    history = read_history(path, "jsonl")
+    begin = time.process_time()
+    verdict = check(history, model, explain=False).verdict
+    end = time.process_time()
+    return [verdict, str(end - begin), str(end - opened)]
 
 
 def print_contests(binary: Path, *, scale: float = 1.0, only: str = "", seed: int = 1, console: Console) -> None:

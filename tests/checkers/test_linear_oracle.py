@@ -58,6 +58,11 @@ def _append(rng):
     return rng.choice([("read", None, lists), ("append", rng.choice([1, 2]), ())])
 
 
+def _text(rng):
+    texts = ["", "a", "b", "ab", "ba", "aa", "bb", "aab", "aba", "abb", "bab"]
+    return rng.choice([("get", None, texts), ("put", rng.choice(texts[:4]), ()), ("append", rng.choice("ab"), ())])
+
+
 def _multi(rng):
     a, b = rng.choice([0, 1]), rng.choice([0, 1])
     reads = [{"x": i, "y": j} for i in (None, 0, 1) for j in (None, 0, 1)]
@@ -97,6 +102,7 @@ def _fenced(rng):
 
 
 WORKLOADS = {
+    "put-get-append": _text,
     "append-register": _append, "cas-register": _cas, "counter": _counter, "fenced-lock": _fenced,
     "fifo-queue": _queue, "kv": _kv, "multi-register": _multi, "mutex": _mutex, "priority-queue": _priority,
     "register": _register, "set": _set, "stack": _stack, "unordered-queue": _queue,

@@ -13,6 +13,7 @@ from quorate.check import (
     Recipe,
     Stream,
     brute_force,
+    check,
     check_stream,
     generate,
     model_named,
@@ -51,6 +52,18 @@ def test_a_stream_is_judged_as_the_whole_is(name):
             invalid_count += 1
             assert finding.witness
     assert invalid_count > 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["register", "cas-register"])
+def test_the_shortcuts_for_registers_keep_the_verdict(name):
+    """Longer histories, in which crashed writes are set aside and return, and segments end with overlapping writes."""
+    model = model_named(name)
+    recipe = Recipe(operation_count=20, process_count=2, crash_chance=0.15, lie_chance=0.2)
+    for seed in range(150):
+        operations = generate(random.Random(seed), model, oracle.WORKLOADS[name], recipe)
+        finding = judge(History.from_operations(operations).events, model, 1 + seed % 4)
+        assert finding.verdict == check(operations, model, explain=False).verdict, seed
 
 
 def test_what_is_behind_a_calm_moment_is_forgotten():

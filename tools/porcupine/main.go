@@ -1,5 +1,6 @@
 // Command porcupine judges histories in Quorate's notation (JSON lines) with Porcupine, for `python -m benchmarks check
-// --porcupine`: one line of output for each file, with the verdict and the seconds of processor time that the check took.
+// --porcupine`: one line of output for each file, with the verdict and the seconds of processor time that the check took,
+// without and with reading the file.
 //
 //	go mod init judge && go get github.com/anishathalye/porcupine && go build -o judge . && ./judge kv 10 a.jsonl b.jsonl
 //
@@ -12,10 +13,12 @@ import (
 	"bufio"
 	"encoding/json"
 	"fmt"
+	"hash/maphash"
 	"math"
 	"os"
 	"sort"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -33,6 +36,7 @@ type event struct {
 type input struct {
 	f    string
 	key  int
+	text string
 	a, b int // argument, or the two halves of a cas
 }
 
@@ -40,6 +44,7 @@ type output struct {
 	unknown bool
 	ok      bool // of a cas or contains: not false
 	value   int
+	text    string
 	list    []int // of a read of a set, sorted
 }
 
@@ -77,7 +82,7 @@ func read(path string) ([]porcupine.Operation, error) {
 	}
 	defer file.Close()
 	scanner := bufio.NewScanner(file)
-	scanner.Buffer(make([]byte, 1<<20), 1<<30)
+	scanner.Buffer(make([]byte, 1<<12), 1<<30)
 	n := numbers{}
 	open := map[string]int{}
 	var operations []porcupine.Operation
@@ -92,7 +97,7 @@ func read(path string) ([]porcupine.Operation, error) {
 			continue
 		}
 		if e.Type == "invoke" {
-			in := input{f: e.F, key: n.of(e.Key)}
+			in := input{f: e.F, key: n.of(e.Key), text: strings.Trim(string(e.Value), `"`)}
 			if e.F == "cas" {
 				if pair := n.list(e.Value); len(pair) == 2 {
 					in.a, in.b = pair[0], pair[1]
@@ -110,7 +115,7 @@ func read(path string) ([]porcupine.Operation, error) {
 		number := open[process]
 		delete(open, process)
 		if e.Type == "ok" {
-			out := output{ok: string(e.Value) != "false", value: n.of(e.Value)}
+			out := output{ok: string(e.Value) != "false", value: n.of(e.Value), text: strings.Trim(string(e.Value), `"`)}
 			if out.list = n.list(e.Value); out.list != nil {
 				sort.Ints(out.list)
 			}
@@ -225,12 +230,28 @@ func stepQueue(state, in, out interface{}) (bool, interface{}) {
 	return queue[0] == o.value, queue[1:]
 }
 
+func stepText(state, in, out interface{}) (bool, interface{}) {
+	text, i := state.(string), in.(input)
+	switch i.f {
+	case "get":
+		return out.(output).text == text, state
+	case "put":
+		return true, i.text
+	default: // append
+		return true, text + i.text
+	}
+}
+
 func modelNamed(name string) (porcupine.Model, bool) {
 	empty := func() interface{} { return []int{} }
 	switch name {
 	case "register", "cas-register", "kv":
 		initial := func() interface{} { return 0 }
 		return porcupine.Model{Partition: byKey, Init: initial, Step: stepRegister, Hash: hashNumber}, true
+	case "put-get-append":
+		seed := maphash.MakeSeed()
+		hash := func(state interface{}) uint64 { return maphash.String(seed, state.(string)) }
+		return porcupine.Model{Partition: byKey, Init: func() interface{} { return "" }, Step: stepText, Hash: hash}, true
 	case "set":
 		return porcupine.Model{Partition: byKey, Init: empty, Step: stepSet, Equal: equalLists, Hash: hashList}, true
 	case "fifo-queue":
@@ -256,13 +277,14 @@ func main() {
 	model, found := modelNamed(os.Args[1])
 	seconds, err := strconv.ParseFloat(os.Args[2], 64)
 	if !found || err != nil {
-		fmt.Fprintln(os.Stderr, "MODEL is register, cas-register, kv, set or fifo-queue; SECONDS is a number")
+		fmt.Fprintln(os.Stderr, "MODEL is register, cas-register, kv, put-get-append, set or fifo-queue; SECONDS is a number")
 		os.Exit(2)
 	}
 	verdicts := map[porcupine.CheckResult]string{
 		porcupine.Ok: "valid", porcupine.Illegal: "invalid", porcupine.Unknown: "unknown",
 	}
 	for _, path := range os.Args[3:] {
+		opened := cpu()
 		history, err := read(path)
 		if err != nil {
 			fmt.Fprintln(os.Stderr, path, err)
@@ -270,6 +292,6 @@ func main() {
 		}
 		begin := cpu()
 		result := porcupine.CheckOperationsTimeout(model, history, time.Duration(seconds*float64(time.Second)))
-		fmt.Printf("%s %.9f\n", verdicts[result], (cpu() - begin).Seconds())
+		fmt.Printf("%s %.9f %.9f\n", verdicts[result], (cpu() - begin).Seconds(), (cpu() - opened).Seconds())
 	}
 }

@@ -19,6 +19,7 @@ from typing import Any, Final, Literal, cast
 
 import msgspec
 
+from quorate.check.collector import collector_paused
 from quorate.kernel import errors
 
 # Any JSON value, or bytes, alone or nested. A checker compares values only through `freeze`.
@@ -40,7 +41,7 @@ class BadHistory(errors.UsageError):
         self.line = line
 
 
-class Event(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
+class Event(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True, gc=False):
     """One line of a history: a call or its completion."""
 
     # Increases from event to event, with or without gaps. -1: not given.
@@ -59,7 +60,7 @@ class Event(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     error: Value = None
 
 
-class Operation(msgspec.Struct, frozen=True, kw_only=True):
+class Operation(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A call and its completion, paired."""
 
     process: int
@@ -128,8 +129,9 @@ def freeze(value: Value) -> Hashable:
     Complexity: O(size of the value), O(1) for scalars.
     """
     kind = type(value)
-    if kind is int or kind is str or value is None or kind is bytes or kind is float:
-        return cast("Hashable", value)
+    if kind in _SCALARS:
+        scalar: Hashable = value
+        return scalar
     if kind is bool:
         return _TRUE if value else _FALSE
     if kind is list and _SCALARS.issuperset(map(type, value)):
@@ -220,7 +222,8 @@ def parse_event(text: str | bytes, *, line: int | None = None, before: Event | N
     """
     try:
         event = _DECODER.decode(text)
-        if not _is_plain(event.key) or not _is_plain(event.value) or not _is_plain(event.error):
+        # Bytes are written as objects, and most lines have no object inside.
+        if (text.rfind(b"{") if isinstance(text, bytes) else text.rfind("{")) > 0:
             event = msgspec.structs.replace(
                 event, key=_from_json(event.key), value=_from_json(event.value), error=_from_json(event.error)
             )
@@ -278,7 +281,7 @@ class Calls:
         if call.f != event.f:
             sentence = f"{event.type} of {event.f!r} answers an invoke of {call.f!r} (line {call_line})"
             raise BadHistory(sentence, line=line)
-        if event.key is not None and freeze(event.key) != freeze(call.key):
+        if event.key is not None and event.key is not call.key and freeze(event.key) != freeze(call.key):
             sentence = f"{event.type} of key {show(event.key)} answers an invoke of key {show(call.key)}"
             raise BadHistory(sentence, line=line)
         return attached
@@ -304,6 +307,7 @@ class History:
         self._operations = self._pair()
 
     @classmethod
+    @collector_paused()
     def from_lines(cls, lines: Iterable[str | bytes]) -> "History":
         """Read a history from lines of JSON, skipping empty lines.
 

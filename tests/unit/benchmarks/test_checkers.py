@@ -52,7 +52,7 @@ from quorate.check import History, check
 for path in sys.argv[3:]:
     history = History.from_lines(Path(path).read_text().splitlines())
     verdict = check(history, sys.argv[1], explain=False).verdict
-    print({verdict}, 0.001)
+    print({verdict}, 0.001, 0.002)
 """
 
 

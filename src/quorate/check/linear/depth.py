@@ -6,7 +6,7 @@ Other candidates are tried in the order of their midpoints between call and comp
 crashed operations come last. In a correct history the first choice is nearly always right, so alternatives are computed
 only when needed. A configuration is skipped if one was tried that differs only in using fewer crashed operations. If
 clients append to strings, an order that a later read contradicts is postponed until all others have failed. This finds
-wrong orders at their first step. They are not dropped, because a model may do something other than append.
+wrong orders at their first step. They are dropped only if the model is known to do nothing but put and append.
 
 Source: Wing & Gong 1993; Lowe 2017 for the memo and the linked list of unplaced operations. Deviations: an explicit
 stack instead of recursion, crashed operations as counters, and dominance between them.
@@ -33,7 +33,7 @@ def search_depth(problem: Problem) -> Generator[int, None, Outcome]:
         if step_count >= 256:
             yield step_count
             step_count = 0
-        if not search.frames and search.doubtful:
+        if not search.frames and search.doubtful and not problem.drops_doubtful:
             is_placed = search.resume()
             continue
         if not search.frames:

@@ -133,7 +133,7 @@ def _judge_partition(model: Model, operations: list[Operation]) -> Generator[int
             # This spends no steps, so a history with more operations than the budget is still decided.
             yield 0
             return witness
-    problem = Problem(model, operations)
+    problem = Problem(model, operations, is_verdict_enough=True)
     outcome: Outcome = yield from race(problem)
     return [] if outcome.is_valid else operations
 

@@ -24,11 +24,12 @@ class Problem:
     Args:
         model: the sequential object.
         operations: in any order. Failed ones are ignored, because they did not happen.
+        is_verdict_enough: allow shortcuts after which the blame and the states of an outcome mean nothing.
 
     Complexity: O(n log n) to build; each (state, kind) pair is stepped once.
     """
 
-    def __init__(self, model: Model, operations: Iterable[Operation]) -> None:
+    def __init__(self, model: Model, operations: Iterable[Operation], *, is_verdict_enough: bool = False) -> None:
         self.model = model
         self._states: list[Hashable] = [model.initial]
         self._state_ids: dict[Hashable, int] = {model.initial: 0}
@@ -63,7 +64,9 @@ class Problem:
         self.class_kinds: list[int] = [kind for _, kind in classes]
         self.class_calls: list[list[int]] = [sorted(crashed[kind]) for kind in self.class_kinds]
         self._lay_out_counters()
-        self.origins = self._find_origins()
+        self.origins = self._find_origins() if any(type(o.result) is str for o in self._examples) else {}
+        # A string that a later read contradicts is certainly wrong, unless a crashed put can replace it.
+        self.drops_doubtful = is_verdict_enough and model.name == "put-get-append" and not crashed
 
     def _find_origins(self) -> dict[int, list[int]]:
         """Return, for each read of a string that grows by appends, the writes whose value the string may begin with."""
@@ -119,8 +122,7 @@ class Problem:
         after = row.get(state)
         if after is None:
             states = self.model.follow(self._states[state], self._examples[kind])
-            after = tuple(self._state_id(new) for new in states)
-            row[state] = after
+            after = row[state] = tuple(map(self._state_id, states)) if states else ()
         return after
 
     def left_over(self, state: int, used: int) -> tuple[Hashable, list[Operation]]:

@@ -3,6 +3,10 @@
 When no operation on an object is running, its past can be replaced by the states that it may be in, each with the
 crashed operations that may still take effect. The frontier engine computes exactly that, so earlier operations can be
 discarded. An object that always has a running operation keeps its operations; most objects are idle often.
+
+Two shortcuts apply while a register is only read and written. A crashed write is set aside until a read returns its
+value, since it may as well take effect later. And after a write that overlaps no other operation, the state is known
+without the frontier.
 """
 
 from collections.abc import Hashable, Iterable
@@ -11,7 +15,7 @@ from typing import Final
 import msgspec
 
 from quorate.check.finding import BUDGET_DEFAULT, Finding, Verdict
-from quorate.check.history import NEVER, Calls, Event, Operation, parse_event
+from quorate.check.history import NEVER, Calls, Event, Operation, freeze, parse_event
 from quorate.check.linear.frontier import search_frontier
 from quorate.check.linear.judge import check
 from quorate.check.linear.problem import Problem
@@ -20,6 +24,10 @@ from quorate.check.models import Model, State, model_named
 
 SEGMENT_COUNT: Final = 64
 """Minimum operations of an object to collect before an idle moment is used, because each search has a fixed cost."""
+
+_REGISTERS: Final = ("register", "cas-register", "kv")
+_WRITES: Final = frozenset({"write", "put"})
+_PLAIN: Final = _WRITES | {"read", "get"}
 
 
 def check_stream(lines: Iterable[str | bytes], model: Model | str = "kv", *, budget: int = BUDGET_DEFAULT) -> Finding:
@@ -50,12 +58,37 @@ def check_stream(lines: Iterable[str | bytes], model: Model | str = "kv", *, bud
 class _Object:
     """One independent object: its possible states at the last idle moment, and the operations since."""
 
-    __slots__ = ("operations", "running", "starts")
+    __slots__ = ("operations", "running", "starts", "unseen")
 
     def __init__(self, initial: State) -> None:
         self.starts: list[tuple[State, list[Operation]]] = [(initial, [])]
         self.operations: list[Operation] = []
         self.running = 0
+        # Value → crashed writes of it that were set aside.
+        self.unseen: dict[Hashable, list[Operation]] = {}
+
+    def is_plain(self) -> bool:
+        """Return whether all operations that may take effect in this segment are reads and writes."""
+        crashed = [o for _, left in self.starts for o in left]
+        return _PLAIN.issuperset([o.f for o in self.operations + crashed])
+
+    def ends_with_lone_write(self) -> bool:
+        """Return whether the last operation is a write that was called after the one before it had completed."""
+        last = self.operations[-1]
+        return last.f in _WRITES and last.outcome == "ok" and all(o.done < last.call for o in self.operations[-2:-1])
+
+    def select_crashed(self) -> None:
+        """Keep in the segment only those crashed operations of a register that it can observe."""
+        if not self.is_plain():
+            self.operations[:0] = [o for writes in self.unseen.values() for o in writes]
+            self.unseen.clear()
+            return
+        for operation in self.operations:
+            if operation.outcome == "info" and operation.f in _WRITES:
+                self.unseen.setdefault(freeze(operation.value), []).append(operation)
+        certain = [o for o in self.operations if o.outcome == "ok"]
+        read = [freeze(o.result) for o in certain if o.f not in _WRITES] if self.unseen else []
+        self.operations = [o for value in read for o in self.unseen.pop(value, ())] + certain
 
 
 class Stream:
@@ -100,7 +133,8 @@ class Stream:
             owner.operations.append(operation)
             self._held_count += 1
             self.held_count_max = max(self.held_count_max, self._held_count)
-        if owner.running == 0 and len(owner.operations) >= self._segment_count:
+        excess = len(owner.operations) - self._segment_count
+        if excess >= 0 and owner.running == 0 and (excess >= self._segment_count // 4 or owner.ends_with_lone_write()):
             # Another object may have failed earlier.
             return None if self._rest(owner) is None else self.finish()
         return None
@@ -131,8 +165,20 @@ class Stream:
     def _rest(self, owner: _Object) -> Finding | None:
         """Replace the operations of an idle object by its possible states."""
         ends: dict[Hashable, tuple[State, list[Operation]]] = {}
+        self._held_count -= len(owner.operations)
+        is_end_known = False
+        if self.model.name in _REGISTERS:
+            is_end_known = owner.ends_with_lone_write() and owner.is_plain()
+            owner.select_crashed()
         for state, crashed in owner.starts:
             model = msgspec.structs.replace(self.model, initial=state)
+            # Crashed operations are at the front of the segment.
+            is_simple = is_end_known and not crashed and owner.operations[0].outcome == "ok"
+            if is_simple and check(owner.operations, model, budget=self.budget, explain=False).is_valid:
+                write = owner.operations[-1]
+                (after,) = model.follow(state, msgspec.structs.replace(write, value=freeze(write.value)))
+                ends[after, ()] = (after, [])
+                continue
             problem = Problem(model, [*_of_old(crashed), *owner.operations])
             outcome, spent = run_search(search_frontier(problem), self.budget)
             self._spent += spent
@@ -144,13 +190,14 @@ class Stream:
                 ends.setdefault(name, (after, left))
         if not ends:
             return self._decide(owner)
-        self._held_count -= len(owner.operations)
         owner.starts, owner.operations = list(ends.values()), []
         return None
 
     def _decide(self, owner: _Object) -> Finding | None:
         """Check the last segment of an object with all engines. Return None if some initial state explains it."""
         found = None
+        if owner.unseen:
+            owner.select_crashed()
         for state, crashed in owner.starts:
             model = msgspec.structs.replace(self.model, initial=state)
             found = check([*_of_old(crashed), *owner.operations], model, budget=self.budget)

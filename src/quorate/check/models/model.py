@@ -25,7 +25,7 @@ class ModelError(errors.UsageError):
 def by_key(operation: Operation) -> Hashable:
     """Return the key that separates independent objects. Complexity: O(size of the key)."""
     key = operation.key
-    return key if type(key) is str else freeze(key)
+    return key if key is None or type(key) is str else freeze(key)
 
 
 def together(_operation: Operation) -> Hashable:
@@ -71,9 +71,12 @@ class Model(msgspec.Struct, frozen=True, kw_only=True):
             BadHistory: the model does not support the operation, or its value is malformed.
             ModelError: the step function raised any other exception.
         """
-        self.check_function(operation)
+        if operation.f not in self.functions:
+            self.check_function(operation)
         try:
             states = self.step(state, operation)
+            if type(states) is tuple and len(states) < 2:
+                return states
             return () if states is None else tuple(dict.fromkeys(states))
         except BadHistory:
             raise

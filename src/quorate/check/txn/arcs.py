@@ -31,6 +31,8 @@ class Arcs:
         self.rows: list[list[int]] = [[] for _ in range(size)]
         # One for the real-time order, removed when all earlier completions are removed.
         self.incoming = [1] * size
+        # The transactions that `knotted` has removed, in an order that keeps all dependencies.
+        self.removed: list[int] = []
 
     def add(self, source: int, target: int, kind: int) -> None:
         """Add a reason for one transaction to come before another."""
@@ -82,6 +84,7 @@ class Arcs:
             while work:
                 source = work.pop()
                 is_taken[source] = 1
+                self.removed.append(source)
                 for arc in rows[source]:
                     target = arc >> KIND_BITS
                     incoming[target] -= 1

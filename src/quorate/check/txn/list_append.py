@@ -37,13 +37,15 @@ def check_list_append(history: Iterable[Operation]) -> Isolation:
         return infer_lists(parse(history, "list-append"))[0]
 
 
-def infer_lists(transactions: Sequence[Transaction]) -> tuple[Isolation, Callable[[str], Graph]]:
-    """Return the refuted levels, and a function from any other level to its dependency graph."""
+def infer_lists(transactions: Sequence[Transaction]) -> tuple[Isolation, Callable[[str], Graph], list[int]]:
+    """Return the refuted levels, a function from any other level to its graph, and a likely serial order."""
     inferring = _Inferring(transactions)
     isolation = judge(inferring.run(), transactions)
     # Most histories have no cycle, so the graph of all transactions is built on demand.
     whole = cache(lambda: inferring.arcs.graph(transactions, range(len(transactions))))
-    return isolation, lambda name: graph_of_level(whole(), name)
+    # A transaction of unknown outcome is included only if another one depends on it.
+    order = [n for n in inferring.arcs.removed if inferring.arcs.rows[n] or transactions[n].is_committed]
+    return isolation, lambda name: graph_of_level(whole(), name), order
 
 
 class _Key:

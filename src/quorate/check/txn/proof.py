@@ -6,7 +6,6 @@ committed are exceptions: any version order that agrees with the certain facts s
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
 from typing import Final
 
 from quorate.check.collector import collector_paused
@@ -69,8 +68,14 @@ class _Prover:
             self.isolation = check_closed_predicate(operations)
             return
         self.transactions = parse(operations, kind)
-        infer = infer_lists if kind == "list-append" else partial(infer_registers, keys=keys)
-        self.isolation, self.graph_of = infer(self.transactions)
+        if kind == "rw-register":
+            self.isolation, self.graph_of = infer_registers(self.transactions, keys=keys)
+            return
+        self.isolation, self.graph_of, numbers = infer_lists(self.transactions)
+        # Without a cycle, this order has all committed transactions. It usually saves the search for a schedule.
+        order = [self.transactions[number] for number in numbers]
+        if not self.isolation.refuted and find_order_fault(order, kind, _SERIAL[0]) is None:
+            self.has_schedule[_SERIAL[0]] = True
 
     def judge(self, name: str) -> Finding:
         if name in self.isolation.refuted:

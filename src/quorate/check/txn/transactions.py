@@ -1,7 +1,7 @@
 """Parse the transactions of a history into numbered transactions with steps and outcomes."""
 
 from collections.abc import Hashable, Iterable
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
@@ -11,6 +11,7 @@ from quorate.check.history import BadHistory, Operation, Outcome, freeze, show
 Step = tuple[str, Hashable, Hashable]
 Kind = Literal["list-append", "rw-register"]
 IsolationKind = Kind | Literal["closed-predicate"]
+_SEQUENCE: Final = (list, tuple)
 
 
 class Transaction(msgspec.Struct, frozen=True, gc=False):
@@ -72,7 +73,7 @@ def parse(history: Iterable[Operation], kind: Kind) -> list[Transaction]:
         raw = operation.result if operation.outcome == "ok" else operation.value
         if operation.outcome == "ok" and raw is None:
             raise BadHistory(f"a transaction that is ok needs a result with the values it read: {operation}")
-        if not isinstance(raw, list | tuple):
+        if not isinstance(raw, _SEQUENCE):
             raise BadHistory(f"a transaction must be a list of steps: {operation}")
         steps = _parse_steps(raw, write, operation, is_list=kind == "list-append" and operation.outcome == "ok")
         found.append(Transaction.of(len(found), operation, steps))
@@ -98,7 +99,7 @@ def _parse_steps(raw: Iterable[object], write: str, operation: Operation, *, is_
         elif f != "r":
             raise BadHistory(f'a step is ["r" or "{write}", key, value]: {operation}')
         elif is_list:
-            steps.append((f, key, _list_of(value, operation)))
+            steps.append((f, key, freeze(value) if type(value) is list else _list_of(value, operation)))
         else:
             steps.append((f, key, value if type(value) is int else freeze(value)))
     return tuple(steps)
