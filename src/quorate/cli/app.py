@@ -48,6 +48,7 @@ _COMMANDS: dict[str, Callable[..., None]] = {
     "ranges": keyspaces.ranges,
     "sql": sql.sql,
     "trial": laboratory.trial,
+    "league": laboratory.league,
     "show": laboratory.show,
     "bench": laboratory.bench,
     "check": check.check,

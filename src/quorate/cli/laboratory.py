@@ -11,6 +11,7 @@ Seed = Annotated[int, typer.Option("--seed", help="Random seed.")]
 
 def trial(
     system: Annotated[str, typer.Option(help="A name (etcd, …) or a cluster's URL; see docs/trials.md.")] = "quorate",
+    workload: Annotated[str, typer.Option(help="registers or inserts.")] = "registers",
     nodes: Annotated[int, typer.Option(help="Number of nodes.", min=1, max=9)] = 5,
     duration: Annotated[float, typer.Option(help="Seconds of load.", min=1, max=86_400)] = 30.0,
     seed: Seed = 1,
@@ -38,6 +39,7 @@ def trial(
     names = None if not faults else () if faults == "none" else tuple(faults.split(","))
     options = TrialOptions(
         system=system,
+        workload=workload,
         node_count=nodes,
         duration=seconds(duration),
         seed=seed,
@@ -55,6 +57,19 @@ def trial(
         Console(stderr=True).print(f"[bold yellow]unknown[/]: {cause}", highlight=False, soft_wrap=True)
         status = 2
     raise typer.Exit(status)
+
+
+def league(
+    systems: Annotated[list[str] | None, typer.Argument(help="etcd, galera, …; default: all installed.")] = None,
+    seed: Seed = 1,
+    rate: Annotated[float, typer.Option(help="Maximum operations per second.")] = 100.0,
+    fault_duration: Annotated[float, typer.Option(help="Seconds per fault.", min=1, max=3600)] = 12.0,
+    output: Annotated[Path, typer.Option(help="Directory for the page and the histories.")] = Path("trial/league"),
+) -> None:
+    """Run the same trials on every installed system, two minutes each. Exit status 1 if a promise is refuted."""
+    from quorate.lab.league import run_league
+
+    raise typer.Exit(run_league(systems or (), output, seed=seed, fault_s=fault_duration, rate=rate, console=Console()))
 
 
 def bench(

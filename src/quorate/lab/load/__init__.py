@@ -11,9 +11,10 @@ from quorate.lab.load.statistics import (
     throughput,
 )
 from quorate.lab.load.workers import Worker, final_reads
-from quorate.lab.load.workload import Bucket, Intent, Workload
+from quorate.lab.load.workload import WORKLOADS, Bucket, Intent, Workload
 
 __all__ = [
+    "WORKLOADS",
     "Bucket",
     "Call",
     "FaultSpan",

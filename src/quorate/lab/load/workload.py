@@ -74,6 +74,18 @@ class Workload:
         return key
 
 
+class Inserts(Workload):
+    """Writes each key once and reads nothing. The final reads then show whether an acknowledged write was lost."""
+
+    def next(self) -> Intent:
+        """Return a write of a new key."""
+        self.keys.append(f"insert-{len(self.keys)}")
+        return Intent("write", self.keys[-1], len(self.keys))
+
+
+WORKLOADS = {"registers": Workload, "inserts": Inserts}
+
+
 class Bucket:
     """A token bucket: each operation takes one token. The caller provides the time and does the waiting.
 

@@ -5,6 +5,7 @@ from quorate.lab.processes.clocks import FakeClocks
 from quorate.lab.processes.programs import NotInstalled, client_library, program
 from quorate.lab.processes.proxy import Conditions, Links
 from quorate.lab.processes.sockets import owner_of
+from quorate.lab.processes.supervisor import supervised
 from quorate.runtime import free_address
 
 __all__ = [
@@ -17,4 +18,5 @@ __all__ = [
     "free_address",
     "owner_of",
     "program",
+    "supervised",
 ]

@@ -15,6 +15,8 @@ from pathlib import Path
 
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes.clocks import FakeClocks
+from quorate.lab.processes.sockets import owner_of
+from quorate.lab.processes.supervisor import descendants, pause_descendants
 
 _PR_SET_PDEATHSIG = 1
 
@@ -115,6 +117,10 @@ class Children:
         """Return the ids of all running processes."""
         return {node: child.pid for node, child in self._children.items() if child.poll() is None}
 
+    def owner_of(self, local_port: int) -> NodeId | None:
+        """Return the node that has the TCP socket with a local port; None if there is none."""
+        return owner_of(local_port, self.pids(), with_families=self._with_families)
+
     def trouble(self) -> str:
         """Return a message about a process that exited by itself, with the last line of its log; empty if none did."""
         for node, child in self._children.items():
@@ -145,7 +151,7 @@ class Children:
         self._paused.clear()
 
     def _family_cpu_s(self, pid: int) -> float:
-        family = [pid, *_descendants(pid)] if self._with_families else [pid]
+        family = [pid, *descendants(pid)] if self._with_families else [pid]
         return sum(map(_cpu_s, family))
 
     def _paused_descendants(self, pid: int, signal_number: signal.Signals) -> list[int]:
@@ -154,25 +160,8 @@ class Children:
             return []
         if signal_number != signal.SIGCONT:
             os.kill(pid, signal.SIGSTOP)
-        return _descendants(pid)
-
-
-def _descendants(pid: int) -> list[int]:
-    """Return all descendants of a process. Complexity: O(processes of the machine)."""
-    children: dict[int, list[int]] = {}
-    for name in os.listdir("/proc"):
-        if name.isdigit():
-            try:
-                stat = Path(f"/proc/{name}/stat").read_text(encoding="utf-8", errors="replace")
-                children.setdefault(int(stat.rsplit(")", 1)[1].split()[1]), []).append(int(name))
-            except (OSError, IndexError):
-                continue  # it has exited
-    found, left = [], [pid]
-    while left:
-        born = children.get(left.pop(), [])
-        found += born
-        left += born
-    return found
+            return pause_descendants(pid)
+        return descendants(pid)
 
 
 def _cpu_s(pid: int) -> float:

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from quorate.kernel import NodeId
+from quorate.lab.processes.supervisor import descendants
 
 _SOCK_DIAG = 4  # the netlink family
 _BY_FAMILY = 20  # SOCK_DIAG_BY_FAMILY, the type of request and answer
@@ -28,7 +29,7 @@ _ANSWER = struct.Struct("=4B4x16s16s12x4xIIII")
 _ANSWER_BYTES_MAX = 65_536
 
 
-def owner_of(local_port: int, pids: Mapping[NodeId, int]) -> NodeId | None:
+def owner_of(local_port: int, pids: Mapping[NodeId, int], *, with_families: bool = False) -> NodeId | None:
     """Return the node whose process has the TCP socket with a local port; None if there is none.
 
     Complexity: O(sockets of the machine, in the kernel + open files of the processes); once per connection.
@@ -41,7 +42,8 @@ def owner_of(local_port: int, pids: Mapping[NodeId, int]) -> NodeId | None:
     if not wanted:
         return None
     for node, pid in pids.items():
-        if not wanted.isdisjoint(_links(Path(f"/proc/{pid}/fd"))):
+        family = [pid, *descendants(pid)] if with_families else [pid]
+        if any(wanted & _links(Path(f"/proc/{member}/fd")) for member in family):
             return node
     return None
 

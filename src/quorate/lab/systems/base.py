@@ -66,6 +66,10 @@ class System(ABC):
     """
 
     name: str
+    # The names in `lab.load.WORKLOADS` that its clients can run.
+    workloads: tuple[str, ...] = ("registers", "inserts")
+    # Whether a cluster may need minutes to form or to recover.
+    is_slow_to_start = False
 
     @abstractmethod
     async def setup(self, directory: Path, nodes: Sequence[NodeId], links: Links) -> None:

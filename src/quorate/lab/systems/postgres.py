@@ -14,7 +14,6 @@ import contextlib
 import ctypes
 import functools
 import os
-import pwd
 import shlex
 import shutil
 import subprocess
@@ -102,9 +101,8 @@ class PostgresSystem(PrimarySystem):
     async def setup(self, directory: Path, nodes: Sequence[NodeId], links: Links) -> None:
         """Create one database and copy it to every node; open a route between every pair of nodes."""
         for name in ("postgres", "initdb", "pg_basebackup"):
-            self._programs[name] = program(name, package="postgresql", more=_debian_places())
-        self._grant_access(directory)
-        self._directory = directory
+            self._programs[name] = program(name, package="postgresql", more=debian_places())
+        self._use_directory(directory, user="postgres")
         for node in nodes:
             self._addresses[node] = free_address()
             self._status_clients[node] = PostgresClient(
@@ -152,7 +150,7 @@ class PostgresSystem(PrimarySystem):
         """Kill all nodes and their processes."""
         await super().close()
         for node in self._addresses:
-            _remove_shared_memory(self._home(node))
+            remove_shared_memory(self._home(node))
 
     # Failover.
 
@@ -223,7 +221,7 @@ class PostgresSystem(PrimarySystem):
     def _start_as_copy(self, node: NodeId) -> None:
         """Delete a node's data and start it as a standby, as soon as a copy of the primary succeeds."""
         self._children.send(node, SIGNALS["crash"])
-        _remove_shared_memory(self._home(node))
+        remove_shared_memory(self._home(node))
         self._unfenced.discard(node)
         self._stray_poll_counts[node] = 0
         home, route = self._home(node), self._routes[node, self._primary]
@@ -254,20 +252,6 @@ class PostgresSystem(PrimarySystem):
     def _sync_count(self) -> int:
         """Number of standbys that must have a commit. Together with the primary they are a majority."""
         return len(self._addresses) // 2
-
-    def _home(self, node: NodeId) -> Path:
-        return self._directory / f"node-{node}"
-
-    def _grant_access(self, directory: Path) -> None:
-        if self._user is None:
-            return
-        try:
-            uid = pwd.getpwnam(self._user).pw_uid
-        except KeyError as cause:
-            raise errors.UsageError(
-                "PostgreSQL refuses to run as root, and the user postgres does not exist"
-            ) from cause
-        os.chown(directory, uid, -1)  # pg_basebackup creates data directories in it
 
     async def _make(self, home: Path) -> None:
         """Create the first database with its table."""
@@ -331,7 +315,7 @@ async def _state(client: PostgresClient) -> _State:
     return _State(*(await client.query(_STATE))[0])
 
 
-def _remove_shared_memory(home: Path) -> None:
+def remove_shared_memory(home: Path) -> None:
     """Remove the System V shared memory segment of a killed server.
 
     Every server has one, to detect a second server on the same data. After a crash it remains until the server starts
@@ -345,6 +329,6 @@ def _remove_shared_memory(home: Path) -> None:
     ctypes.CDLL(None).shmctl(number, _IPC_RMID, None)
 
 
-def _debian_places() -> list[Path]:
+def debian_places() -> list[Path]:
     """Return Debian's program directories for each version, newest first."""
     return sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)

@@ -28,6 +28,7 @@ class PostgresClient:
         password: its password, for servers that require one.
         database: the database.
         table: name of an existing table of keys and values.
+        is_primary_required: do not use a standby, such as a former primary, whose reads would be stale.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class PostgresClient:
         password: str = "",
         database: str = "postgres",
         table: str = "kv",
+        is_primary_required: bool = False,
     ) -> None:
         self._asyncpg = client_library("asyncpg")
         self._address_of = address_of
@@ -51,6 +53,7 @@ class PostgresClient:
             database=database,
             timeout=connect_timeout_s,
             ssl=False,
+            target_session_attrs="primary" if is_primary_required else "any",
             server_settings={"application_name": "quorate-trial"},
         )
         self.table = table

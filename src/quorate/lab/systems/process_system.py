@@ -2,13 +2,15 @@
 
 import asyncio
 import contextlib
+import os
+import shutil
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
 from quorate.env import Address
 from quorate.kernel import NodeId, errors
-from quorate.lab.processes import Children, FakeClocks, Links, owner_of
+from quorate.lab.processes import Children, FakeClocks, Links, free_address
 from quorate.lab.systems.base import SIGNALS, Leadership, Signal, System
 
 # Timeout of status requests, seconds. It is short because they are frequent.
@@ -110,8 +112,29 @@ class StartedSystem(System):
 
     def _source_of(self, caller: Address) -> NodeId | None:
         """Return the node that opened a connection, for `Links.route_shared`."""
-        owners = (owner_of(caller.port, children.pids()) for children in self._process_groups())
+        owners = (children.owner_of(caller.port) for children in self._process_groups())
         return next((node for node in owners if node is not None), None)
+
+    async def _behind_proxy(self, node: NodeId, links: Links) -> Address:
+        """Return where a node must listen if its peers learn only its port, and connect to that on 127.0.0.1."""
+        public = free_address()
+        hidden = Address("127.0.0.2", public.port)
+        await links.route_shared(node, hidden, source_of=self._source_of, listen=public)
+        return hidden
+
+    def _use_directory(self, directory: Path, *, user: str) -> None:
+        """Keep all files in a directory. Root gives it to the user under which the servers run."""
+        self._directory = directory
+        if os.geteuid() == 0:
+            try:
+                shutil.chown(directory, user)
+            except LookupError as cause:
+                raise errors.UsageError(
+                    f"{self.name} does not run as root, and the user {user} does not exist"
+                ) from cause
+
+    def _home(self, node: NodeId) -> Path:
+        return self._directory / f"node-{node}"
 
     def _log(self, node: NodeId) -> Path:
         return self._directory / f"node-{node}.log"

@@ -23,12 +23,12 @@ class RedisSystem(PrimarySystem):
     """`redis-server` from the PATH, Redis 6 or newer."""
 
     def __init__(self, *, program_name: str = "redis-server", timeout_s: float = 1.0) -> None:
-        super().__init__("redis", timeout_s=timeout_s)
+        super().__init__("valkey" if "valkey" in program_name else "redis", timeout_s=timeout_s)
         self._program = program_name
 
     async def setup(self, directory: Path, nodes: Sequence[NodeId], links: Links) -> None:
         """Create a directory and choose a port per node; open a route between every pair of nodes."""
-        self._program = program(self._program, package="redis-server")
+        self._program = program(self._program, package=f"{self.name}-server")
         self._directory = directory
         for node in nodes:
             (directory / f"node-{node}").mkdir(parents=True, exist_ok=True)

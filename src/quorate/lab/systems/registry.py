@@ -8,9 +8,12 @@ from quorate.kernel import errors
 from quorate.lab.systems.base import System
 from quorate.lab.systems.etcd import EtcdSystem
 from quorate.lab.systems.external_system import AttachedSystem
+from quorate.lab.systems.galera import GaleraSystem
 from quorate.lab.systems.nats import NATSSystem
+from quorate.lab.systems.patroni import PatroniSystem
 from quorate.lab.systems.postgres import PostgresSystem
 from quorate.lab.systems.quorate import QuorateSystem
+from quorate.lab.systems.rabbitmq import RabbitMQSystem
 from quorate.lab.systems.redis import RedisSystem
 from quorate.lab.systems.sentinel import SentinelSystem
 from quorate.lab.systems.urls import is_url, parse_cluster_url
@@ -29,6 +32,10 @@ _MAKERS: Mapping[str, Callable[[], System]] = {
     "postgres-async": partial(PostgresSystem, is_synchronous=False),
     "nats": NATSSystem,
     "nats-direct": partial(NATSSystem, is_direct=True),
+    "valkey": partial(RedisSystem, program_name="valkey-server"),
+    "patroni": PatroniSystem,
+    "galera": GaleraSystem,
+    "rabbitmq": RabbitMQSystem,
 }
 
 SYSTEM_NAMES: tuple[str, ...] = tuple(_MAKERS)

@@ -21,6 +21,8 @@ class TrialOptions:
 
     # A name in `lab.SYSTEM_NAMES`; ignored if `run_trial` receives a system.
     system: str = "quorate"
+    # A name in `lab.load.WORKLOADS`.
+    workload: str = "registers"
     # Node processes, 1 to 9.
     node_count: int = 5
     # Duration of the load, without the final reads and the check.

@@ -21,10 +21,10 @@ from rich.console import Console
 from quorate.check import BUDGET_DEFAULT, Finding, History, Verdict, check
 from quorate.kernel import SECOND, NodeId, Seeds, errors, seconds
 from quorate.lab.load import (
+    WORKLOADS,
     Bucket,
     Recorder,
     Worker,
-    Workload,
     availability,
     final_reads,
     latencies,
@@ -42,6 +42,7 @@ from quorate.lab.trials.partition_act import ACT_NODE_COUNT_MIN, ActResult, Seco
 from quorate.lab.trials.report import write_report
 
 _FAULT_DURATION_MIN = seconds(0.1)
+_SLOW_START = seconds(180)
 _SAMPLE_INTERVAL_S = 0.2
 _PROBE_INTERVAL_S = 0.1
 _NODE_COUNT_MAX = 9
@@ -61,6 +62,12 @@ def run_trial(options: TrialOptions, *, system: System | None = None, console: C
     """
     _check_options(options)
     chosen = system if system is not None else _system_of(options)
+    if options.workload not in chosen.workloads:
+        raise errors.UsageError(
+            f"{chosen.name} runs --workload {' or '.join(chosen.workloads)}, got {options.workload}"
+        )
+    if chosen.is_slow_to_start:
+        options = dataclasses.replace(options, recovery_timeout=max(options.recovery_timeout, _SLOW_START))
     if isinstance(chosen, AttachedSystem):
         options = _without_faults(options, chosen)
     console = console if console is not None else Console()
@@ -118,7 +125,7 @@ class Trial:
         self._leaders: list[tuple[int, Leadership]] = []
         self._planned: list[PlannedFault] = []
         self._nemesis: Nemesis | None = None
-        self._workload = Workload(
+        self._workload = WORKLOADS[options.workload](
             self._seeds.stream("workload"),
             key_count=options.key_count,
             operation_count_max=options.key_operation_count,
@@ -365,7 +372,7 @@ async def _probe(client: Client, place: int) -> str:
 def _keep_logs(directory: Path, logs: Path) -> None:
     shutil.rmtree(logs, ignore_errors=True)  # left by an earlier trial
     logs.mkdir()
-    for log in sorted(directory.glob("*.log")):
+    for log in (*directory.glob("*.log"), *directory.glob("*.conf")):
         shutil.copy(log, logs / log.name)
 
 

@@ -1,0 +1,6 @@
+"""The league: the same trials on every installed system, and one page that compares the results with the promises."""
+
+from quorate.lab.league.entrants import ENTRANTS
+from quorate.lab.league.matches import run_league
+
+__all__ = ["ENTRANTS", "run_league"]
