@@ -10,6 +10,7 @@ from quorate.lab.museum import (
     leaderless,
     membership,
     multi_leader,
+    paxos,
     reads,
     replication,
     snapshots,
@@ -36,6 +37,7 @@ WINGS = (
     multi_leader,
     commit,
     views,
+    paxos,
 )
 """The modules that hold the bugs, in the order of the list."""
 
