@@ -23,6 +23,7 @@ from quorate.cli import (
     queues,
     simulation,
     sql,
+    trust,
     workflows,
 )
 from quorate.kernel.errors import QuorateError
@@ -68,6 +69,7 @@ _GROUPS = {
     "snapshot": data.snapshot,
     "backup": backup.app,
     "museum": simulation.museum,
+    "trust": trust.app,
     "compare": compare.app,
 }
 for name, command in _COMMANDS.items():

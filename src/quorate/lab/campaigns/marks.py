@@ -87,6 +87,11 @@ MARKS: Final[dict[Level, tuple[str, ...]]] = {
 """Level → the marks that its campaigns must reach."""
 
 DESIGN_MARKS: Final[dict[str, tuple[str, ...]]] = {
+    "scp": (
+        "scp: followed a blocking set to a higher ballot",
+        "scp: a nomination round timed out",
+        "scp: a ballot timed out",
+    ),
     "multipaxos": (
         "multipaxos: ignored a candidate while there is a leader",
         "multipaxos: a candidate is behind",

@@ -18,6 +18,7 @@ DESIGNS: Final = {
     "primary-backup": "quorate.protocols.views:PrimaryBackup",
     "chain": "quorate.protocols.views:Chain",
     "craq": "quorate.protocols.views:CRAQ",
+    "scp": "quorate.protocols.scp:SCP",
 }
 """Name → its `Replicator`, which is imported when it is first used."""
 

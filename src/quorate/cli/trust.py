@@ -1,0 +1,49 @@
+"""The command that checks a network of quorum slices."""
+
+import tomllib
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+import typer
+
+from quorate.cli.check import Judging
+from quorate.kernel.errors import UsageError
+
+app = typer.Typer(help="Check networks in which each node chooses whom it trusts.", no_args_is_help=True)
+
+
+@app.command(cls=Judging)
+def check(
+    file: Annotated[Path, typer.Argument(help='TOML with one line per node: a = "2 of (b c 2 of (d e f))".')],
+    steps: Annotated[int, typer.Option(help="Limit of the search.", min=1)] = 200_000,
+) -> None:
+    """Check that all quorums intersect, and find the fewest crashes and lies that break the network.
+
+    Exit status: 0 they intersect, 1 they do not, 2 unknown, 3 error.
+    """
+    from quorate.protocols.scp import SearchTooLarge, Trust, TrustSearch
+
+    try:
+        trust = Trust(msgspec.convert(tomllib.loads(file.read_text("utf-8")), dict[str, str]))
+    except (ValueError, msgspec.ValidationError) as cause:
+        raise UsageError(f'{file} must have one line per node, such as a = "2 of (b c d)": {cause}') from cause
+    search, status = TrustSearch(trust, steps), 2
+    try:
+        if split := search.split():
+            typer.echo(f"unsafe: the quorums {_listed(*split)} do not intersect, so they can decide differently")
+            raise typer.Exit(1)
+        typer.echo(f"safe: all quorums of these {len(trust.nodes)} nodes intersect")
+        status, down = 0, search.fewest_crashes()
+        if stuck := trust.nodes - down - trust.quorum_in(trust.nodes - down):
+            typer.echo(f"crashes tolerated: {len(down) - 1}; without {_listed(down)}, {_listed(stuck)} cannot decide")
+        liars = search.fewest_liars()
+        if split := search.split(liars):
+            typer.echo(f"liars tolerated: {len(liars) - 1}; {_listed(liars)} can make {_listed(*split)} disagree")
+    except SearchTooLarge as cause:
+        typer.echo(f"{'unknown' if status else 'further results are unknown'}: {cause}; raise --steps")
+    raise typer.Exit(status)
+
+
+def _listed(*groups: frozenset[str]) -> str:
+    return " and ".join(f"({' '.join(sorted(group))})" for group in groups)
