@@ -7,17 +7,18 @@ from quorate.lab.museum.bug import Bug, add, exhibit
 from quorate.protocols.multipaxos import MultiPaxos
 from quorate.protocols.multipaxos.core import Proposal
 from quorate.protocols.multipaxos.messages import Accept, Prepare, Vote
-from quorate.protocols.ordering import Entry, in_primary_order
+from quorate.protocols.ordering import COMMAND, Entry, in_primary_order
 
 _LEADERS_FALL = {
     "node_count": 3,
-    "lose_share": 0.1,
+    "lose_share": 0.25,
     "has_random_faults": False,
     "worker_count": 12,
+    "down_max": 3,
+    "append_bytes_max": 1,
     "aims": {
-        "isolate a proposing leader": 0.9,
         "cut the power of a proposing leader": 0.9,
-        "isolate a new leader": 0.3,
+        "cut the power of a new leader": 0.5,
     },
 }
 _exhibit = partial(
@@ -95,7 +96,7 @@ class SmallWriteQuorum(MultiPaxos):
 
 
 def _without_filter(entry: Entry, previous_epoch: int) -> Entry:
-    return Entry(entry.index, max(entry.epoch, previous_epoch), entry.kind, entry.payload)
+    return entry if entry.kind == COMMAND else in_primary_order(entry, previous_epoch)
 
 
 add(
