@@ -93,8 +93,8 @@ class Replica(Part):
         # Administrative requests to the machine in flight, by token. Smaller tokens belong to `Group`.
         self._asked: dict[int, asyncio.Future[None]] = {}
         self._token = _TOKEN_MIN
+        self._promises = context.config.design.promises(context.config.node_ids)
         self.group = self._make_group()
-        self._copy_count = context.config.design.promises(context.config.node_ids).copy_count
         self._journal = open_journal(context, group_id)
         self.machine = self.make_machine()
         self._tentative = TentativeEntries(self.machine, self.group, self._reload)
@@ -138,6 +138,10 @@ class Replica(Part):
             group=self.group_id,
             config=GroupConfig(
                 request_timeout=config.request_timeout,
+                # Only a forwarded barrier can be lost. Repeating a slow one would discard its answer.
+                read_retry_after=GroupConfig().read_retry_after
+                if self._promises.is_forwarding
+                else config.request_timeout,
                 pending_count_max=config.limits.pending_count_max,
                 inflight_batch_max=config.limits.inflight_batch_max,
                 gather_turn_max=config.limits.gather_turn_max,
@@ -267,6 +271,8 @@ class Replica(Part):
         if self.is_witness:
             group.refuse_all(_WITNESS)
         elif context.wal.is_full:
+            is_short = len(with_space) < self._promises.copy_count
+        if context.wal.is_full:
             group.write_refusal, group.is_exempt = ("DISKFULL", DISK_FULL), lambda _command: False
         elif is_short:
             text = MAJORITY_SHORT.format(context.config.storage.free_bytes_min)

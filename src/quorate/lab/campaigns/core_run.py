@@ -66,10 +66,11 @@ from quorate.sim import CoreHost, FaultSchedule, Nemesis, World, choose_quorum
 PROGRESS_BOUND = seconds(20)
 # Maximum number of steps of a machine in an idle second; heartbeats and their responses take up to 60.
 QUIET_STEPS_MAX = 200
-CALL_TIMEOUT_NS = 600 * MILLISECOND
 _OPERATOR_TOKEN = 1 << 60
 # Groups answer before clients give up, so that their answers are tested.
 _GROUP = GroupConfig(request_timeout=milliseconds(500), gather_turn_max=0)
+# Without a leader, reads and writes wait for many rounds, each with a write to a disk that may be slow.
+_PATIENT_GROUP = GroupConfig(request_timeout=seconds(2), read_retry_after=seconds(2), gather_turn_max=0)
 
 
 class CoreRun:
@@ -99,11 +100,12 @@ class CoreRun:
             self._make,
             self.founders,
             codec=self.design.machine.MESSAGES,
-            config=_GROUP,
+            config=_GROUP if self.design.promises(numbers).is_forwarding else _PATIENT_GROUP,
             on_output=self._on_output,
         )
         self.nodes = list(self.cluster.nodes)
         self.hosts = self.cluster.core.hosts
+        self._call_timeout_ns = self.cluster.config.request_timeout + 100 * MILLISECOND
         self.cluster.core.after_step.append(self._after_step)
         for node in self.cluster.nodes.values():
             # Tentative entries differ between nodes. The loop level tells them from committed ones.
@@ -245,7 +247,7 @@ class CoreRun:
         self._then[call.index] = (process, then)
         expected, new = intent.value if isinstance(intent.value, tuple) else (0, intent.value or 0)
         change = Change(intent.f, intent.key, new, expected)  # type: ignore[arg-type]
-        self.world.at(self.world.now + CALL_TIMEOUT_NS, lambda: self._give_up(call))
+        self.world.at(self.world.now + self._call_timeout_ns, lambda: self._give_up(call))
         self.cluster.request(node, change, lambda reply, error: self._settle(call, reply, error))
 
     def _give_up(self, call: Call) -> None:
@@ -319,7 +321,7 @@ class CoreRun:
         for place, key in enumerate(self.workload.keys):
             first = place % len(kept)
             self._insist(kept[first:] + kept[:first], Intent("read", key), began_at)
-        world.run_for(2 * CALL_TIMEOUT_NS)  # type: ignore[arg-type]
+        world.run_for(2 * self._call_timeout_ns)  # type: ignore[arg-type]
         self._is_over = True
         busy = {node: host.step_count for node, host in self.hosts.items()}
         world.run_for(seconds(1))

@@ -13,6 +13,7 @@ from quorate.lab.explore import (
     raft,
     ranges,
     views,
+    scp,
 )
 from quorate.lab.explore.catalogue import filled, make_explorable
 from quorate.lab.explore.exploration import list_systems, run_exploration
@@ -21,6 +22,7 @@ from quorate.lab.explore.pool import Workers
 from quorate.lab.explore.transcripts import draw_commands, replay_transcript
 
 SYSTEMS = (raft, paxos, views, elections, detectors, members, leaderless, ranges, commit, published, commitment)
+SYSTEMS = (raft, paxos, scp, elections, detectors, members, leaderless, ranges, commit, published, commitment)
 """The modules that define the systems."""
 
 __all__ = [

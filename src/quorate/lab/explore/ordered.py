@@ -38,7 +38,8 @@ def ordered(
     @explorable(text, words, states=states, machines=(design.machine,), **defaults)
     def system(options: ExploreOptions) -> Explorable:
         nodes, kind = nodes_of(options), machine_with(options.bug, design.machine)
-        design.promises(nodes)
+        if len(nodes) >= kind.NODE_COUNTS[0]:  # smaller scopes tolerate no fault, but can be explored completely
+            design.promises(nodes)
 
         def make(node: NodeId, records: tuple[Record, ...]) -> Replicator:
             given = {**kind.OPTIONS, **design.options}

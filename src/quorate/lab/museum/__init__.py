@@ -13,6 +13,7 @@ from quorate.lab.museum import (
     paxos,
     reads,
     replication,
+    scp,
     snapshots,
     state_machines,
     views,
@@ -38,6 +39,7 @@ WINGS = (
     commit,
     views,
     paxos,
+    scp,
 )
 """The modules that hold the bugs, in the order of the list."""
 

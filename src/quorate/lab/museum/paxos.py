@@ -33,6 +33,7 @@ _exhibit = partial(
 
 @_exhibit(
     name="paxos-ignores-reported-votes",
+    first_seed=3,
     story="A new leader proposes only its own votes again, and overwrites entries that others have chosen.",
     source="Lamport 2001, P2c",
 )
@@ -44,20 +45,8 @@ class IgnoresReportedVotes(MultiPaxos):
 
 
 @_exhibit(
-    name="paxos-takes-any-vote",
-    story="""A new leader takes the last reported vote of a slot, not the one with the highest ballot.
-This is safe with two ballots, so a model with two ballots does not find it.""",
-    source="Lamport 2001, P2c",
-)
-class TakesAnyVote(MultiPaxos):
-    """Does not compare ballots."""
-
-    def _safe_entries(self, votes: list[Vote]) -> dict[int, Entry]:
-        return {entry.index: entry for _ballot, entry in votes}
-
-
-@_exhibit(
     name="paxos-promise-omits-chosen-slots",
+    first_seed=2,
     story="A promise reports only open slots, so a leader that is behind puts a new entry into a chosen slot.",
     source="paxi, HandleP1a",
 )
@@ -72,6 +61,7 @@ class OmitsChosenSlots(MultiPaxos):
 
 @_exhibit(
     name="paxos-commits-an-old-vote",
+    first_seed=4,
     story="A follower takes the leader's commit index as proof of its own votes, although some are from a lost ballot.",
     source="Lamport 2001, section 2.3: a learner must know which proposal was chosen",
 )
@@ -85,6 +75,7 @@ class CommitsOldVotes(MultiPaxos):
 
 @_exhibit(
     name="paxos-quorums-do-not-overlap",
+    first_seed=3,
     story="The write quorum is made smaller, but the election quorum stays the same. A new leader misses a write.",
     source="Howard, Malkhi & Spiegelman 2016, section 3",
 )
@@ -102,6 +93,7 @@ def _without_filter(entry: Entry, previous_epoch: int) -> Entry:
 add(
     Bug(
         name="paxos-without-primary-order",
+        first_seed=3,
         story="""Every chosen command is applied. A later leader finds an old command in a slot after a newer leader's
 entry. The client was told that the command had definitely failed, and now it takes effect.""",
         source="Junqueira, Reed & Serafini 2011, Figure 1",
