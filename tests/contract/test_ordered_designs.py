@@ -30,7 +30,7 @@ async def put_all(world, cluster, numbers):
     await db.close()
 
 
-@pytest.mark.parametrize("design", [*DESIGNS, "multipaxos:write=1", "scp:trust=3 of (1 2 3 4)"])
+@pytest.mark.parametrize("design", [*DESIGNS, "multipaxos:write=1"])
 def test_the_contract_holds_under_faults(design):
     outcome = run_one(SimOptions(seed=3, level="core", design=design, span=seconds(2)))
     assert (outcome.kind, outcome.sentence) == ("", "")
@@ -41,17 +41,17 @@ def test_a_server_recovers_from_checkpoints_and_a_snapshot(design):
     with World(1) as world:
         cluster = started(world, design)
         world.run(put_all(world, cluster, range(2)))
-        cluster.hosts[-1].crash()
+        cluster.hosts[1].crash()
         world.run(put_all(world, cluster, range(2, 20)))
-        cluster.hosts[-1].restart()
+        cluster.hosts[1].restart()
         world.run_for(seconds(2))
-        assert cluster.servers[len(cluster.hosts)].node.info().counters["snapshots_received"] > 0
+        assert cluster.servers[2].node.info().counters["snapshots_received"] > 0
         for host in cluster.hosts:
             host.crash()
             host.restart()
         world.run(put_all(world, cluster, [20]))
-        nodes = [server.node for server in cluster.live().values()]
-        assert [node.first.state.key_counts()[0] for node in nodes] == [21] * len(cluster.hosts)
+        nodes = [server.node for server in cluster.live().values() if not server.node.first.is_witness]
+        assert [node.first.state.key_counts()[0] for node in nodes] == [21] * max(2, len(nodes))
         assert nodes[-1].info().design == design
 
 

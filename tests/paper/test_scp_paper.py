@@ -67,6 +67,7 @@ def test_a_ballot_times_out_only_when_a_quorum_has_reached_it():
         slot.hear(node, state("2x"))
         slot.hear(node, state("1x"))
     assert slot.has_quorum_at_ballot
+    assert slot.prepares["a"] == state("2x")
 
 
 def lie(rng):

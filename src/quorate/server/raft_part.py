@@ -267,12 +267,10 @@ class Replica(Part):
         if isinstance(machine, Raft):
             is_short = voters != () and not machine.quorum.has(with_space)
         else:
-            is_short = len(with_space) < self._copy_count
+            is_short = len(with_space) < self._promises.copy_count
         if self.is_witness:
             group.refuse_all(_WITNESS)
         elif context.wal.is_full:
-            is_short = len(with_space) < self._promises.copy_count
-        if context.wal.is_full:
             group.write_refusal, group.is_exempt = ("DISKFULL", DISK_FULL), lambda _command: False
         elif is_short:
             text = MAJORITY_SHORT.format(context.config.storage.free_bytes_min)

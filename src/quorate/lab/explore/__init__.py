@@ -12,8 +12,8 @@ from quorate.lab.explore import (
     published,
     raft,
     ranges,
-    views,
     scp,
+    views,
 )
 from quorate.lab.explore.catalogue import filled, make_explorable
 from quorate.lab.explore.exploration import list_systems, run_exploration
@@ -21,8 +21,7 @@ from quorate.lab.explore.options import ExploreOptions
 from quorate.lab.explore.pool import Workers
 from quorate.lab.explore.transcripts import draw_commands, replay_transcript
 
-SYSTEMS = (raft, paxos, views, elections, detectors, members, leaderless, ranges, commit, published, commitment)
-SYSTEMS = (raft, paxos, scp, elections, detectors, members, leaderless, ranges, commit, published, commitment)
+SYSTEMS = (raft, paxos, scp, views, elections, detectors, members, leaderless, ranges, commit, published, commitment)
 """The modules that define the systems."""
 
 __all__ = [

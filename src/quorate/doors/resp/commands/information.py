@@ -162,11 +162,11 @@ def _quorate(connection: Connection) -> Fields:
     info = connection.server.backend.info()
     fields: Fields = {
         "quorate_node_id": info.node,
-        "quorate_design": info.design,
         "quorate_role": info.role,
         "quorate_term": info.term,
         "quorate_leader_id": info.leader if info.leader is not None else "",
         "quorate_leader_address": info.leader_address or "",
+        "quorate_design": info.design,
         "quorate_commit_index": info.commit_index,
         "quorate_applied_index": info.applied_index,
         "quorate_groups": info.counters.get("groups", 1),
