@@ -91,7 +91,7 @@ def test_peers_with_other_quorums_and_changes_of_members_are_refused():
         ('replication = { by = "multipaxos", write = "all" }', "must be a whole number"),
         ('replication = { by = "multipaxos", write = 5 }', "between 1 and the number of nodes, 4, got 5"),
         ('replication = { by = "multipaxos", write = 2, elect = 2 }', "do not overlap on 4 nodes"),
-        ('replication = { by = "multipaxos" }\njoin = true', "join: only raft"),
+        ('replication = { by = "multipaxos" }\njoin = true', "join: multipaxos cannot"),
         ('replication = { by = "scp", trust = "2 of (1 2 3 4)" }', r"\(1 2\) and \(3 4\) do not intersect"),
         ('replication = { by = "scp", trust = "7: 1 of (1)" }', "only for the nodes 1 2 3 4"),
         ('keyspaces.a.replication = { by = "multipaxos" }', "move the line to the top level"),
