@@ -49,6 +49,15 @@ def shrinking(rounds: int = 15) -> None:
 
 
 @app.command()
+def audit(rounds: int = 5, seconds: float = 1.0) -> None:
+    """Compare appends to the audit log with writes on Raft."""
+    from benchmarks.audit import compare_audit
+    from quorate.runtime import run
+
+    typer.echo("\n".join(run(compare_audit(rounds, seconds)) or []))
+
+
+@app.command()
 def builds(trees: list[Path], clients: int = 64, rounds: int = 7, seconds: float = 1.0) -> None:
     """Compare the speed of clusters that run from several checkouts with that of the first."""
     from benchmarks.builds import compare_builds

@@ -48,6 +48,7 @@ http = "127.0.0.1:7180"
 TABLES: tuple[type, ...] = (
     config.Listen,
     config.TLS,
+    config.Signing,
     config.Limits,
     config.Timing,
     config.Storage,
@@ -58,7 +59,7 @@ TABLES: tuple[type, ...] = (
     keyspaces.Site,
 )
 
-SHOWN_BELOW = ("listen", "tls", "limits", "timing", "storage")
+SHOWN_BELOW = ("listen", "tls", "signing", "limits", "timing", "storage")
 
 
 def comments_of(kind: type) -> dict[str, str]:

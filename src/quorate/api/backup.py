@@ -85,6 +85,8 @@ def save_snapshot(directory: Path, file: Path, console: Console) -> None:
     partial = file.with_name(file.name + ".partial")
     with owned(directory) as identity:
         groups = groups_of(directory)
+        if any((directory / "state").glob("audit-*")):
+            raise UsageError("a snapshot cannot hold an audit log; copy the directory of the stopped node instead")
         if len(groups) > 1:
             raise UsageError("a snapshot can hold only one Raft group, but this node has several")
         base = LMDBBase(groups[0][1], worker("snapshot"))

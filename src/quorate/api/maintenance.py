@@ -103,7 +103,7 @@ def examine(directory: Path, console: Console) -> bool:
         for path in sorted((directory / "state").glob("keyspace-*")):
             records = logged.get(GroupId(int(path.name.removeprefix("keyspace-"))), [])
             is_sound = _examine_keyspace(path, records, console) and is_sound
-        for path in sorted((directory / "state").glob("ranges-*")):
+        for path in sorted([*(directory / "state").glob("ranges-*"), *(directory / "state").glob("audit-*")]):
             try:
                 _require_sound(path)
                 console.print(f"{path.name}: all checksums match; only a start checks that the log continues it")

@@ -33,7 +33,7 @@ from quorate.runtime import (
     server_context,
     worker,
 )
-from quorate.server import Config, Node, Server, is_in_ranges, is_leaderless, load
+from quorate.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless, load
 from quorate.storage import LMDBBase
 
 log = logging.getLogger("quorate.process")
@@ -116,6 +116,7 @@ async def serve_real(config: Config) -> Server:
 
         def make_base(group: GroupId) -> LMDBBase:
             kind = "keyspace" if is_leaderless(group) else "ranges" if is_in_ranges(group) else "group"
+            kind = "audit" if group == AUDIT_GROUP else kind
             return LMDBBase(directory / "state" / f"{kind}-{group}", worker(f"state-{group}"))
 
         node = Node(env, config, make_base=make_base, server_tls=server_tls, client_tls=client_tls)

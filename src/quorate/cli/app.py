@@ -10,6 +10,7 @@ from rich.markup import escape
 
 from quorate import __version__
 from quorate.cli import (
+    audit,
     backup,
     check,
     cluster,
@@ -67,6 +68,8 @@ _GROUPS = {
     "workflows": workflows.app,
     "placement": check.placement,
     "snapshot": data.snapshot,
+    "audit": audit.app,
+    "keys": audit.keys,
     "backup": backup.app,
     "museum": simulation.museum,
     "trust": trust.app,

@@ -147,6 +147,8 @@ def explore(
     losses: Annotated[int | None, typer.Option(help="Maximum lost messages.", min=0)] = None,
     duplications: Annotated[int | None, typer.Option(help="Maximum duplicates.", min=0)] = None,
     crashes: Annotated[int | None, typer.Option(help="Maximum crashes.", min=0)] = None,
+    liars: Annotated[int | None, typer.Option(help="Byzantine nodes.", min=0)] = None,
+    lies: Annotated[str | None, typer.Option(help="Any of equivocation,silence,replay,forgery,garbage.")] = None,
     unordered: Annotated[bool, typer.Option("--unordered", help="Links may reorder messages.")] = False,
     slow_disk: Annotated[bool, typer.Option("--slow-disk", help="Delay when writes become durable.")] = False,
     bug: Annotated[str, typer.Option(help="raft: plant this known bug.")] = "",
@@ -197,6 +199,7 @@ def explore(
     options = ExploreOptions(
         name=name, node_count=nodes, campaign_count=campaigns, proposal_count=proposals, quiet=quiet_nodes,
         lose_count=losses, repeat_count=duplications, crash_count=crashes, is_unordered=unordered,
+        liar_count=liars, lies=lies,
         is_disk_slow=slow_disk, bug=bug, order=order, sleep_sets=sleep_sets, is_symmetric=symmetry, depth_max=depth,
         state_count_max=states, worker_count=workers or os.cpu_count() or 1, walk_count=walks, pct_depth=pct,
         is_guided=guided, step_count_max=steps, seed=seed, checkpoint=checkpoint,

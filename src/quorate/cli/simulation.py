@@ -49,6 +49,7 @@ def sim(
     level: Annotated[str, typer.Option(help=_LEVEL_HELP, show_default="loop, if the design has it")] = "",
     design: Annotated[str, typer.Option(help="The protocol, such as multipaxos:write=2.")] = "raft",
     nodes: Annotated[int, typer.Option(help="Number of nodes; 0: random.", min=0, max=9)] = 0,
+    liars: Annotated[int, typer.Option(help="Number of Byzantine nodes, at core level.", min=0)] = 0,
     span: Annotated[
         float, typer.Option(help="Simulated seconds of faults; 0: default of the level.", min=0, max=86_400)
     ] = 0.0,
@@ -71,14 +72,15 @@ def sim(
     from quorate.kernel import seconds
     from quorate.lab.campaigns import UNORDERED_DESIGNS, CampaignOptions, SimOptions, check_design
 
-    level = level or ("core" if design in UNORDERED_DESIGNS else "loop")
-    check_design(design, _levels(level), nodes, bug)
+    level = level or ("core" if liars or design in UNORDERED_DESIGNS else "loop")
+    check_design(design, _levels(level), nodes, bug, liars)
     if seed is not None:
         options = SimOptions(
             seed=seed,
             level=_levels(level)[0],
             design=design,
             node_count=nodes,
+            liar_count=liars,
             span=seconds(span),
             bug=bug,
             faults=None,
@@ -90,6 +92,7 @@ def sim(
         levels=_levels(level),
         design=design,
         node_count=nodes,
+        liar_count=liars,
         span=seconds(span),
         bug=bug,
         on=f"local:{jobs}" if on == "local" and jobs else on,

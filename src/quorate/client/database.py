@@ -5,7 +5,7 @@ import contextlib
 import contextvars
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from types import TracebackType
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar
 
 from quorate.client.executor import Consistency, Executor
 from quorate.client.keyspace import Keyspace, to_bytes
@@ -25,6 +25,9 @@ from quorate.kernel.errors import (
 from quorate.store import Command, NilArray, prefix_end, transaction
 
 Key = str | bytes
+if TYPE_CHECKING:
+    from quorate.client.audit import AuditLog
+
 T = TypeVar("T")
 SCAN_PAGE_COUNT = 256
 TTL_S_MAX = 10_000_000_000
@@ -195,6 +198,12 @@ class Database:
     def keyspace(self, name: str) -> Keyspace:
         """Return a keyspace by its name. If the cluster does not declare it, the first call on it fails."""
         return Keyspace(self.executor, name)
+
+    def audit(self) -> "AuditLog":
+        """Return the log of a cluster with `audit = true`."""
+        from quorate.client.audit import AuditLog
+
+        return AuditLog(self.executor)
 
     def ranges(self, name: str) -> RangeKeyspace:
         """Return a keyspace with `placement.by = "range"`, which has transactions over any keys."""

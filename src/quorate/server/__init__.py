@@ -1,6 +1,7 @@
 """A complete member of a cluster: configuration, node, Redis and HTTP ports. Runs on a real or simulated `Env`."""
 
 from quorate.server.config import (
+    AUDIT_GROUP,
     Config,
     Index,
     Keyspace,
@@ -8,6 +9,7 @@ from quorate.server.config import (
     Listen,
     Placement,
     Replication,
+    Signing,
     Site,
     Storage,
     Timing,
@@ -45,6 +47,7 @@ from quorate.server.server import Server
 from quorate.server.status import design_of
 
 __all__ = [
+    "AUDIT_GROUP",
     "Config",
     "Index",
     "Joined",
@@ -59,6 +62,7 @@ __all__ = [
     "Replication",
     "Server",
     "Share",
+    "Signing",
     "Site",
     "Storage",
     "Timing",

@@ -73,12 +73,14 @@ class Journal:
 
     def _settings(self) -> Settings:
         config = self._context.config
+        log, signs = f"{config.cluster}/{self._group}", config.design.machine.SIGNS
         return Settings(
             node=self._context.env.node,
             configuration=Configuration(config.founders),
             election_timeout=milliseconds(config.timing.election_timeout_ms),
             heartbeat_interval=milliseconds(config.timing.heartbeat_interval_ms),
             trailing_entry_count=config.storage.trailing_entry_count,
+            keys=config.signing.keys(log, config.node_id, config.node_ids) if signs else None,
         )
 
     def recover(self, mark: Mark | None, applied_index: LogIndex) -> Replicator:

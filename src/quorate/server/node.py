@@ -11,7 +11,7 @@ import logging
 import ssl
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -21,7 +21,7 @@ from quorate.kernel.errors import ForeignData, QuorateError
 from quorate.replication import Kind, Links, Turn
 from quorate.server.administration import Administration
 from quorate.server.checkpoints import Checkpoints
-from quorate.server.config import Config, parse_address
+from quorate.server.config import AUDIT_GROUP, Config, parse_address
 from quorate.server.kinds import open_keyspaces, settle_undeclared
 from quorate.server.members import REPLACED, Members
 from quorate.server.part import KeyspacePart, Part, PartContext
@@ -31,6 +31,9 @@ from quorate.server.space import DiskSpace
 from quorate.server.status import keyspace_infos
 from quorate.storage import Base, WriteAheadLog
 from quorate.store import Caller, Change, Command, NodeInfo, key_counters
+
+if TYPE_CHECKING:
+    from quorate.server.audit.part import AuditPart
 
 log = logging.getLogger("quorate.node")
 
@@ -77,6 +80,7 @@ class Node:
         self.parts: dict[GroupId, Part] = {}
         self.replicas: dict[GroupId, Replica] = {}
         self.keyspaces: dict[str, KeyspacePart] = {}
+        self.audit: AuditPart | None = None
         self.members = Members(env, config, self.links, self.replicas, self.parts)
         self._context: PartContext | None = None
         self._checkpoints = Checkpoints()
@@ -116,15 +120,22 @@ class Node:
         for stage in (self._end_turn, self.links.flush, context.wal.flush, self._flush_callers):
             self.turn.add(stage)
         self.links.on_frame(Kind.MESSAGE, self._on_message)
-        for kind in (Kind.FORWARD, Kind.FORWARD_RESULT, Kind.SNAPSHOT):
-            self.links.on_frame(kind, partial(self._on_frame, kind))
-        self.links.on_frame(Kind.PUBLISH, self._on_published)
+        if self.config.audit:
+            from quorate.server.audit.part import AuditPart
+
+            self.parts[AUDIT_GROUP] = self.audit = AuditPart(context, self._make_base(AUDIT_GROUP))
+            self._lanes = self.audit.lanes
+        else:
+            for kind in (Kind.FORWARD, Kind.FORWARD_RESULT, Kind.SNAPSHOT):
+                self.links.on_frame(kind, partial(self._on_frame, kind))
+            self.links.on_frame(Kind.PUBLISH, self._on_published)
         self.links.on_lost(self._on_lost)
         self.links.on_found(self._on_found)
         if self.config.listen.peer:  # an embedded store has no peers
             self.peer_address = await self.links.start(parse_address(self.config.listen.peer, "listen.peer"))
         for part in self.parts.values():
-            part.start()
+            if self.audit in (None, part):  # the store trusts its peers, so it does not run beside an audit log
+                part.start()
             self._watch(part)
         await settle_undeclared(context, self._make_base)
         self.members.changed()
@@ -322,6 +333,8 @@ class Node:
             **self.context.space.counters(),
         }
         info.keyspaces = keyspace_infos(self.config, self.keyspaces)
+        if self.audit is not None:
+            self.audit.describe(info)
         return info
 
     def admin(self, name: bytes, args: list[bytes], caller: Caller) -> None:

@@ -18,6 +18,7 @@ POINTS = {
     "3pc-split": ["violated: all nodes have the same outcome"],
     "conflicts": ["150 ms        300      291"],
     "deadlock": ["deadlock T1 → T2 → T1", "serializable valid"],
+    "coin-attack": ["0 of 3 decide\n  with Conf", "3 of 3 decide", "supported values: 0 of 20", "of Aux: 7 of 20"],
 }
 
 

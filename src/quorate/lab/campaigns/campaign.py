@@ -11,6 +11,7 @@ from quorate.kernel import Duration
 from quorate.kernel.errors import UsageError
 from quorate.lab.campaigns.marks import ENOUGH_SEEDS, MARKS, marks_of
 from quorate.lab.campaigns.options import Level, Outcome, SimOptions
+from quorate.lab.clusters import choose_liars
 from quorate.lab.museum import bug_named, planted
 from quorate.protocols.ordering import Design
 
@@ -29,6 +30,7 @@ class CampaignOptions(msgspec.Struct, frozen=True, kw_only=True):
     levels: tuple[Level, ...] = ("loop",)
     design: str = "raft"
     node_count: int = 0
+    liar_count: int = 0
     span: Duration = Duration(0)
     bug: str | None = None
     # The engine, and the file of results: see `quorate.lab.jobs`.
@@ -133,22 +135,27 @@ def _sum(totals: dict[Any, int], more: Mapping[Any, int]) -> None:
         totals[name] = totals.get(name, 0) + count
 
 
-def check_design(text: str, levels: tuple[Level, ...], node_count: int, bug: str | None) -> None:
+def check_design(text: str, levels: tuple[Level, ...], node_count: int, bug: str | None, liar_count: int = 0) -> None:
     """Raise UsageError or ConfigError unless a design can run at these levels, on this many nodes, with this bug."""
     if bug is not None and bug_named(bug).design.partition(":")[0] != text.partition(":")[0]:
         raise UsageError(f"{bug} needs --design {bug_named(bug).design}, got {text}")
     if text in UNORDERED_DESIGNS:
         if levels != ("core",):
             raise UsageError(f"--design {text} needs --level core, got {', '.join(levels)}")
+        if liar_count:
+            raise UsageError(f"--liars needs a protocol that orders commands, got {text}")
         if node_count == 1:
             raise UsageError(f"--design {text} needs at least 2 nodes, got 1")
         return
+    if liar_count and levels != ("core",):
+        raise UsageError(f"--liars needs --level core, got {', '.join(levels)}")
     design = Design.parse(text)
     if design.name != "raft" and not set(levels) <= {"loop", "core"}:
         raise UsageError(f"--design {text} needs --level loop, core or both, got {', '.join(levels)}")
     node_count = node_count or (bug_named(bug).conditions.get("node_count", 0) if bug else 0)
     for count in (node_count,) if node_count else design.machine.NODE_COUNTS:
         design.promises(range(1, count + 1))
+        choose_liars(count, liar_count)
 
 
 def run_one(options: SimOptions, *, trace: bool = False, is_planted: bool = True) -> Outcome:

@@ -8,7 +8,7 @@ from quorate.env import Address, Env
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import QuorateError, StorageError, SyncFailed
 from quorate.protocols.ordering import Design
-from quorate.server import Config, Keyspace, Limits, Listen, Node, Replica, Server, Storage, Timing
+from quorate.server import Config, Keyspace, Limits, Listen, Node, Replica, Server, Signing, Storage, Timing
 from quorate.services import Client
 from quorate.sim import Host, World
 from quorate.storage import DiskBase
@@ -39,6 +39,8 @@ class SimCluster:
         self.world = world
         self.design = Design.parse(design)
         self.hosts: list[Host] = [world.host(f"{name}-{number}", node=number) for number in range(1, node_count + 1)]
+        nodes = [host.node for host in self.hosts]
+        self._signing = Signing.dealt(nodes, b"simulated") if self.design.machine.SIGNS else {}
         # The running server of each node; absent while it is down.
         self.servers: dict[NodeId, Server] = {}
         # Why nodes stopped; the latest cause for each node.
@@ -76,6 +78,7 @@ class SimCluster:
             admin_password=ADMIN_PASSWORD,
             group_count=self._group_count,
             replication={"by": self.design.name, **self.design.options},
+            signing=self._signing.get(node, Signing()),
             lease_reads=self._lease_reads,
             peers={int(other): f"{host.ip}:{PEER_PORT}" for other, host in hosts.items()},
             redis={int(other): f"{host.ip}:{REDIS_PORT}" for other, host in hosts.items()},

@@ -67,6 +67,8 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True):
     inflight_count_max: int = 8
     # Random faults, in addition to the aimed ones.
     has_random_faults: bool = True
+    # Byzantine nodes, unless the options give a number (core level).
+    liar_count: int = 0
 
     @property
     def atlas(self) -> Atlas:

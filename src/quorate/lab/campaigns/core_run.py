@@ -37,7 +37,7 @@ from quorate.lab.campaigns.options import Failed, Kind, Outcome, SimOptions
 from quorate.lab.campaigns.outcome import conclude, require_linearizable
 from quorate.lab.campaigns.server_run import KEY_COUNT, OPERATIONS_PER_KEY_MAX
 from quorate.lab.campaigns.views import Losses, await_full_views
-from quorate.lab.clusters import Change, OrderedCluster, Reply
+from quorate.lab.clusters import LIES, Change, Liar, Lie, OrderedCluster, Reply, choose_liars
 from quorate.lab.load import Call, Intent, Recorder, Workload
 from quorate.protocols.ordering import (
     CONFIGURATION,
@@ -46,6 +46,7 @@ from quorate.protocols.ordering import (
     EntriesLost,
     InstallSnapshot,
     InvariantBroken,
+    Propose,
     Reconfigure,
     Replicator,
     RoleChanged,
@@ -95,15 +96,18 @@ class CoreRun:
         self.founders = Configuration(tuple(NodeId(node) for node in numbers))
         self.promises = self.design.promises(numbers)
         self._losses = Losses()
+        self.liars = choose_liars(conditions.node_count, options.liar_count or conditions.liar_count)
+        self._lie = Lie()
         self.cluster = OrderedCluster(
             world,
-            self._make,
+            self._boot,
             self.founders,
-            codec=self.design.machine.MESSAGES,
             config=_GROUP if self.design.promises(numbers).is_forwarding else _PATIENT_GROUP,
+            codec=None if self.liars else self.design.machine.MESSAGES,  # liars check their own messages
             on_output=self._on_output,
         )
         self.nodes = list(self.cluster.nodes)
+        self.honest = [node for node in self.nodes if node not in self.liars]
         self.hosts = self.cluster.core.hosts
         self._call_timeout_ns = self.cluster.config.request_timeout + 100 * MILLISECOND
         self.cluster.core.after_step.append(self._after_step)
@@ -131,6 +135,11 @@ class CoreRun:
         # Index of an open call → its client's process, and what the client does next.
         self._then: dict[int, tuple[dict[str, int], Callable[[Call], None]]] = {}
 
+    def _boot(self, node: NodeId, records: list[Record], rng: Random) -> Replicator:
+        if node not in self.liars:
+            return self._make(node, records, rng)
+        return cast("Replicator", Liar(self._make(node, [], Random(rng.getrandbits(32))), self.liars, self._lie))
+
     def _make(self, node: NodeId, records: list[Record], rng: Random) -> Replicator:
         conditions = self.conditions
         settings = Settings(
@@ -156,6 +165,8 @@ class CoreRun:
 
     def _after_step(self, host: CoreHost[Replicator], _event: Event) -> None:
         try:
+            if self.liars:  # only what honest nodes deliver and answer is checked
+                return
             if self.design.name == "raft":
                 self._check_raft(cast("Raft", host.machine))
             else:
@@ -189,7 +200,7 @@ class CoreRun:
                 self.aimer.happened("led", host.node)
             case InstallSnapshot():
                 self.aimer.happened("install", host.node)
-            case EntriesLost():
+            case EntriesLost(peer) if peer not in self.liars:
                 self._break("invariant", f"durability: {output}")
             case _:
                 pass
@@ -287,6 +298,16 @@ class CoreRun:
 
         self.world.at(self.world.now + 500 * MILLISECOND, act)
 
+    def _direct_liars(self, rng: Random) -> None:
+        """Give all liars the same new behaviour now and then, until the end of the run."""
+        kinds = tuple(kind for kind in LIES if rng.random() < (0.7 if kind == "equivocation" else 0.3))
+        victims = rng.sample(self.honest, rng.randint(1, len(self.honest)))
+        self._lie = Lie(kinds, tuple(sorted(victims)), rng.getrandbits(32))
+        for node in self.liars:
+            self.hosts[node].call(self._lie)
+            self.hosts[node].call(Propose((rng.randbytes(30),), _OPERATOR_TOKEN))
+        self.world.at(self.world.now + rng.randrange(100, 1_000) * MILLISECOND, partial(self._direct_liars, rng))
+
     # -- the run ------------------------------------------------------------------------------------------------------
 
     def run(self) -> None:
@@ -295,7 +316,9 @@ class CoreRun:
         self.cluster.core.start()
         self._checkpoints()
         for number in range(self.conditions.worker_count):
-            self._client(number, world.choices.random("client", number), self.nodes, span)
+            self._client(number, world.choices.random("client", number), self.honest, span)
+        if self.liars:
+            self._direct_liars(world.choices.random("liars"))
         if self.conditions.has_operator:
             self._operate(world.choices.random("operator"), span)
         world.run_for(seconds(span / SECOND))
@@ -314,7 +337,7 @@ class CoreRun:
         if self.promises.has_views:
             await_full_views(world, self.nemesis, lambda: self.cluster.machines, 1)
         kept = self._choose_kept()
-        self.nemesis.mend(keep=[int(node) for node in kept])
+        self.nemesis.mend(keep=[int(node) for node in (*kept, *self.liars)])
         began_at = world.now
         self.workload.keys.append("counter-last")
         self._insist(kept, Intent("increment", "counter-last", 1), began_at)
@@ -323,6 +346,8 @@ class CoreRun:
             self._insist(kept[first:] + kept[:first], Intent("read", key), began_at)
         world.run_for(2 * self._call_timeout_ns)  # type: ignore[arg-type]
         self._is_over = True
+        if self.liars:  # they are never idle
+            return
         busy = {node: host.step_count for node, host in self.hosts.items()}
         world.run_for(seconds(1))
         for node, host in self.hosts.items():
@@ -337,9 +362,9 @@ class CoreRun:
         configurations = {replace(host.machine.configuration, view=None) for host in self.hosts.values()}
         if configurations == {self.founders}:
             needed_count = len(self.nodes) - self.promises.crash_count
-            return [NodeId(node) for node in choose_quorum(self.nodes, dice, needed_count)]
+            return [NodeId(node) for node in choose_quorum(self.honest, dice, min(needed_count, len(self.honest)))]
         # Members are being exchanged, or some node has not received the last change: keep all nodes.
-        return self.nodes
+        return self.honest
 
     def _insist(self, nodes: list[NodeId], intent: Intent, began_at: int) -> None:
         """Try an operation through one node after another until it succeeds; raise Failed after the bound."""

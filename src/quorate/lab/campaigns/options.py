@@ -52,6 +52,7 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
             those of a leaderless keyspace, ranges the whole server with transactions over ranges.
         design: the protocol at loop and core level, such as `multipaxos:write=2`.
         node_count: 0: drawn.
+        liar_count: Byzantine nodes, at core level.
         span: time under faults, before the second phase; 0: the default of the level.
         bug: a planted bug of the museum, by name.
         faults: replaces drawn and aimed faults; what an earlier run applied replays it.
@@ -61,6 +62,7 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
     level: Level = "loop"
     design: str = "raft"
     node_count: int = 0
+    liar_count: int = 0
     span: Duration = Duration(0)
     bug: str | None = None
     faults: FaultSchedule | None = None
@@ -78,6 +80,8 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
             parts.append(f"--design {shlex.quote(self.design)}")
         if self.node_count:
             parts.append(f"--nodes {self.node_count}")
+        if self.liar_count:
+            parts.append(f"--liars {self.liar_count}")
         if self.span:
             parts.append(f"--span {self.span / 1e9:g}")
         if self.bug:

@@ -43,6 +43,7 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True):
     span: Duration
     bug: str | None
     design: str = "raft"
+    liar_count: int = 0
 
 
 def run_seeds(conditions: Conditions, first_seed: int, seed_count: int) -> Shard:
@@ -55,6 +56,7 @@ def run_seeds(conditions: Conditions, first_seed: int, seed_count: int) -> Shard
                 level=level,
                 design=conditions.design,
                 node_count=conditions.node_count,
+                liar_count=conditions.liar_count,
                 span=conditions.span,
                 bug=conditions.bug,
             )
@@ -137,6 +139,7 @@ class _Driving:
             levels=options.levels,
             design=options.design,
             node_count=options.node_count,
+            liar_count=options.liar_count,
             span=options.span,
             bug=options.bug,
         )

@@ -199,7 +199,7 @@ class OrderedCluster(Generic[M]):
     Args:
         make: makes a node's machine from its durable records.
         founders: the initial members.
-        codec: encodes the protocol's messages.
+        codec: encodes the protocol's messages; None passes them as objects.
         config: bounds of every group.
         on_output: called with every output, after the group has handled it.
         on_frame: called with kind and size of every frame between groups.
@@ -211,7 +211,7 @@ class OrderedCluster(Generic[M]):
         make: Callable[[NodeId, list[Record], Random], M],
         founders: Configuration,
         *,
-        codec: Codec[Any],
+        codec: Codec[Any] | None,
         config: GroupConfig,
         on_output: Callable[[CoreHost[M], Output], None] = lambda _host, _output: None,
         on_frame: Callable[[Kind, int], None] = lambda _kind, _byte_count: None,

@@ -2,6 +2,7 @@
 
 # Each of these files adds its systems to the catalogue.
 from quorate.lab.explore import (
+    byzantine,
     commit,
     commitment,
     detectors,
@@ -21,7 +22,21 @@ from quorate.lab.explore.options import ExploreOptions
 from quorate.lab.explore.pool import Workers
 from quorate.lab.explore.transcripts import draw_commands, replay_transcript
 
-SYSTEMS = (raft, paxos, scp, views, elections, detectors, members, leaderless, ranges, commit, published, commitment)
+SYSTEMS = (
+    raft,
+    paxos,
+    scp,
+    views,
+    byzantine,
+    elections,
+    detectors,
+    members,
+    leaderless,
+    ranges,
+    commit,
+    published,
+    commitment,
+)
 """The modules that define the systems."""
 
 __all__ = [

@@ -41,7 +41,7 @@ EXPLORABLE: Final[dict[str, Entry]] = {}
 
 _DEFAULTS: Final[dict[str, Any]] = {
     "node_count": 3, "campaign_count": 1, "proposal_count": 0, "quiet": (), "lose_count": 0, "repeat_count": 0,
-    "crash_count": 0,
+    "crash_count": 0, "liar_count": 0, "lies": "equivocation",
 }  # fmt: skip
 
 _Make = Callable[[ExploreOptions], Explorable]

@@ -11,7 +11,7 @@ from quorate.check import explore as x
 WORDS: Final = {
     "nodes": "node_count", "campaigns": "campaign_count", "proposals": "proposal_count", "quiet": "quiet",
     "losses": "lose_count", "duplications": "repeat_count", "crashes": "crash_count", "unordered": "is_unordered",
-    "slow-disk": "is_disk_slow", "bug": "bug",
+    "slow-disk": "is_disk_slow", "bug": "bug", "liars": "liar_count", "lies": "lies",
 }  # fmt: skip
 """Word on the command line and in transcripts → the field of `ExploreOptions` that a system may use."""
 
@@ -35,6 +35,9 @@ class ExploreOptions(msgspec.Struct, frozen=True, kw_only=True):
     lose_count: int | None = None
     repeat_count: int | None = None
     crash_count: int | None = None
+    # The first nodes are Byzantine and do this, separated by commas.
+    liar_count: int | None = None
+    lies: str | None = None
     # Links may reorder.
     is_unordered: bool = False
     # The time at which a write becomes stable is a choice, and a crash loses unstable writes.

@@ -1,15 +1,23 @@
 """Any ordered protocol in a small scope, with the claims of the contract; also with bugs of the museum."""
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from itertools import pairwise
 from typing import Any, cast
 
 from quorate.check import explore as x
-from quorate.kernel import NodeId, Output, Record, errors
+from quorate.kernel import Machine, NodeId, Output, Record, errors
+from quorate.lab.clusters import LIES, Liar, Lie, choose_liars
 from quorate.lab.explore.catalogue import campaigns, explorable, nodes_of, scope_of
 from quorate.lab.explore.options import Explorable, ExploreOptions
 from quorate.lab.museum import bug_named
 from quorate.protocols.ordering import COMMAND, Committed, Configuration, Design, Entry, Propose, Replicator, Settings
+
+
+class _OneOrder(x.Cluster):
+    def choices(self, state: x.ClusterState) -> list[x.Choice]:
+        """Return the choices about the first message in flight, and those that concern no message."""
+        found = super().choices(state)
+        return [one for one in found if not one.sender or (one.node, one.sender) == (found[0].node, found[0].sender)]
 
 
 def ordered(
@@ -20,6 +28,7 @@ def ordered(
     timers: tuple[str, ...],
     ignore: tuple[str, ...] = (),
     without: tuple[str, ...] = (),
+    has_one_order: bool = False,
     **defaults: Any,
 ) -> None:
     """Register a design with the explorer. Node 1 proposes the commands.
@@ -31,6 +40,7 @@ def ordered(
         timers: the timers that may fire.
         ignore: attributes of the machines on which no decision depends.
         without: switches of the machine's `create` to turn off, because they depend on clocks.
+        has_one_order: a search branches only at calls, timers and faults, because it could not finish otherwise.
         defaults: the documented scope, as fields of `ExploreOptions`.
     """
     design = Design.parse(text)
@@ -49,10 +59,27 @@ def ordered(
         numbers = range(1, (options.proposal_count or 0) + 1)
         calls = tuple((nodes[0], Propose((b"x%d" % number,), number)) for number in numbers)
         scope = scope_of(options, timers=tuple((timer, campaigns(options)) for timer in timers), calls=calls)
-        cluster = x.Cluster(make, scope, observe=_observe, ignore=("now", "rng", "settings", "_announced", *ignore))
+        network = _OneOrder if has_one_order and not options.walk_count else x.Cluster
+        cluster = network(
+            with_liars(make, options), scope, observe=_observe, ignore=("now", "rng", "settings", "_announced", *ignore)
+        )
         safe = (x.always("one entry per index", _agree), x.always("epochs never fall", _are_epochs_ordered))
         goals = (x.sometimes("a command is committed", _has_committed),) if calls else ()
         return Explorable(cluster, safe + goals)
+
+
+def with_liars(
+    make: Callable[[NodeId, tuple[Record, ...]], Replicator], options: ExploreOptions
+) -> Callable[[NodeId, tuple[Record, ...]], Machine]:
+    """Make the first nodes Byzantine. Their victims are the last half of the honest nodes."""
+    nodes, kinds = nodes_of(options), tuple((options.lies or "").split(","))
+    liars = choose_liars(len(nodes), options.liar_count or 0)
+    if not set(kinds) <= set(LIES):
+        raise errors.UsageError(f"--lies takes any of {','.join(LIES)}, got {options.lies!r}")
+    if liars and options.is_symmetric:
+        raise errors.UsageError("--symmetry cannot be combined with --liars, because they treat nodes differently")
+    lie = Lie(kinds, nodes[(len(liars) + len(nodes) + 1) // 2 :])
+    return lambda node, records: Liar(make(node, ()), liars, lie) if node in liars else make(node, records)
 
 
 def machine_with(bug: str, kind: type[Replicator]) -> type[Replicator]:

@@ -8,6 +8,7 @@ from quorate.check import explore as x
 from quorate.kernel import NodeId, Output, Record, errors
 from quorate.lab.explore.catalogue import alike_of, campaigns, explorable, nodes_of, scope_of
 from quorate.lab.explore.options import Explorable, ExploreOptions
+from quorate.lab.explore.ordered import with_liars
 from quorate.lab.museum import BUGS, bug_named
 from quorate.protocols.ordering import Committed, Configuration, Propose
 from quorate.protocols.raft import Raft, RaftConfig, RaftRecord
@@ -84,13 +85,18 @@ def _raft(options: ExploreOptions, kind: type[Raft]) -> Explorable:
     )
     alike = alike_of(options, special=nodes[:1] if calls else ())
     system = x.Cluster(
-        make, scope, observe=observe, ignore=_IGNORED, alike=alike, unordered=("voters", "learners", "outgoing")
+        with_liars(make, options),
+        scope,
+        observe=observe,
+        ignore=_IGNORED,
+        alike=alike,
+        unordered=("voters", "learners", "outgoing"),
     )
     return Explorable(system, safe + goals)
 
 
 def _has_one_leader_per_term(state: x.ClusterState) -> bool:
-    machines = [cast("Raft", machine) for machine in state.machines()]
+    machines = [machine for machine in state.machines() if isinstance(machine, Raft)]
     terms = Counter(machine.term for machine in machines if machine.role_name == "leader")
     return all(count < 2 for count in terms.values())
 

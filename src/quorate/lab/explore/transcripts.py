@@ -56,7 +56,8 @@ def write_transcript(options: ExploreOptions, example: x.Example[Any], *, commen
 
 
 def _header(options: ExploreOptions) -> str:
-    words = [f"{word}={getattr(options, field)}" for word, field in _COUNTS.items()]
+    words = [f"{word}={getattr(options, field)}" for word, field in _COUNTS.items() if word != "liars"]
+    words += [f"liars={options.liar_count} lies={options.lies}"] if options.liar_count else []
     words += [f"quiet={','.join(str(node) for node in options.quiet)}"] if options.quiet else []
     words += [f"bug={options.bug}"] if options.bug else []
     words += [word for word, field in _FLAGS.items() if getattr(options, field)]
@@ -100,8 +101,8 @@ def _parse_header(words: list[str]) -> tuple[ExploreOptions, int]:
                 fields[_COUNTS[name]] = int(value)
             elif name == "quiet":
                 fields["quiet"] = tuple(int(node) for node in value.split(","))
-            elif name == "bug":
-                fields["bug"] = value
+            elif name in ("bug", "lies"):
+                fields[name] = value
             elif name == "start":
                 start = int(value)
             elif name in _FLAGS and not is_given:

@@ -2,6 +2,7 @@
 
 from quorate.lab.museum import (
     answers,
+    byzantine,
     commit,
     deletes,
     derived,
@@ -40,6 +41,7 @@ WINGS = (
     views,
     paxos,
     scp,
+    byzantine,
 )
 """The modules that hold the bugs, in the order of the list."""
 

@@ -20,6 +20,7 @@ DEMONSTRATIONS: Final = {
     "3pc": ("commit:three_phase", "three-phase commit: a backup coordinator takes over"),
     "3pc-split": ("commit:three_phase_split", "a partition makes three-phase commit both commit and abort"),
     "conflicts": ("multi_leader:conflicts", "concurrent writes of two leaders, predicted and counted"),
+    "coin-attack": ("agreement:coin_attack", "two known bugs in the agreement of HoneyBadgerBFT"),
 }
 """Name → its function in this package, which is imported when it runs, and a description."""
 

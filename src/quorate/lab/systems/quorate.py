@@ -1,6 +1,7 @@
 """Adapter for Quorate: one `quorate serve` process per node, with clients on the Redis port of every node."""
 
 import functools
+import os
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,6 +14,7 @@ from quorate.lab.systems.base import Client, Leadership
 from quorate.lab.systems.process_system import ASK_TIMEOUT_S, StartedSystem, newest_leader
 from quorate.lab.systems.redis_client import RedisClient
 from quorate.protocols.ordering import Design
+from quorate.server import Signing
 
 CARTS_DATABASE: Final = 1
 _ADMIN_PASSWORD: Final = "trial"
@@ -55,6 +57,7 @@ class QuorateSystem(StartedSystem):
     async def setup(self, directory: Path, nodes: Sequence[NodeId], links: Links) -> None:
         """Write one configuration per node. Every ordered pair of nodes has its own proxy."""
         self.design.promises(nodes)
+        signing = Signing.dealt(nodes, os.urandom(32)) if self.design.machine.SIGNS else {}
         self._directory = directory
         peers = {node: free_address() for node in nodes}
         self._addresses = {node: free_address() for node in nodes}
@@ -68,6 +71,7 @@ class QuorateSystem(StartedSystem):
             home = directory / f"node-{node}"
             home.mkdir(parents=True, exist_ok=True)
             text = _configuration(node, home=home, peer=peers[node], doors=self._addresses, routes=routes)
+            text += signing[node].to_toml() if signing else ""
             (directory / f"node-{node}.toml").write_text(self._settings + text + self._extra, encoding="utf-8")
 
     async def start(self, node: NodeId) -> None:

@@ -77,6 +77,7 @@ class Ledger(BasicReplicator):
     # checkpoint: blocks between two checkpoints. Greater: fewer signatures, but more memory and larger view changes.
     OPTIONS: ClassVar[Options] = {"checkpoint": 16}
     NODE_COUNTS = (4, 7)
+    SIGNS = True
 
     def __init__(self, settings: Settings, records: Sequence[Record], rng: Random) -> None:
         super().__init__(settings, records, rng)

@@ -4,10 +4,10 @@ Source      See each module. The arithmetic on the curve is libsodium's, from th
 """
 
 from quorate.protocols.crypto import erasure, merkle, threshold
-from quorate.protocols.crypto.keys import Ed25519Keys, Keys, SimulatedKeys, public_key_of
+from quorate.protocols.crypto.keys import Ed25519Keys, Keys, SimulatedKeys, parse_key, parse_points, public_key_of
 from quorate.protocols.crypto.statements import Certificate, Digest, Signed, Signer, digest_of, quorum_of, tolerated_by
 
 __all__ = [
     "Certificate", "Digest", "Ed25519Keys", "Keys", "Signed", "Signer", "SimulatedKeys", "digest_of", "erasure",
-    "merkle", "public_key_of", "quorum_of", "threshold", "tolerated_by",
+    "merkle", "parse_key", "parse_points", "public_key_of", "quorum_of", "threshold", "tolerated_by",
 ]  # fmt: skip

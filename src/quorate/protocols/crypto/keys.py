@@ -1,5 +1,6 @@
 """The keys of one node: it signs as itself, and verifies the signatures of all members."""
 
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from hashlib import sha256
@@ -8,7 +9,8 @@ import msgspec
 import xxhash
 
 from quorate.kernel import NodeId
-from quorate.protocols.crypto.groups import sodium
+from quorate.kernel.errors import ConfigError
+from quorate.protocols.crypto.groups import Ed25519Group, sodium
 from quorate.protocols.crypto.threshold import ThresholdKey
 
 
@@ -49,14 +51,17 @@ class Ed25519Keys(Keys):
 
     Args:
         log: names the log. A signature is valid only for this name and these members.
-        public: the public key of each member.
-        secret: this node's private key, 32 bytes; empty to verify only.
+        public: the public key of each member, hexadecimal.
+        secret: this node's private key, hexadecimal; empty to verify only.
+
+    Raises:
+        ConfigError: a key is malformed, or two members have the same key.
     """
 
-    def __init__(self, log: str, public: Mapping[NodeId, bytes], secret: bytes = b"") -> None:
-        self.context = sha256(msgspec.msgpack.encode(("quorate", log, sorted(public.items())))).digest()
-        self._public = public
-        self._secret = sodium().crypto_sign_seed_keypair(secret)[1] if secret else b""
+    def __init__(self, log: str, public: Mapping[int, str], secret: str = "") -> None:
+        self._public = parse_points(public, "signing.public")
+        self._secret = _key_pair(secret)[1] if secret else b""
+        self.context = sha256(msgspec.msgpack.encode(("quorate", log, self._public))).digest()
 
     def sign(self, data: bytes) -> bytes:
         """Return 64 bytes."""
@@ -75,6 +80,29 @@ class Ed25519Keys(Keys):
         return len(signature) == 64
 
 
-def public_key_of(secret: bytes) -> bytes:
-    """Return the Ed25519 public key of a private key of 32 bytes."""
-    return bytes(sodium().crypto_sign_seed_keypair(secret)[0])
+def parse_key(text: str, name: str) -> bytes:
+    """Return 32 bytes. The error does not show the text, which may be secret."""
+    if not re.fullmatch("[0-9a-fA-F]{64}", text):
+        raise ConfigError(f"{name} must be 64 hexadecimal digits, got {len(text)} characters; see `quorate keys`")
+    return bytes.fromhex(text)
+
+
+def parse_points(texts: Mapping[int, str], name: str) -> dict[NodeId, bytes]:
+    """Return the public value of each node, in the order of the nodes."""
+    points = {NodeId(node): parse_key(text, f"{name}.{node}") for node, text in sorted(texts.items())}
+    for node, point in points.items():
+        if not Ed25519Group().is_point(point):
+            raise ConfigError(f"{name}.{node} is not an Ed25519 public key; copy it again")
+        if list(points.values()).count(point) > 1:
+            raise ConfigError(f"{name}.{node} is also the key of another node, so its owner would have two votes")
+    return points
+
+
+def _key_pair(secret: str) -> tuple[bytes, bytes]:
+    public, private = sodium().crypto_sign_seed_keypair(parse_key(secret, "signing.secret"))
+    return public, private
+
+
+def public_key_of(secret: str) -> str:
+    """Return the public key of a private key, both hexadecimal."""
+    return _key_pair(secret)[0].hex()

@@ -11,21 +11,24 @@ Limits      Arithmetic on secret numbers uses Python's integers, which do not ta
 from collections.abc import Mapping, Sequence
 from hashlib import sha512, shake_256
 from math import prod
+from typing import Annotated
 
 import msgspec
 
 from quorate.kernel import NodeId
 from quorate.protocols.crypto.groups import Ed25519Group, Group, SimulatedGroup
 
-__all__ = ["Ciphertext", "Ed25519Group", "Share", "SimulatedGroup", "ThresholdKey", "deal"]
+__all__ = ["Ciphertext", "Ed25519Group", "Share", "SimulatedGroup", "ThresholdKey", "deal", "public_value"]
+
+_Short = Annotated[bytes, msgspec.Meta(max_length=32)]
 
 
 class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The product s·P, with a proof that s is the same number as in a known s·G."""
 
-    point: bytes
-    challenge: bytes
-    response: bytes
+    point: _Short
+    challenge: _Short
+    response: _Short
 
 
 class Ciphertext(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -36,11 +39,16 @@ class Ciphertext(msgspec.Struct, frozen=True, array_like=True, gc=False):
     proof: Share
 
 
+def public_value(group: Group, secret: int) -> bytes:
+    """Return a number times G."""
+    return group.sum((secret, group.hashed(b"G")))
+
+
 def deal(group: Group, nodes: Sequence[NodeId], needed_count: int, seed: bytes) -> dict[NodeId, "ThresholdKey"]:
     """Return a key for each node. The seed reveals all of them, so the caller must discard it."""
     factors = [_scalar(group, seed, b"%d" % degree) for degree in range(needed_count)]
     secrets = {node: sum(one * node**degree for degree, one in enumerate(factors)) % group.ORDER for node in nodes}
-    public = {node: group.sum((secret, group.hashed(b"G"))) for node, secret in secrets.items()}
+    public = {node: public_value(group, secret) for node, secret in secrets.items()}
     return {node: ThresholdKey(group, public, secret) for node, secret in secrets.items()}
 
 

@@ -19,6 +19,8 @@ DESIGNS: Final = {
     "chain": "quorate.protocols.views:Chain",
     "craq": "quorate.protocols.views:CRAQ",
     "scp": "quorate.protocols.scp:SCP",
+    "pbft": "quorate.protocols.pbft:PBFT",
+    "honeybadger": "quorate.protocols.honeybadger:HoneyBadger",
 }
 """Name → its `Replicator`, which is imported when it is first used."""
 

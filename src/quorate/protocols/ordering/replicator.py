@@ -25,6 +25,8 @@ class Replicator(Machine):
     USES_CLEAN_READS: ClassVar[bool] = False
     # Whether it accepts `Reconfigure`.
     CHANGES_MEMBERS: ClassVar[bool] = False
+    # Whether it signs with `Settings.keys`; a server then requires real keys.
+    SIGNS: ClassVar[bool] = False
 
     node: NodeId
     commit_index: LogIndex

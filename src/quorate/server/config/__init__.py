@@ -15,8 +15,10 @@ from quorate.server.config.keyspaces import (
 )
 from quorate.server.config.loader import check, check_keyspaces, load, parse, to_keyspaces
 from quorate.server.config.schema import Config, Limits, Listen, Storage, Timing, parse_address
+from quorate.server.config.signing import AUDIT_GROUP, Signing
 
 __all__ = [
+    "AUDIT_GROUP",
     "DATABASE_COUNT",
     "STICKY",
     "Config",
@@ -26,6 +28,7 @@ __all__ = [
     "Listen",
     "Placement",
     "Replication",
+    "Signing",
     "Site",
     "Storage",
     "Timing",

@@ -124,9 +124,15 @@ def check(config: Config, *, name: str = "configuration") -> None:
 def _check_design(config: Config, name: str) -> None:
     try:
         promises = config.design.promises(config.node_ids)
+        if config.design.machine.SIGNS:
+            config.signing.keys(config.cluster, config.node_id, config.node_ids)
     except ConfigError as cause:
         raise ConfigError(f"{name}: replication: {cause}") from cause
     design = config.design
+    if config.audit and design.name not in ("pbft", "honeybadger"):
+        raise ConfigError(f"{name}: audit: replication.by must be pbft or honeybadger, got {design.name!r}")
+    if config.audit and config.keyspaces:
+        raise ConfigError(f"{name}: audit: keyspaces trust all members; move them to another cluster")
     if config.lease_reads and design.name != "raft":
         raise ConfigError(f"{name}: lease_reads: only raft supports it, but replication.by is {design.name!r}")
     if config.join and not design.machine.CHANGES_MEMBERS:

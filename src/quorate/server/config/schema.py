@@ -7,6 +7,7 @@ from quorate.kernel import Duration, NodeId, milliseconds
 from quorate.kernel.errors import ConfigError
 from quorate.protocols.ordering import Design
 from quorate.server.config.keyspaces import Keyspace, Site
+from quorate.server.config.signing import Signing
 
 
 class Listen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -107,6 +108,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The protocol of these groups and its options, such as { by = "multipaxos", write = 2 }; fixed when the cluster is
     # created. Default: Raft. Only raft, primary-backup, chain and craq can change members.
     replication: dict[str, int | str] = {}
+    # Serve an audit log that tolerates Byzantine members, and nothing else. Needs pbft or honeybadger.
+    audit: bool = False
     # Password that clients must send with AUTH; "" for none.
     password: str = ""
     # Password of the user `admin`, the same on all nodes. Only this user may change members, leadership and settings
@@ -120,6 +123,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Redis addresses of all nodes, sent to clients on request: id → host:port.
     redis: dict[int, str] = {}
     tls: TLS = TLS()
+    signing: Signing = Signing()
     limits: Limits = Limits()
     timing: Timing = Timing()
     storage: Storage = Storage()
@@ -160,8 +164,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def design_label(self) -> str:
         """What all nodes and their directories must agree on: the design, and its members if they are fixed."""
-        design = self.design
-        return str(design) if design.machine.CHANGES_MEMBERS else f"{design} on nodes {list(self.node_ids)}"
+        if self.design.machine.CHANGES_MEMBERS:
+            return str(self.design)
+        keys = f" with keys {self.signing.fingerprint}" if self.design.machine.SIGNS else ""
+        return f"{self.design} on nodes {list(self.node_ids)}{keys}{' as an audit log' if self.audit else ''}"
 
     @property
     def sites(self) -> dict[NodeId, Site]:

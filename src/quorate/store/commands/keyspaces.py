@@ -12,6 +12,7 @@ from quorate.store.state.space import Space
 
 _NO_SIBLINGS: Final = "only keys in leaderless keyspaces have siblings; this key is in a Raft keyspace"
 _NO_KEYSPACES: Final = "this command needs [keyspaces] in the configuration, and this node has none"
+_NO_AUDIT: Final = "this command needs audit = true in the configuration"
 
 
 @command(
@@ -41,5 +42,8 @@ _NO_KEYSPACES: Final = "this command needs [keyspaces] in the configuration, and
     reason=_NO_KEYSPACES,
 )
 @command("Runs a request of the Python client: QUORATE.RANGES keyspace body", 3, "write", reason=_NO_KEYSPACES)
+@command("Appends a record to the audit log and returns its number: QUORATE.APPEND data", 2, "write", reason=_NO_AUDIT)
+@command("Returns up to 100 records of the audit log: QUORATE.RECORDS first", 2, "readonly", reason=_NO_AUDIT)
+@command("Returns the proof of a record, or nil until it is signed: QUORATE.PROOF n", 2, "readonly", reason=_NO_AUDIT)
 def _refuse(_space: Space, _args: list[bytes], *, reason: str) -> Reply:
     raise CommandError("ERR", reason)

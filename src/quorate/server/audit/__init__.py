@@ -1,0 +1,1 @@
+"""The audit log that several organisations share; see docs/audit.md."""
