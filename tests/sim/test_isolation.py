@@ -70,6 +70,10 @@ def test_what_one_reader_saw_during_a_commit_wait_is_seen_by_the_next(world: Wor
     world.run(main())
 
 
+def test_a_deposed_leader_gives_no_stale_answer(world: World) -> None:
+    assert world.run(ThreeRanges(world).prevents_stale_leader())
+
+
 def test_clocks_beyond_their_bound_cause_stale_reads_and_clear_errors_but_no_write_skew(world: World) -> None:
     cluster = ThreeRanges(world, "interval")
     cluster.skew(error_ms=50)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from quorate.client.ranges.transaction import RangeTransaction
 from quorate.kernel.errors import TimedOut
 from quorate.lab.museum.votes import range_bug
-from quorate.protocols.transactions import Commit, Get, Keys, Rows, Scan, Vote, born_at, make_id
+from quorate.protocols.transactions import Commit, Get, Keys, Rows, Scan, Vote
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.replica import RangeReplica
 
@@ -19,7 +19,7 @@ class _WritesRetriedWithoutReads(Gateway):
 
     async def commit(self, commit: Commit) -> Vote:
         vote = await super().commit(commit)
-        return vote if vote.time else await super().commit(replace(commit, id=_new_id(self, commit), compared=Keys()))
+        return vote if vote.time else await super().commit(replace(commit, id=self.new_id(), compared=Keys()))
 
 
 @range_bug("a-snapshot-for-each-read", "YugabyteDB #894, found by Jepsen", anomaly="G-single read skew")
@@ -80,7 +80,7 @@ class _FollowerReadsUpToTheCeiling(RangeReplica):
         return read.at <= self.state.ceiling and super().can_read(replace(read, at=min(read.at, self.state.time)))
 
 
-@range_bug("latest-without-a-quorum", "VoltDB 6.3, found by Jepsen")
+@range_bug("latest-without-a-quorum", "VoltDB 6.3, found by Jepsen", anomaly="stale leader")
 class _LatestWithoutAQuorum(RangeReplica):
     """A leader answers linearizable reads without confirming that it still leads. It misses its successor's writes."""
 
@@ -105,8 +105,4 @@ class _ANewIdForEachRetry(Gateway):
     """A repeated commit gets a new id. It conflicts with its own first attempt, or is applied twice."""
 
     async def commit(self, commit: Commit) -> Vote:
-        return await super().commit(replace(commit, id=_new_id(self, commit)))
-
-
-def _new_id(gateway: Gateway, commit: Commit) -> bytes:
-    return make_id(born_at(commit.id), gateway.clock.now())
+        return await super().commit(replace(commit, id=self.new_id()))

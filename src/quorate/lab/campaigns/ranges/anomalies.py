@@ -91,6 +91,13 @@ class ThreeRanges:
                 return str(step)
         return ""
 
+    async def prevents_stale_leader(self) -> bool:
+        """Cut off a leader that sleeps. Return whether its client still reads the write of its successor."""
+        await asyncio.sleep(2)
+        self.world.partitions.isolate(self.leaders[0], self.leaders)
+        await self.far.put("a", 1)
+        return await self.near.get("a") == b"1"  # from another node
+
 
 async def _maybe_perform(tx: RangeTransaction, verb: str, key: str, value: int) -> bool:
     match verb:

@@ -19,7 +19,7 @@ from quorate.lab.campaigns.ranges.targeted import run_targeted
 from quorate.lab.campaigns.ranges.workload import ACCOUNTS, LISTS, REGISTERS, SLOTS, Workload
 from quorate.lab.campaigns.server_run import PROGRESS_BOUND, LoopRun, run_loop
 from quorate.protocols.transactions import STATES, Commit, Vote
-from quorate.server import Keyspace, Move, Placement, RangesPart
+from quorate.server import Index, Keyspace, Move, Placement, RangesPart
 from quorate.sim import LinkPolicy
 
 _NAME: Final = "shop"
@@ -39,7 +39,7 @@ _ACTS: Final = {
 
 
 class RangesRun(LoopRun):
-    """One run; see the module. The seed selects the isolation level, and every fifth one has interval time."""
+    """One run; see the module. The seed selects the isolation level, the kind of time, and an index of the accounts."""
 
     def _keyspaces(self) -> dict[str, Keyspace]:
         seed, history_s = self.options.seed, self.world.choices.random("history").choice((1, 600))
@@ -47,6 +47,8 @@ class RangesRun(LoopRun):
         self._keyspace = Keyspace(Placement(by="range"), isolation=isolation, database=0, history_s=history_s)
         if seed % 5 == 0:
             self._keyspace = replace(self._keyspace, time="interval", clock_error_ms=_CLOCK_ERROR_MS)
+        if seed % 11 < 3:
+            self._keyspace = replace(self._keyspace, indexes={"balance": Index("balance", "global")})
         return {_NAME: self._keyspace}
 
     def _moment(self, name: str, node: NodeId) -> None:
@@ -57,9 +59,11 @@ class RangesRun(LoopRun):
         parts = {node: server.node.keyspaces[_NAME] for node, server in self.cluster.live().items()}
         return {node: part for node, part in parts.items() if isinstance(part, RangesPart)}
 
-    def _connect(self) -> RemoteExecutor:
-        addresses = [self.cluster.address_of(place) for place in range(len(self.cluster.hosts))]
-        return RemoteExecutor(self.lab, addresses, timeout=seconds(2))
+    def _connect(self, *nodes: NodeId) -> RemoteExecutor:
+        addresses = [self.cluster.address_of(node - 1) for node in nodes or [one.node for one in self.cluster.hosts]]
+        # Only patient clients see the timeouts of gateways; the others repeat a request that is still running.
+        timeout = seconds(6 if self.world.choices.stream("patience").chance(0.5) else 2)
+        return RemoteExecutor(self.lab, addresses, timeout=timeout)
 
     async def _work(self, span: int) -> None:
         rng = self.world.choices.random("operator")
@@ -76,15 +80,15 @@ class RangesRun(LoopRun):
             await self._workload.step(*client)
             idle.append(client)
 
-        steps = []
+        self._tasks: list[asyncio.Task[None]] = []
         while self.world.now < span:
             burst_count = min(len(idle), self.conditions.worker_count + 1)
-            steps += [asyncio.create_task(step(idle.pop())) for _ in range(burst_count)]
+            self._tasks += [asyncio.create_task(step(idle.pop())) for _ in range(burst_count)]
             await asyncio.sleep(rng.random() * 0.02)
             self._operate(rng)
             await asyncio.sleep(rng.random() ** 2 * 0.5)
         self.world.at(self.world.now + seconds(1), self._end_faults)
-        await asyncio.gather(*steps)
+        await asyncio.gather(*self._tasks)
         for _shop, executor in idle:
             await executor.close()
 
@@ -99,14 +103,15 @@ class RangesRun(LoopRun):
             links.policies[0, host.number] = links.policies[host.number, 0] = LinkPolicy()
             if rng.random() < 0.5:
                 links.policies[host.number, rng.choice(hosts).number] = LinkPolicy(latency=milliseconds(25))
-            self._skew(host.node, rng)
+            self._skew(host.node, rng.randint(-_SKEW_MS_MAX, _SKEW_MS_MAX))
         if rng.random() < 0.9:
             self.nemesis.is_stopped = self.aimer.is_stopped = True
             await asyncio.sleep(1.2)
             self.nemesis.is_stopped = self.aimer.is_stopped = False
 
-    def _skew(self, node: NodeId, rng: random.Random) -> None:
-        skew_ms = rng.choice((-1, 1)) * int(self._keyspace.clock_error_ms or rng.randint(0, _SKEW_MS_MAX))
+    def _skew(self, node: NodeId, skew_ms: int) -> None:
+        if self._keyspace.clock_error_ms:
+            skew_ms = max(-_CLOCK_ERROR_MS, min(skew_ms, _CLOCK_ERROR_MS))
         self.cluster.host_of(node).jump_wall(milliseconds(skew_ms - self._skews_ms.get(node, 0)))
         self._skews_ms[node] = skew_ms
 
@@ -147,7 +152,7 @@ class RangesRun(LoopRun):
         act = rng.choice(list(_ACTS)) if len(part.shared.directory.reports) > 1 else "split"
         self.nemesis.counts[f"operator: {act}"] += 1
         if "skew" in act:
-            self._skew(node, rng)
+            self._skew(node, rng.randint(-_SKEW_MS_MAX, _SKEW_MS_MAX))
         if "split" in act:
             upkeep.maybe_split_at(rng.choice(SLOTS[1:]).encode())
             upkeep.replica.end_turn()
@@ -156,9 +161,23 @@ class RangesRun(LoopRun):
         if act == "move":
             nodes = rng.sample([host.node for host in self.cluster.hosts], len(voters))
             upkeep.order(Move(voters, tuple(sorted(nodes))))
-        if "leader" in act:
+        if "skew" in act and rng.random() < 0.25:
+            key = next(key for key in LISTS if key.encode() >= upkeep.replica.state.start)
+            self._tasks.append(self.world.lab.loop.create_task(self._depose(node, key, rng)))
+        elif "leader" in act:
             upkeep.order(Move(voters, voters, rng.choice(voters)))
         self._moment(_ACTS[act], node)
+
+    async def _depose(self, node: NodeId, key: str, rng: random.Random) -> None:
+        """Cut off the leader of a key, and advance its clock. A transfer would tell its successor the new time."""
+        hosts = self.cluster.hosts
+        await asyncio.sleep(rng.random() * 0.03)
+        self.world.partitions.isolate(self.cluster.host_of(node), hosts)
+        self.world.at(self.world.now + seconds(1.5), self.world.partitions.heal)
+        self._skew(node, 5 * _SKEW_MS_MAX)
+        old, new = self._connect(node), self._connect(hosts[node % len(hosts)].node)
+        await self._workload.probe(RangeKeyspace(old, _NAME), RangeKeyspace(new, _NAME), key)
+        await asyncio.gather(old.close(), new.close())
 
     def _survivors(self, sound: list[int]) -> list[int]:
         return sound

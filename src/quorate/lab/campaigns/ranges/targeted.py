@@ -28,9 +28,12 @@ def _explore(scope: str) -> tuple[Kind, str]:
 
 
 def _try(seed: int, anomaly: str, time: str = "hybrid") -> tuple[Kind, str]:
-    isolation, history = ANOMALIES[anomaly]
     with World(seed) as world:
         cluster = ThreeRanges(world, time)
+        if anomaly == "stale leader":
+            is_fresh = world.run(cluster.prevents_stale_leader())
+            return ("", "") if is_fresh else ("anomaly", "a deposed leader answered without an acknowledged write")
+        isolation, history = ANOMALIES[anomaly]
         cluster.skew()
         is_prevented = world.run(cluster.prevents(history, isolation))
     return ("", "") if is_prevented else ("anomaly", f"{anomaly} at the level {isolation}: {history}")

@@ -4,7 +4,9 @@ The list-append, register, bank and long-fork checkers know nothing about the st
 the store states: a read at a time must contain exactly the acknowledged appends up to that time.
 """
 
+import asyncio
 import contextlib
+import json
 import random
 from collections import Counter
 from collections.abc import Awaitable
@@ -37,6 +39,10 @@ def _numbers(value: bytes | None) -> list[int]:
     return [int(word) for word in (value or b"").split()]
 
 
+def _balance(value: bytes | None) -> int:
+    return int(json.loads(value)["balance"]) if value else 0
+
+
 def _seen(key: str, value: bytes | None) -> list[int] | int | None:
     return _numbers(value) if key in LISTS else int(value) if value else None
 
@@ -47,6 +53,7 @@ class Workload:
     def __init__(self, keyspace: Keyspace, rng: random.Random, outcomes: Counter[str]) -> None:
         self._level = _JUDGED_AS[keyspace.isolation][keyspace.time == "interval"]
         self._has_snapshot = keyspace.isolation != "read-committed"
+        self._has_index = bool(keyspace.indexes)
         self._rng = rng
         self._weights = [6, *(rng.choice((1, 1, 5)) for _ in _OPERATIONS[1:])]
         self._outcomes = outcomes
@@ -61,9 +68,12 @@ class Workload:
         self._reads: list[tuple[str, int, list[int]]] = []
 
     async def step(self, shop: RangeKeyspace, executor: Executor) -> None:
-        """Run one random operation."""
+        """Run one random operation; sometimes three at once, whose requests the client combines."""
+        operation, copy_count = self._rng.choices(_OPERATIONS, self._weights)[0], self._rng.choice((1, 1, 1, 1, 3))
+        await asyncio.gather(*(self._perform(operation, shop, executor) for _ in range(copy_count)))
+
+    async def _perform(self, operation: str, shop: RangeKeyspace, executor: Executor) -> None:
         rng = self._rng
-        operation = rng.choices(_OPERATIONS, self._weights)[0]
         write, pool = ("w", REGISTERS) if operation == "register" else ("append", LISTS)
         keys = rng.sample(pool, rng.randint(1, 3))
         steps: Steps = [[write, key, next(self._numbers)] if rng.random() < 0.5 else ["r", key, None] for key in keys]
@@ -77,7 +87,7 @@ class Workload:
                     await self.read_latest(shop, keys)
                 case "past":
                     ahead_us = rng.choice((0, 5_000, rng.randrange(300_000), -rng.randrange(2_000_000)))
-                    await self._read_at(shop, await shop.now() + ahead_us)
+                    await self._read_at(shop, LISTS, ahead_us)
                 case "transfer":
                     await shop.run(self._transfer, retry_for=0.05)
                 case "audit":
@@ -123,9 +133,17 @@ class Workload:
                 self._appended[key][number] = tx.commit_time
         return done
 
-    async def _read_at(self, shop: RangeKeyspace, at: int) -> None:
-        values = await shop.get_many(LISTS, as_of=at)
-        self._reads += [(key, at, _numbers(value)) for key, value in zip(LISTS, values, strict=True)]
+    async def _read_at(self, shop: RangeKeyspace, keys: list[str], ahead_us: int) -> None:
+        at = await shop.now() + ahead_us
+        values = await shop.get_many(keys, as_of=at)
+        self._reads += [(key, at, _numbers(value)) for key, value in zip(keys, values, strict=True)]
+
+    async def probe(self, old: RangeKeyspace, new: RangeKeyspace, key: str) -> None:
+        """Read a list from a leader that is being replaced, and append to it through another node."""
+        steps: Steps = [["append", key, next(self._numbers)]]
+        with contextlib.suppress(OperationError):
+            await self._read_at(old, [key], 0)
+            await self._record(steps, self._transact(new, steps))
 
     async def read_latest(self, shop: RangeKeyspace, keys: list[str]) -> None:
         """Read lists or registers, with all their acknowledged writes."""
@@ -154,8 +172,8 @@ class Workload:
         keys = self._rng.sample(ACCOUNTS, 2)
         values = await tx.get_many(keys, lock=not self._has_snapshot)
         for key, value, amount in zip(keys, values, (1, -1), strict=True):
-            if balance := int(value or 0) + amount:
-                tx.put(key, balance)
+            if balance := _balance(value) + amount:
+                tx.put(key, json.dumps({"balance": balance}))
             else:
                 tx.delete(key)
 
@@ -163,9 +181,11 @@ class Workload:
         """Read all accounts; their sum is 0."""
         if staleness:
             values = dict(zip(ACCOUNTS, await shop.get_many(ACCOUNTS, staleness=staleness), strict=True))
+        elif self._has_index:
+            values = {key.decode(): value for key, value in await shop.find("balance", low=-(10**9), high=10**9)}
         else:
             values = {key.decode(): value async for key, value in shop.scan()}
-        self._audits.append(Operation(process=0, f="read", result={key: int(values.get(key) or 0) for key in ACCOUNTS}))
+        self._audits.append(Operation(process=0, f="read", result={key: _balance(values.get(key)) for key in ACCOUNTS}))
 
     async def maybe_finish(self, shop: RangeKeyspace) -> bool:
         """Read everything and write to every range; return whether that was possible."""
