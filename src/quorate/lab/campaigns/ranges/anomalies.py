@@ -92,10 +92,11 @@ class ThreeRanges:
         return ""
 
     async def prevents_stale_leader(self) -> bool:
-        """Cut off a leader that sleeps. Return whether its client still reads the write of its successor."""
-        await asyncio.sleep(2)
+        """Pause and cut off a leader. Return whether its client still reads the write of its successor."""
+        self.leaders[0].pause()
         self.world.partitions.isolate(self.leaders[0], self.leaders)
         await self.far.put("a", 1)
+        self.leaders[0].resume()
         return await self.near.get("a") == b"1"  # from another node
 
 
