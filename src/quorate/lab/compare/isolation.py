@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Iterator
-from statistics import median
 from typing import Final, NamedTuple
 
 from rich.table import Table
@@ -87,7 +86,7 @@ def measure_costs(seed: int = 1, trial_count: int = 100) -> Results:
             error = math.sqrt(share * (1 - share) / trial_count)
             for name, form, measured, predicted, tolerance in (
                 ("round trips", ".0f", run(probe.latency_ms(_LONG_TRIP_MS)) // _LONG_TRIP_MS, trips, 0),
-                ("ms", ".1f", run(probe.latency_ms(_TRIP_MS)), latency_ms, latency_ms / 10),
+                ("best ms", ".1f", run(probe.latency_ms(_TRIP_MS)), latency_ms, latency_ms / 10),
                 ("aborts", ".0%", run(probe.abort_share(trial_count)), share, 3 * error),
             ):
                 cell = Cell(f"{measured:{form}} ({predicted:{form}})", abs(measured - predicted) <= tolerance)
@@ -101,7 +100,7 @@ class _Probe(NamedTuple):
     is_update: bool
 
     async def _transact(self, think_ms: int = 0) -> float:
-        await asyncio.sleep(0.02)  # until the previous transaction is resolved
+        await asyncio.sleep(0.02 if think_ms else 0.09)  # until the previous transaction is resolved
         began = self.cluster.world.now
         async with self.cluster.far.transaction(isolation=self.isolation) as tx:
             await tx.get_many("ab")
@@ -112,7 +111,7 @@ class _Probe(NamedTuple):
 
     async def latency_ms(self, trip_ms: int) -> float:
         self.cluster.world.links.policy = LinkPolicy(latency=milliseconds(trip_ms / 2), jitter=Duration(0))
-        return median([await self._transact() for _ in range(5)])
+        return min([await self._transact() for _ in range(6)])  # some must first raise the ceiling of a range
 
     async def abort_share(self, trial_count: int) -> float:
         abort_count = 0
