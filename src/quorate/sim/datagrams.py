@@ -12,6 +12,7 @@ from quorate.sim.transports import SocketInfo
 
 if TYPE_CHECKING:
     from quorate.sim.host import Host, Incarnation
+    from quorate.sim.loop import SimLoop
 
 DATAGRAM_BYTES_MAX: Final = 65_507
 # An Ethernet header, an IP header and a UDP header.
@@ -29,6 +30,7 @@ class SimDatagramSocket:
         on_refused: Callable[[OSError], None] | None = None,
     ) -> None:
         self.incarnation = incarnation
+        self.loop = incarnation.loop
         self.local = local
         self.is_closed = False
         self._receiver = receiver
@@ -64,10 +66,10 @@ class SimDatagramSocket:
                 # The time of sending is not recorded for datagrams.
                 now = source.world.now
                 observer.arrived(now, source, target, now, (payload,))
-            receiver.incarnation.enter(receiver._receive, (source.ip, self.local[1]), payload, context=self._context)
+            receiver.loop.enter(receiver._receive, (source.ip, self.local[1]), payload, context=receiver._context)
         elif self._on_refused is not None and not self.is_closed:
             # The sender's kernel gets "port unreachable"; only a connected socket reports it.
-            self.incarnation.loop.call_soon(self._on_refused, os_error(errno.ECONNREFUSED))
+            self.loop.call_soon(self._on_refused, os_error(errno.ECONNREFUSED))
 
     def _receive(self, sender: tuple[str, int], payload: bytes) -> None:
         if not self.is_closed:
@@ -83,19 +85,18 @@ class SimDatagramSocket:
 class SimDatagramTransport(asyncio.DatagramTransport):
     """A UDP endpoint for an asyncio protocol."""
 
-    def __init__(
-        self, incarnation: "Incarnation", local: tuple[str, int], protocol: Any, remote: tuple[str, int] | None
-    ) -> None:
+    def __init__(self, loop: "SimLoop", local: tuple[str, int], protocol: Any, remote: tuple[str, int] | None) -> None:
         super().__init__(
             {"sockname": local, "peername": remote, "socket": SocketInfo(socket.SOCK_DGRAM, local, remote)}
         )
-        self._loop = incarnation.loop
+        self._loop, incarnation = loop, loop.incarnation
         self._protocol = protocol
         self._remote = remote
         self._is_closing = False
         self._socket = incarnation.host.bind_datagrams(
             incarnation, local, self._received, protocol.error_received if remote is not None else None
         )
+        self._socket.loop = loop
 
     def _received(self, sender: tuple[str, int], payload: bytes) -> None:
         if not self._is_closing and (self._remote is None or sender == self._remote):

@@ -37,7 +37,16 @@ class DiskPolicy(msgspec.Struct, frozen=True, kw_only=True):
 class Inode:
     """One file's content: in the page cache, and on the durable disk."""
 
-    __slots__ = ("begun_count", "cache", "dirty", "durable", "finished_number", "is_size_dirty", "modified_ns")
+    __slots__ = (
+        "__weakref__",
+        "begun_count",
+        "cache",
+        "dirty",
+        "durable",
+        "finished_number",
+        "is_size_dirty",
+        "modified_ns",
+    )
 
     def __init__(self) -> None:
         self.cache = bytearray()

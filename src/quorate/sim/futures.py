@@ -13,9 +13,7 @@ class SimFuture(asyncio.Future[Any]):
 
     __slots__ = ("birth",)
 
-    def __init__(self, birth: int, *, loop: asyncio.AbstractEventLoop) -> None:
-        self.birth = birth
-        super().__init__(loop=loop)
+    birth: int
 
     def __hash__(self) -> int:
         return self.birth

@@ -57,6 +57,7 @@ def burying() -> Iterator[None]:
     if _yard.is_burying:
         yield
         return
+    maybe_free()
     was_enabled = gc.isenabled()
     gc.freeze()
     gc.disable()

@@ -4,8 +4,10 @@ import asyncio
 import errno
 import random
 import signal
+import sys
 from collections.abc import Callable, Coroutine
 from contextvars import Context
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from quorate.env import Env
@@ -17,9 +19,11 @@ from quorate.sim.env import make_env
 from quorate.sim.failures import Revoked
 from quorate.sim.graveyard import keep
 from quorate.sim.loop import SimLoop
+from quorate.sim.running import running_incarnation
 from quorate.sim.scheduler import DEAD, OPEN, STALLED, Gate, SimHandle
-from quorate.sim.sockets import SimSocket
-from quorate.sim.time import HostTime
+from quorate.sim.sockets import DESCRIPTOR_MIN, SimSocket
+from quorate.sim.threads import Threads, never
+from quorate.sim.time import BILLION, HostTime
 
 if TYPE_CHECKING:
     from quorate.sim.world import World
@@ -34,7 +38,7 @@ class Acceptor(Protocol):
     """Receives the connections of a listening port."""
 
     def accept(self, sock: SimSocket) -> None:
-        """Accept one connection."""
+        """Take one connection from the kernel, even while the program is stalled."""
 
 
 class Incarnation:
@@ -47,19 +51,35 @@ class Incarnation:
         self.is_alive = True
         self.is_paused = False
         self.busy_until = 0
+        # Whether a callback of its event loop is in a blocking call.
+        self.is_blocked = False
+        # While an inline executor runs a function: the time of its blocking calls, which delays only the result.
+        self.inline_ns: int | None = None
+        self.signal_handlers: dict[int, Any] = {}
+        # Release what the operating system would release.
+        self.on_end: list[Callable[[], None]] = []
+        self.threads = Threads(self)
+        self.loops: list[SimLoop] = []
         # For programs that do not use `Env`: their random stream, the random stream of OpenSSL, and the
         # time of the last `uuid1`.
         self.chance: random.Random | None = None
         self.cipher_chance: random.Random | None = None
         self.last_uuid_time = 0
-        # Open files below the mount, by descriptor.
+        # Sockets, and open files below the mount, by descriptor.
         self.descriptors: dict[int, Any] = {}
-        self.last_descriptor = 0
+        self.last_descriptor = DESCRIPTOR_MIN
         # A dict, because its order is deterministic.
         self.sockets: dict[SimSocket, None] = {}
         # Once it has ended: its tasks and other objects that must not be finalized.
         self.remains: list[object] = []
         self.loop = SimLoop(self)  # type: ignore[abstract]  # unsupported calls keep the base class's refusal
+        self.gate.loop = self.loop
+
+    def add_descriptor(self, opened: object) -> int:
+        """Return a new descriptor for a file or socket."""
+        self.last_descriptor += 1
+        self.descriptors[self.last_descriptor] = opened
+        return self.last_descriptor
 
     def check(self) -> None:
         """Raise Revoked if this process has ended."""
@@ -79,30 +99,37 @@ class Incarnation:
             self.host.world.scheduler.ready.append(SimHandle(self.gate, callback, args, context, -1))
 
     def stall(self, span: int) -> None:
-        """Block this process's loop, as a blocking call does. Anything it sends leaves after the call."""
-        if self.loop.threads.is_busy:
-            self.loop.threads.blocked_ns += span
+        """Block the calling thread or loop, as a blocking call does. Anything it sends leaves after the call."""
+        if self.inline_ns is not None:
+            self.inline_ns += span
+            return
+        if self.threads.running and running_incarnation() is self:
+            # The other threads must run before the call returns.
+            self.threads.block(never, max(span, 1) / BILLION)
             return
         scheduler = self.host.world.scheduler
         self.busy_until = max(self.busy_until, scheduler.now) + span
         if self.gate.state != DEAD:
             self.gate.state = STALLED
-            scheduler.at(self.busy_until, self.host.kernel_gate, self._maybe_release)
+            scheduler.at(self.busy_until, self.host.kernel_gate, self.maybe_release)
 
     def pause(self) -> None:
         """Stop the process, as SIGSTOP does."""
         self.is_paused = True
-        if self.gate.state == OPEN:
-            self.gate.state = STALLED
+        for gate in (self.gate, self.threads.gate):
+            if gate.state == OPEN:
+                gate.state = STALLED
 
     def resume(self) -> None:
         """Continue the process."""
         self.is_paused = False
-        self._maybe_release()
+        self.host.world.scheduler.release(self.threads.gate)
+        self.maybe_release()
 
-    def _maybe_release(self) -> bool:
+    def maybe_release(self) -> bool:
+        """Continue the event loop, unless it is paused or in a blocking call."""
         scheduler = self.host.world.scheduler
-        if self.is_paused or scheduler.now < self.busy_until:
+        if self.is_paused or self.is_blocked or scheduler.now < self.busy_until:
             return False
         scheduler.release(self.gate)
         return True
@@ -112,7 +139,10 @@ class Incarnation:
         # First, so that any code that still holds the Env can no longer use it.
         self.is_alive = False
         self.host.world.scheduler.kill(self.gate)
-        for task in asyncio.all_tasks(self.loop):
+        self.host.world.scheduler.kill(self.threads.gate)
+        for release in self.on_end:
+            release()
+        for task in [task for loop in self.loops for task in asyncio.all_tasks(loop)]:
             task._log_destroy_pending = False  # type: ignore[attr-defined]  # abandoned on purpose
             self.remains.append(task)
         # Including the callbacks of its connections, so that no `__del__` writes or warns.
@@ -197,8 +227,17 @@ class Host:
         """
         return self.start(lambda _: program(*args))
 
+    def launch_sync(self, program: Callable[..., Any], *args: Any, **keywords: Any) -> asyncio.Task[Any]:
+        """Boot and run a plain function, such as `uvicorn.run`, as the main thread. It may block and run loops."""
+
+        async def main() -> Any:
+            assert self.incarnation is not None, "this is its task"
+            return await self.incarnation.threads.run_main(lambda: program(*args, **keywords))
+
+        return self.launch(main)
+
     def script(self, path: str, *argv: str) -> asyncio.Task[Any]:
-        """Boot and run a file as `python path argv …` does; a script that ends in `asyncio.run` needs no change."""
+        """Boot and run a file as `python path argv …` does."""
         from quorate.sim.foreign import run_script
 
         return self.launch(run_script, path, argv)
@@ -214,11 +253,18 @@ class Host:
         assert self.main is not None, "restart needs a program that was started before"
         return self.start(self.main)
 
-    def stop(self) -> None:
-        """Shut the program down cleanly: call its SIGTERM handler, or cancel its main task if it has none."""
-        handler = self.incarnation.loop.signals.handlers.get(signal.SIGTERM) if self.incarnation is not None else None
-        if self.incarnation is not None and callable(handler):
-            self.incarnation.loop.call_soon(handler, signal.SIGTERM, None, context=Context())
+    def stop(self, number: int = signal.SIGTERM) -> None:
+        """Send a signal. Without a handler, cancel the main task, or raise SystemExit in the main thread."""
+        incarnation = self.incarnation
+        handler = incarnation.signal_handlers.get(number) if incarnation is not None else None
+        if handler == signal.SIG_IGN:
+            return
+        if incarnation is not None and incarnation.threads.main is not None:
+            incarnation.threads.main.interrupts.append(
+                partial(handler, number, None) if callable(handler) else sys.exit
+            )
+        elif incarnation is not None and callable(handler):
+            incarnation.loop.call_soon(handler, number, None, context=Context())
         elif self.task is not None and not self.task.done():
             self.task.cancel()
 
@@ -284,6 +330,7 @@ class Host:
         self.time.set_drift(self.departs_at(), drift_ppb)
         if self.incarnation is not None:
             self.world.scheduler.retime(self.incarnation.gate, self.time.true)
+            self.world.scheduler.retime(self.incarnation.threads.gate, self.time.true)
 
     def jump_wall(self, span: Duration) -> None:
         """Set the wall clock forward or back. The monotonic clock is not affected."""
@@ -327,4 +374,4 @@ class Host:
             sock.refuse()
             return
         self.incarnation.sockets[sock] = None
-        self.incarnation.loop.call_soon(acceptor.accept, sock, context=Context())
+        acceptor.accept(sock)

@@ -6,6 +6,7 @@ import socket
 import ssl
 import sys
 from collections.abc import Callable
+from contextvars import Context
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.sim.futures import settle
@@ -16,16 +17,17 @@ from quorate.sim.transports import SimTransport, SocketInfo
 
 if TYPE_CHECKING:
     from quorate.sim.host import Host, Incarnation
+    from quorate.sim.loop import SimLoop
 
 SYN_PAUSE_NS: Final = 1_000_000_000
 PACKET_BYTES: Final = 40
 
 
-async def connect(incarnation: "Incarnation", name: Any, port: int) -> SimSocket:
+async def connect(loop: "SimLoop", name: Any, port: int) -> SimSocket:
     """Return a connected socket; raise OSError if the attempt is refused, unreachable or timed out."""
-    target = resolve(incarnation.host, name)
-    done: asyncio.Future[SimSocket] = incarnation.loop.create_future()
-    Dial(incarnation, target, port, done)
+    target = resolve(loop.incarnation.host, name)
+    done: asyncio.Future[SimSocket] = loop.create_future()
+    Dial(loop.incarnation, target, port, done, loop.enter)
     return await done
 
 
@@ -33,8 +35,15 @@ class Dial:
     """One attempt to connect: repeats SYN until the listener accepts or refuses it, or the attempt times out."""
 
     def __init__(
-        self, incarnation: "Incarnation", target: "Host", port: int, done: "asyncio.Future[SimSocket]"
+        self,
+        incarnation: "Incarnation",
+        target: "Host",
+        port: int,
+        done: "asyncio.Future[SimSocket]",
+        enter: Callable[..., object],
     ) -> None:
+        # Calls the function that sets the result.
+        self._enter = enter
         self._incarnation = incarnation
         self._host = incarnation.host
         self._target = target
@@ -50,7 +59,7 @@ class Dial:
         if self._done.done():
             return
         if self._scheduler.now - self._began_at >= self._links.tcp.connect_timeout:
-            self._incarnation.enter(settle, self._done, None, os_error(errno.ETIMEDOUT))
+            self._enter(settle, self._done, None, os_error(errno.ETIMEDOUT))
             return
         departs_at = self._host.departs_at()
         delay = self._links.stream_delay(
@@ -81,7 +90,7 @@ class Dial:
             text = f"{how} {target.name}:{self._port}"
             self._links.observer.happened(self._scheduler.now, host.name, text)
         if not is_listening:
-            self._incarnation.enter(settle, self._done, None, os_error(errno.ECONNREFUSED))
+            self._enter(settle, self._done, None, os_error(errno.ECONNREFUSED))
             return
         port = host.ephemeral_port()
         mine = SimSocket(host, local=(host.ip, port), remote=(target.ip, self._port))
@@ -90,7 +99,7 @@ class Dial:
         mine.peer, theirs.peer = theirs, mine
         self._incarnation.sockets[mine] = None
         mine.begin()
-        self._incarnation.enter(self._finish, mine)
+        self._enter(self._finish, mine)
 
     def _finish(self, sock: SimSocket) -> None:
         if self._done.done():
@@ -104,14 +113,14 @@ class SimServer(asyncio.AbstractServer):
 
     def __init__(
         self,
-        incarnation: "Incarnation",
+        loop: "SimLoop",
         addresses: list[tuple[str, int]],
         factory: Callable[[], asyncio.BaseProtocol],
         tls: ssl.SSLContext | None,
         handshake: dict[str, float | None],
     ) -> None:
-        self._loop = incarnation.loop
-        self._incarnation = incarnation
+        self._loop = loop
+        self._incarnation = incarnation = loop.incarnation
         self._factory = factory
         self._tls = tls
         self._handshake = handshake
@@ -185,17 +194,20 @@ class SimServer(asyncio.AbstractServer):
         await waiter
 
     def accept(self, sock: SimSocket) -> None:
-        """Give a new connection its protocol; the program's part of accepting."""
+        """Give a new connection its protocol, when the program runs."""
+        self._loop.call_soon(self._accept, sock, context=Context())
+
+    def _accept(self, sock: SimSocket) -> None:
         if self._is_closed:
             sock.close()
             return
         protocol = self._factory()
         self._active_count += 1
         if self._tls is None:
-            transport = SimTransport(self._incarnation, sock, protocol)
+            transport = SimTransport(self._loop, sock, protocol)
         else:
             shell = make_shell(self._loop, protocol, self._tls, None, server_side=True, **self._handshake)
-            transport = SimTransport(self._incarnation, sock, shell)
+            transport = SimTransport(self._loop, sock, shell)
         transport.on_lost = self._lost
         transport.begin()
 

@@ -7,19 +7,19 @@ module has the loop itself: time, callbacks, tasks and errors. The rest of async
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
+from quorate.sim.executors import Executors
 from quorate.sim.failures import Deadlock, Unsimulated
 from quorate.sim.futures import SimFuture, SimTask
 from quorate.sim.network import Network
 from quorate.sim.program_sockets import SocketCalls
 from quorate.sim.refused import Refused
 from quorate.sim.running import refusal, running_incarnation
-from quorate.sim.scheduler import DEAD, SimHandle
+from quorate.sim.scheduler import DEAD, OPEN, SimHandle
 from quorate.sim.signals import Signals
-from quorate.sim.threads import Threads
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation
@@ -28,16 +28,14 @@ log = logging.getLogger("quorate.sim")
 
 BILLION = 1_000_000_000
 NEVER_NS = 1 << 63
-LOOPS = (
-    "the event loop of a host runs already: give the coroutine to asyncio.run in a script, or to Host.launch; "
-    "start aiohttp's applications with web.AppRunner"
-)
+LOOPS = "the event loop of a host runs already: await the coroutine, or start the program with Host.launch_sync"
 
+_PARTS: tuple[Any, ...] = (Network, SocketCalls, Executors, Signals)
 # The methods that every event loop has.
 _INTERFACE = frozenset(name for name in vars(asyncio.AbstractEventLoop) if not name.startswith("_"))
 
 
-class SimLoop(asyncio.AbstractEventLoop):
+class SimLoop(Refused, asyncio.AbstractEventLoop):
     """The event loop of one process of a host.
 
     Its parts provide the other methods of `asyncio.AbstractEventLoop`, under the same names.
@@ -46,7 +44,7 @@ class SimLoop(asyncio.AbstractEventLoop):
     def __init__(self, incarnation: "Incarnation") -> None:
         self.incarnation = incarnation
         self._gate = incarnation.gate
-        self._gate.loop = self
+        incarnation.loops.append(self)
         self._host = incarnation.host
         self._scheduler = self._host.world.scheduler
         self._ready = self._scheduler.ready
@@ -55,12 +53,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._is_debug = False
         self._task_factory: Any = None
         self._exception_handler: Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object] | None = None
-        self.threads = Threads(self)
-        self.signals = Signals()
-        for part in (Network(self), SocketCalls(), self.threads, self.signals, Refused()):
-            for name in vars(type(part)):
-                if name in _INTERFACE:
-                    setattr(self, name, getattr(part, name))
+        self.parts = {kind: kind(self) for kind in _PARTS}
 
     def __repr__(self) -> str:
         return f"<SimLoop of {self._host.name}>"
@@ -112,13 +105,21 @@ class SimLoop(asyncio.AbstractEventLoop):
 
     # -- callbacks --------------------------------------------------------------------------------------------------
 
+    def can_enter(self) -> bool:
+        """Return whether an event of the host's kernel may call the program directly."""
+        return self._gate.state == OPEN
+
+    def enter(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> None:
+        """Run a callback from an event of the world, as soon as this loop can."""
+        self.incarnation.enter(callback, *args, context=context)
+
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> SimHandle:  # type: ignore[override]
         """Call back in this iteration, after all callbacks that were scheduled before."""
         handle = SimHandle(self._gate, callback, args, context, -1)
         self._ready.append(handle)
         return handle
 
-    # There is only one thread.
+    # Only one thread runs at a time.
     call_soon_threadsafe = call_soon  # type: ignore[assignment]
 
     def call_later(  # type: ignore[override]
@@ -167,7 +168,9 @@ class SimLoop(asyncio.AbstractEventLoop):
 
     def create_future(self) -> SimFuture:
         """Return a future whose hash is its birth number."""
-        return SimFuture(self._scheduler.birth(), loop=self)
+        future = SimFuture(loop=self)
+        future.birth = self._scheduler.birth()
+        return future
 
     def create_task(  # type: ignore[override]
         self, coro: Coroutine[Any, Any, Any], *, name: str | None = None, context: Context | None = None, **rest: Any
@@ -221,6 +224,32 @@ class SimLoop(asyncio.AbstractEventLoop):
     def set_debug(self, enabled: bool) -> None:  # noqa: FBT001  asyncio's signature
         """Set debug mode."""
         self._is_debug = enabled
+
+
+class _Delegate:
+    """A method that a part provides. Unlike a property, it allows programs to replace the method of one loop."""
+
+    def __init__(self, kind: type, name: str) -> None:
+        self._kind, self._name = kind, name
+
+    def __get__(self, loop: SimLoop | None, _: object = None) -> Any:
+        return self if loop is None else getattr(loop.parts[self._kind], self._name)
+
+
+for _kind in _PARTS:
+    for _name in _INTERFACE.intersection(vars(_kind)):
+        setattr(SimLoop, _name, _Delegate(_kind, _name))
+
+
+def finalize_generator(generator: AsyncGenerator[Any, Any]) -> None:
+    """Close a dropped generator on the loop that dropped it."""
+
+    async def close() -> None:
+        await generator.aclose()
+
+    loop = asyncio._get_running_loop()
+    if loop is not None and not loop.is_closed():
+        loop.create_task(close())
 
 
 def _refuse_nested_run() -> None:

@@ -27,7 +27,6 @@ class Network:
 
     def __init__(self, loop: "SimLoop") -> None:
         self._loop = loop
-        self._incarnation = loop.incarnation
         self._host = loop.incarnation.host
 
     async def getaddrinfo(self, host: Any, port: Any, **hints: int) -> list[Any]:
@@ -56,7 +55,7 @@ class Network:
         if server_hostname is not None and not ssl:
             raise ValueError("server_hostname is only meaningful with ssl")
         if sock is None:
-            connected = await connect(self._incarnation, host, port_of(port))
+            connected = await connect(self._loop, host, port_of(port))
         else:
             connected = own_socket(sock).hand_over()
         protocol = protocol_factory()
@@ -72,10 +71,10 @@ class Network:
                 ssl_handshake_timeout=ssl_handshake_timeout,
                 ssl_shutdown_timeout=ssl_shutdown_timeout,
             )
-            SimTransport(self._incarnation, connected, shell).begin()
+            SimTransport(self._loop, connected, shell).begin()
             transport: Any = shell._app_transport
         else:
-            transport = SimTransport(self._incarnation, connected, protocol)
+            transport = SimTransport(self._loop, connected, protocol)
             transport.begin(waiter)
         await _begun(waiter, transport)
         return transport, protocol
@@ -102,10 +101,13 @@ class Network:
         **_: Any,
     ) -> SimServer:
         """Listen on this host."""
+        arrived: Sequence[Any] = ()
         if sock is not None:
-            host, port = own_socket(sock).hand_over_bound()
+            host, port, arrived = own_socket(sock).hand_over_bound()
         handshake = {"ssl_handshake_timeout": ssl_handshake_timeout, "ssl_shutdown_timeout": ssl_shutdown_timeout}
-        server = SimServer(self._incarnation, addresses_of(self._host, host, port), protocol_factory, ssl, handshake)
+        server = SimServer(self._loop, addresses_of(self._host, host, port), protocol_factory, ssl, handshake)
+        for stream in arrived:
+            server.accept(stream)
         if start_serving:
             server.start()
         return server
@@ -140,7 +142,7 @@ class Network:
         if port and port in self._host.datagrams:
             raise OSError(errno.EADDRINUSE, f"address {local} is in use")
         protocol = protocol_factory()
-        transport = SimDatagramTransport(self._incarnation, local, protocol, remote)
+        transport = SimDatagramTransport(self._loop, local, protocol, remote)
         self._loop.call_soon(protocol.connection_made, transport)
         waiter = self._loop.create_future()
         self._loop.call_soon(settle, waiter)

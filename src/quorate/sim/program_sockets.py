@@ -1,28 +1,30 @@
-"""The sockets that programs on a host create: `socket.socket` without a descriptor."""
+"""The sockets that programs on a host create: `socket.socket` without a real descriptor."""
 
 import asyncio
 import errno
 import socket
 from collections import deque
+from collections.abc import Callable
+from contextvars import copy_context
+from functools import partialmethod
 from typing import TYPE_CHECKING, Any, Self
 
 from quorate.sim.failures import Unsimulated
 from quorate.sim.futures import settle
-from quorate.sim.listeners import connect
+from quorate.sim.listeners import Dial, connect
+from quorate.sim.names import resolve
 from quorate.sim.running import refusal, running_incarnation
 from quorate.sim.sockets import SimSocket, os_error
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation
-
-BLOCKING = "blocking sockets are not simulated: call setblocking(False) and use asyncio"
+    from quorate.sim.loop import SimLoop
 
 
 class ProgramSocket(socket.socket):
     """A TCP socket of one process. The constructor of the base class never runs, so no descriptor can leak.
 
-    It can be bound, connected (`loop.sock_connect`), listened on, read and written through the loop, and handed over
-    to `create_connection`, `create_server`.
+    It can be used with blocking calls, with `select`, through the loop, or be handed over to a transport or server.
     """
 
     def __init__(
@@ -38,9 +40,6 @@ class ProgramSocket(socket.socket):
             raise refusal(Unsimulated("datagram sockets are simulated by loop.create_datagram_endpoint only"))
         incarnation = running_incarnation()
         assert incarnation is not None, "only a program on a host creates these sockets"
-        self._setup(incarnation)
-
-    def _setup(self, incarnation: "Incarnation") -> None:
         self.incarnation = incarnation
         self._birth = incarnation.host.world.scheduler.birth()
         self._timeout: float | None = None
@@ -48,6 +47,13 @@ class ProgramSocket(socket.socket):
         self._stream: SimSocket | None = None
         # Attributes that the base class's context manager and `repr` read.
         self._closed = False
+        # Number of files from `makefile` that keep the connection open.
+        self._io_refs = 0
+        self._descriptor = incarnation.add_descriptor(self)
+        # The attempt to connect, unless the loop makes it.
+        self._dial: asyncio.Future[SimSocket] | None = None
+        self._error_number = 0
+        self._is_reading_shut = False
         self._is_listening = False
         self._waiters: list[asyncio.Future[None]] = []
         self._arrived: deque[SimSocket] = deque()
@@ -84,15 +90,18 @@ class ProgramSocket(socket.socket):
         return socket.IPPROTO_TCP
 
     def fileno(self) -> int:
-        """Return -1: there is no descriptor."""
-        return -1
+        """Return a descriptor that is valid only in this process; -1 once it is closed."""
+        return self._descriptor
+
+    def set_inheritable(self, inheritable: bool) -> None:  # noqa: FBT001  the signature of the base
+        """Do nothing: there are no child processes."""
 
     def setblocking(self, flag: bool, /) -> None:  # noqa: FBT001  the signature of the base
-        """Set whether calls may block; such calls are refused."""
+        """Set whether calls may block."""
         self._timeout = None if flag else 0.0
 
     def settimeout(self, value: float | None, /) -> None:
-        """Set how long calls may block; such calls are refused unless it is 0."""
+        """Set how long calls may block."""
         self._timeout = value
 
     def gettimeout(self) -> float | None:
@@ -106,9 +115,9 @@ class ProgramSocket(socket.socket):
     def setsockopt(self, *_: Any) -> None:
         """Accept and ignore any option."""
 
-    def getsockopt(self, *_: Any) -> int:  # type: ignore[override]
-        """Return 0: no error."""
-        return 0
+    def getsockopt(self, level: int, option: int, *_: Any) -> int:  # type: ignore[override]
+        """Return the error of the attempt to connect, and 0 for other options."""
+        return self._error_number if (level, option) == (socket.SOL_SOCKET, socket.SO_ERROR) else 0
 
     def getsockname(self) -> tuple[str, int]:
         """Return the local address."""
@@ -140,14 +149,18 @@ class ProgramSocket(socket.socket):
 
     def shutdown(self, how: int, /) -> None:
         """Send FIN, unless only the reading side is closed."""
+        self._is_reading_shut |= how != socket.SHUT_WR
         if how != socket.SHUT_RD:
             self._connected().shut_writing()
 
-    def close(self) -> None:
-        """Close the socket."""
-        if self._closed:
-            return
-        self._closed = True
+    def _real_close(self) -> None:
+        """Close the socket; the base class calls this when its files are also closed."""
+        self.incarnation.descriptors.pop(self._descriptor, None)
+        self._descriptor = -1
+        if self._dial is not None:
+            self._dial.cancel()
+        while self._arrived:
+            self._arrived.popleft().close()
         self._stop_listening()
         if self._stream is not None:
             self.incarnation.sockets.pop(self._stream, None)
@@ -158,11 +171,93 @@ class ProgramSocket(socket.socket):
         self._stream = None
         return -1
 
-    def _refuse_blocking(self, *_: Any, **__: Any) -> Any:
-        raise refusal(Unsimulated(BLOCKING))
+    def _refuse(self, *_: Any, **__: Any) -> Any:
+        raise refusal(Unsimulated("this socket call is not simulated: use send, sendall, recv or recv_into"))
 
-    connect = connect_ex = accept = recv = recv_into = recvfrom = send = sendall = sendto = _refuse_blocking
-    makefile = dup = sendfile = recvmsg = sendmsg = _refuse_blocking
+    recvfrom = sendto = dup = sendfile = recvmsg = sendmsg = _refuse
+
+    # -- calls that may block -----------------------------------------------------------------------------------------
+
+    def is_readable(self) -> bool:
+        """Return whether `recv` or `accept` would return at once."""
+        stream = self._stream
+        if stream is None:
+            return bool(self._arrived or self._error_number or self._closed)
+        return bool(stream.inbox or stream.is_fin_received or stream.error or self._is_reading_shut)
+
+    def is_writable(self) -> bool:
+        """Return whether `send` would return at once."""
+        stream = self._stream
+        if stream is None:
+            return bool(self._error_number or self._closed)
+        return bool(stream.error) or stream.flight_bytes < stream.links.tcp.window_bytes
+
+    def _block(self, condition: Callable[[], bool], error_number: int = errno.EAGAIN) -> None:
+        if self._descriptor < 0:
+            raise os_error(errno.EBADF)
+        if not self.incarnation.threads.block(condition, self._timeout):
+            raise TimeoutError("timed out") if self._timeout else os_error(error_number)
+
+    def connect(self, address: Any, /) -> None:
+        """Connect to a host of this world."""
+        dial = self._dial = self.incarnation.loop.create_future()
+
+        def finish(set_result: Callable[..., None], *args: Any) -> None:
+            set_result(*args)
+            try:
+                self.connected(dial.result())
+            except OSError as error:
+                self._error_number = error.errno or errno.EIO
+
+        self._error_number = 0
+        Dial(self.incarnation, resolve(self.incarnation.host, address[0]), int(address[1]), dial, finish)
+        self._block(dial.done, errno.EINPROGRESS)
+        if self._stream is None:
+            raise os_error(self._error_number or errno.EBADF)
+
+    def connect_ex(self, address: Any, /) -> int:
+        """Connect; return the number of the error, or 0."""
+        try:
+            self.connect(address)
+        except OSError as error:
+            return error.errno or errno.EAGAIN
+        return 0
+
+    def accept(self) -> tuple["ProgramSocket", tuple[str, int]]:
+        """Return the next connection and its remote address."""
+        while not self._arrived:
+            self._block(self.is_readable)
+        taken = ProgramSocket()
+        taken.connected(self._arrived.popleft())
+        return taken, taken.getpeername()
+
+    def recv(self, byte_count: int, flags: int = 0, /) -> bytes:
+        """Return received data; empty at the end."""
+        if flags & ~socket.MSG_PEEK:
+            raise refusal(Unsimulated(f"the only simulated flag of recv is MSG_PEEK, got {flags}"))
+        stream = self._connected()
+        self._block(self.is_readable)
+        if stream.error is not None and not (stream.inbox or stream.is_fin_received):
+            raise stream.error
+        return b"".join(stream.inbox)[:byte_count] if flags else stream.read(byte_count)
+
+    def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
+        """Write received data into a buffer; return the number of bytes."""
+        data = self.recv(nbytes or len(buffer), flags)
+        memoryview(buffer)[: len(data)] = data
+        return len(data)
+
+    def send(self, data: Any, flags: int = 0, /) -> int:
+        """Send as much as fits; return the number of bytes."""
+        stream = self._connected()
+        self._block(self.is_writable)
+        return stream.send(bytes(data)) if data else 0
+
+    def sendall(self, data: Any, flags: int = 0, /) -> None:
+        """Send all data."""
+        rest = bytes(data)
+        while rest:
+            rest = rest[self.send(rest) :]
 
     # -- methods for the loop -----------------------------------------------------------------------------------------
 
@@ -183,17 +278,19 @@ class ProgramSocket(socket.socket):
         """Pass the connection to a transport."""
         stream = self._connected()
         self._stream = None
+        self.incarnation.descriptors.pop(self._descriptor, None)
         return stream
 
-    def hand_over_bound(self) -> tuple[Any, int]:
-        """Pass the bound address to a server."""
+    def hand_over_bound(self) -> tuple[Any, int, deque[SimSocket]]:
+        """Pass the bound address and the waiting connections to a server."""
         if self._bound is None:
             raise os_error(errno.EINVAL)
         self._stop_listening()
-        return self._bound
+        arrived, self._arrived = self._arrived, deque()
+        return *self._bound, arrived
 
     def _stop_listening(self) -> None:
-        if self._is_listening:
+        if self._is_listening and self.incarnation.is_alive:
             self._is_listening = False
             self.incarnation.host.listeners.pop(self._bound[1] if self._bound else 0, None)
 
@@ -206,12 +303,9 @@ class ProgramSocket(socket.socket):
         """Return the next connection and its remote address."""
         while not self._arrived:
             await self._wait()
-        stream = self._arrived.popleft()
-        taken = ProgramSocket.__new__(ProgramSocket)
-        taken._setup(self.incarnation)
+        taken, remote = self.accept()
         taken.settimeout(0.0)
-        taken.connected(stream)
-        return taken, stream.remote
+        return taken, remote
 
     async def receive(self, byte_count: int) -> bytes:
         """Return received data; empty at the end."""
@@ -231,7 +325,7 @@ class ProgramSocket(socket.socket):
                 await self._wait()
 
     async def _wait(self) -> None:
-        waiter = self.incarnation.loop.create_future()
+        waiter = asyncio.get_running_loop().create_future()
         self._waiters.append(waiter)
         await waiter
 
@@ -262,13 +356,62 @@ def own_socket(sock: Any) -> ProgramSocket:
     return sock
 
 
+def descriptor_of(file: Any) -> int:
+    """Return a descriptor, or that of an object."""
+    return file if isinstance(file, int) else int(file.fileno())
+
+
+def socket_of(incarnation: "Incarnation", file: Any) -> ProgramSocket:
+    """Return the socket for which a program wants to wait."""
+    if descriptor_of(file) < 0:
+        raise ValueError("file descriptor cannot be a negative integer")
+    found = incarnation.descriptors.get(descriptor_of(file))
+    if not isinstance(found, ProgramSocket):
+        raise refusal(Unsimulated(f"a host can wait only for its own open TCP sockets, got {file!r}"))
+    return found
+
+
 class SocketCalls:
     """The methods of asyncio's interface for sockets that the program created."""
+
+    def __init__(self, loop: "SimLoop") -> None:
+        self._loop = loop
+        # (Descriptor, condition) → its callback in `Scheduler.watches`.
+        self._watches: dict[tuple[int, str], Callable[[], None]] = {}
+
+    def _watch(self, condition: str, fd: Any, callback: Callable[..., object], *args: Any) -> None:
+        """Call back whenever a method of the socket returns True."""
+        threads, key, context = self._loop.incarnation.threads, (descriptor_of(fd), condition), copy_context()
+        sock = socket_of(threads.incarnation, fd)
+        watch = (threads.gate, lambda: sock.fileno() >= 0 and getattr(sock, condition)())
+
+        def wake() -> None:
+            del threads.scheduler.watches[wake]
+            self._loop.call_soon(run, context=context)
+
+        def run() -> None:
+            if self._watches.get(key) is wake:
+                callback(*args)
+            if self._watches.get(key) is wake:
+                threads.scheduler.watches[wake] = watch
+
+        self._unwatch(condition, fd)
+        self._watches[key] = wake
+        threads.scheduler.watches[wake] = watch
+
+    def _unwatch(self, condition: str, fd: Any) -> bool:
+        wake = self._watches.pop((descriptor_of(fd), condition), None)
+        if wake is not None:
+            self._loop.incarnation.threads.scheduler.watches.pop(wake, None)
+        return wake is not None
+
+    add_reader, remove_reader = partialmethod(_watch, "is_readable"), partialmethod(_unwatch, "is_readable")
+    add_writer, remove_writer = partialmethod(_watch, "is_writable"), partialmethod(_unwatch, "is_writable")
 
     async def sock_connect(self, sock: Any, address: Any) -> None:
         """Connect a socket."""
         own = own_socket(sock)
-        own.connected(await connect(own.incarnation, address[0], int(address[1])))
+        own.connected(await connect(self._loop, address[0], int(address[1])))
 
     async def sock_accept(self, sock: Any) -> tuple[Any, tuple[str, int]]:
         """Accept the next connection of a listening socket."""

@@ -5,7 +5,6 @@ from typing import Any, Final, NoReturn
 from quorate.sim.failures import Unsimulated
 from quorate.sim.running import refusal
 
-DESCRIPTORS: Final = "descriptors are not simulated: use asyncio's transports"
 PROCESSES: Final = "subprocesses are not simulated: run the other program on its own host"
 UNIX: Final = "Unix sockets are not simulated: listen on a port of localhost"
 
@@ -21,10 +20,5 @@ class Refused:
         """Refuse: another process has its own clock and its own I/O."""
         raise refusal(Unsimulated(PROCESSES))
 
-    def add_reader(self, *_: Any) -> NoReturn:
-        """Refuse with the error of asyncio's base class, since libraries catch it."""
-        raise NotImplementedError(DESCRIPTORS)
-
     create_unix_server = create_unix_connection
     subprocess_shell = subprocess_exec
-    add_writer = add_reader

@@ -1,20 +1,44 @@
 """The program that runs at this moment, and the refusal of calls that cannot be simulated."""
 
 import asyncio
+import contextlib
+import threading
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation
+    from quorate.sim.threads import SimThread
 
-# The processes whose functions run inside an executor, the current one last: there is no running loop then.
-executing: Final[list["Incarnation"]] = []
+
+class _Current(threading.local):
+    # The process of code that runs without an event loop.
+    incarnation: "Incarnation | None" = None
+    thread: "SimThread | None" = None
+    import_depth = 0
+
+
+current: Final = _Current()
+
+
+@contextlib.contextmanager
+def outside() -> Iterator[None]:
+    """Leave the running host, so that calls reach the operating system."""
+    loop, incarnation = asyncio._get_running_loop(), current.incarnation
+    asyncio._set_running_loop(None)
+    current.incarnation = None
+    try:
+        yield
+    finally:
+        asyncio._set_running_loop(loop)
+        current.incarnation = incarnation
 
 
 def running_incarnation() -> "Incarnation | None":
     """Return the process whose program runs at this moment; None outside every host."""
     loop = asyncio._get_running_loop()
     if loop is None:
-        return executing[-1] if executing else None
+        return current.incarnation
     # Only the loops of hosts have this attribute.
     found: Incarnation | None = getattr(loop, "incarnation", None)
     return found

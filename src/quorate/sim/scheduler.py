@@ -11,7 +11,8 @@ from collections.abc import Callable
 from contextvars import Context, copy_context
 from typing import Any, Final
 
-from quorate.sim.failures import Livelock, ProgramFailed
+from quorate.sim.failures import Deadlock, Livelock, ProgramFailed
+from quorate.sim.order import RandomOrder
 
 OPEN: Final = 0
 STALLED: Final = 1
@@ -20,6 +21,10 @@ DEAD: Final = 2
 # Collect garbage every 16,384 steps, and all generations every 1,048,576.
 COLLECT_MASK: Final = (1 << 14) - 1
 COLLECT_FULL_MASK: Final = (1 << 20) - 1
+
+
+class Killed(BaseException):
+    """Unwinds the stack of a blocking call whose process or run has ended."""
 
 
 class Gate:
@@ -40,6 +45,8 @@ class Happening:
     """One callback of the world or of a core-level host: cheaper than an asyncio handle."""
 
     __slots__ = ("_args", "_callback", "gate", "is_cancelled")
+
+    _context = None
 
     def __init__(self, gate: Gate, callback: Callable[..., object], args: tuple[Any, ...]) -> None:
         self.gate = gate
@@ -71,6 +78,7 @@ class SimHandle(asyncio.TimerHandle):
     _args: Any
     _context: Context
     _cancelled: bool
+    _source_traceback = None
 
     def __init__(
         self, gate: Gate, callback: Callable[..., object], args: tuple[Any, ...], context: Context | None, when_ns: int
@@ -78,14 +86,10 @@ class SimHandle(asyncio.TimerHandle):
         # The base class's constructor would look up debug mode and stack frames, and this is the hottest path.
         self.gate = gate
         self.when_ns = when_ns
-        self._loop = gate.loop
         self._callback = callback
         self._args = args
         self._context = copy_context() if context is None else context
         self._cancelled = False
-        self._source_traceback = None
-        self._repr = None
-        self._scheduled = when_ns >= 0
 
     @property
     def is_cancelled(self) -> bool:
@@ -138,6 +142,10 @@ class Scheduler:
         self.after_step: Callable[[], None] | None = None
         # Called with the callback before every step, by audits; None costs nothing.
         self.before_step: Callable[[Happening | SimHandle], None] | None = None
+        # Chooses among ready tasks; None: first in, first out.
+        self.order: RandomOrder | None = None
+        # Callback → (gate, condition). After each step, those whose condition holds are called, and remove themselves.
+        self.watches: dict[Callable[[], None], tuple[Gate, Callable[[], object]]] = {}
         self._heap: list[tuple[int, int, Happening | SimHandle]] = []
         self._sequence = 0
         self._births = 0
@@ -215,6 +223,9 @@ class Scheduler:
     def kill(self, gate: Gate) -> None:
         """Close a gate permanently: its callbacks never run again."""
         gate.state = DEAD
+        for callback, (owner, _) in list(self.watches.items()):
+            if owner is gate:
+                del self.watches[callback]
         gate.backlog.clear()
 
     # -- running --------------------------------------------------------------------------------------------------
@@ -245,16 +256,45 @@ class Scheduler:
         try:
             return self._run(deadline)
         finally:
+            if self.order is not None and self.order.held:
+                self.order.release(self.ready)
             if is_collecting:
                 gc.enable()
             asyncio._set_running_loop(outer)
 
-    def _run(self, deadline: int | None) -> bool:  # one long loop, because a call per event costs a fifth of the speed
-        ready = self.ready
+    def run_inside(self, condition: Callable[[], object], deadline: int) -> bool:
+        """Run from inside a callback until a condition holds or the run fails; return False at the deadline.
+
+        A request to stop, and a failure, take effect when that callback has returned.
+        """
+        is_stopping = self._is_stopping
+        try:
+            while not condition():
+                self._is_stopping = False
+                if not self._run(deadline, condition):
+                    return False
+                is_stopping |= self._is_stopping
+        except (Deadlock, Livelock, ProgramFailed) as error:
+            self.errors.append(error)
+        finally:
+            self._is_stopping = is_stopping
+        return True
+
+    def _check_watches(self) -> None:
+        for callback in [callback for callback, (_, condition) in self.watches.items() if condition()]:
+            callback()
+
+    def _run(self, deadline: int | None, until: Callable[[], object] | None = None) -> bool:
+        # One long loop, because a call per event costs a fifth of the speed.
+        ready, order, watches = self.ready, self.order, self.watches
         current: asyncio.AbstractEventLoop | None = None
         spin_count = 0
-        while not self._is_stopping:
-            if ready:
+        while not self._is_stopping and (until is None or not until()):
+            if watches:
+                self._check_watches()
+            if order is not None and (len(ready) > 1 or order.held):
+                handle = order.pick(ready)
+            elif ready:
                 handle = ready.popleft()
             else:
                 heap = self._heap
@@ -266,7 +306,12 @@ class Scheduler:
                 if when > self.now:
                     self.now = when
                     spin_count = 0
-            if handle.is_cancelled:
+                if order is not None:
+                    # As in asyncio, timers of the same time run before the tasks that they wake.
+                    while heap and heap[0][0] == when and type(heap[0][2]) is SimHandle:
+                        ready.append(heapq.heappop(heap)[2])
+            callback = handle._callback
+            if callback is None:
                 continue
             gate = handle.gate
             if gate.state:
@@ -285,7 +330,12 @@ class Scheduler:
             if self.before_step is not None:
                 self.before_step(handle)
             try:
-                handle.run()
+                if handle._context is None:
+                    callback(*handle._args)
+                else:
+                    handle._context.run(callback, *handle._args)
+            except Killed:
+                pass
             except (KeyboardInterrupt, SystemExit):
                 raise
             except BaseException as error:  # noqa: BLE001  any exception of a program fails the run, not the loop
@@ -302,4 +352,6 @@ class Scheduler:
         """Raise the first reported error, if there is one."""
         if self.errors:
             errors, self.errors = self.errors, []
+            if isinstance(errors[0], Deadlock | Livelock | ProgramFailed):
+                raise errors[0]
             raise ProgramFailed(f"at {self.now} ns: {type(errors[0]).__name__}: {errors[0]}") from errors[0]

@@ -1,19 +1,22 @@
-"""The signals of one process: `Host.stop` calls the handler of SIGTERM."""
+"""The signal handlers of an event loop. `Host.stop` calls them."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from quorate.sim.loop import SimLoop
 
 
 class Signals:
-    """Handlers set with `signal.signal` and `loop.add_signal_handler`."""
+    """Stores handlers in the loop's process, as `signal.signal` does."""
 
-    def __init__(self) -> None:
-        self.handlers: dict[int, Any] = {}
+    def __init__(self, loop: "SimLoop") -> None:
+        self._loop = loop
 
     def add_signal_handler(self, sig: int, callback: Callable[..., object], *args: Any) -> None:
         """Store a handler."""
-        self.handlers[sig] = lambda *_: callback(*args)
+        self._loop.incarnation.signal_handlers[sig] = lambda *_: self._loop.enter(callback, *args)
 
     def remove_signal_handler(self, sig: int) -> bool:
         """Remove a handler; return whether there was one."""
-        return self.handlers.pop(sig, None) is not None
+        return self._loop.incarnation.signal_handlers.pop(sig, None) is not None

@@ -21,6 +21,7 @@ from quorate.sim.graveyard import burying
 from quorate.sim.links import LinkPolicy, TCPPolicy
 from quorate.sim.nemesis import Atlas
 from quorate.sim.observer import observing_logs
+from quorate.sim.order import Order
 from quorate.sim.simulated_trial import (
     SHRINK_RUN_COUNT_MAX,
     Outcome,
@@ -87,6 +88,7 @@ def simulate(
     disk: DiskPolicy | None = None,
     mount: str = "/disk",
     buggify: bool = False,
+    order: Order = "mixed",
 ) -> Any:
     """Run an async test in many simulated worlds, one for each seed.
 
@@ -108,12 +110,13 @@ def simulate(
         disk: how disks behave.
         mount: the directory that holds the simulated disk.
         buggify: whether `buggify` sites in the code may fire.
+        order: how ready tasks are ordered, see `World`; "fifo" keeps the order of asyncio.
     """
     if isinstance(hosts, str):
         raise TypeError(f"hosts must be a list of names, got {hosts!r}")
     setup = Setup(
         faults=Mix() if faults is True else faults or None, hosts=tuple(hosts), span=span, timeout=timeout,
-        atlas=atlas or Atlas(down_max=1), link=link, tcp=tcp, disk=disk, mount=mount, buggify=buggify,
+        atlas=atlas or Atlas(down_max=1), link=link, tcp=tcp, disk=disk, mount=mount, buggify=buggify, order=order,
     )  # fmt: skip
     chosen = range(seeds) if isinstance(seeds, int) else list(seeds)
 

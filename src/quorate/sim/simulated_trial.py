@@ -21,6 +21,7 @@ from quorate.sim.host import Host
 from quorate.sim.links import LinkPolicy, TCPPolicy
 from quorate.sim.nemesis import Atlas, Nemesis
 from quorate.sim.observer import Observer
+from quorate.sim.order import Order
 from quorate.sim.shrink import minimal
 from quorate.sim.world import World
 
@@ -82,6 +83,7 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     disk: DiskPolicy | None = None
     mount: str = "/disk"
     buggify: bool = False
+    order: Order = "mixed"
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -156,7 +158,7 @@ def run_trial(
     choices = recipe.to_choices(record=record)
     world = World(
         choices=choices, link=setup.link, tcp=setup.tcp, disk=setup.disk, buggify=setup.buggify, patch=True,
-        mount=setup.mount,
+        mount=setup.mount, order=setup.order,
     )  # fmt: skip
     observer = world.observe()
     applied: list[Planned] = []

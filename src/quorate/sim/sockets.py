@@ -13,6 +13,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 if TYPE_CHECKING:
     from quorate.sim.host import Host
 
+# Simulated descriptors begin here: no process has this many real ones.
+DESCRIPTOR_MIN: Final = 1 << 28
+
 DATA: Final = 0
 FIN: Final = 1
 # The third packet of the handshake: the listener's program may accept now.
@@ -88,6 +91,8 @@ class SimSocket:
         """Accept as many bytes as there is room for; raise OSError if the connection is known to be broken."""
         if self.error is not None:
             raise self.error
+        if self.is_closed:
+            raise os_error(errno.EBADF)
         room = self.links.tcp.window_bytes - self.flight_bytes
         if room <= 0:
             self.is_waiting_for_room = True

@@ -10,11 +10,11 @@ from contextvars import copy_context
 from typing import TYPE_CHECKING, Any
 
 from quorate.sim.futures import settle
-from quorate.sim.scheduler import DEAD, OPEN
+from quorate.sim.scheduler import DEAD
 from quorate.sim.sockets import SimSocket
 
 if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
+    from quorate.sim.loop import SimLoop
 
 log = logging.getLogger("quorate.sim")
 
@@ -59,7 +59,7 @@ class SocketInfo:
 class SimTransport(asyncio.Transport):
     """A connection of one process; calls its protocol exactly as asyncio's own transports do."""
 
-    def __init__(self, incarnation: "Incarnation", sock: SimSocket, protocol: asyncio.BaseProtocol) -> None:
+    def __init__(self, loop: "SimLoop", sock: SimSocket, protocol: asyncio.BaseProtocol) -> None:
         super().__init__(
             {
                 "sockname": sock.local,
@@ -67,8 +67,8 @@ class SimTransport(asyncio.Transport):
                 "socket": SocketInfo(socket.SOCK_STREAM, sock.local, sock.remote),
             }
         )
-        self._incarnation = incarnation
-        self._loop = incarnation.loop
+        self._incarnation = loop.incarnation
+        self._loop = loop
         self._sock = sock
         self._context = copy_context()
         self._buffer: deque[bytes] = deque()
@@ -133,7 +133,7 @@ class SimTransport(asyncio.Transport):
         """Read now if the program can run, otherwise when it continues."""
         if not self._is_reading or self._is_paused:
             return
-        if self._incarnation.gate.state == OPEN:
+        if self._loop.can_enter():
             self._context.run(self._read)
         else:
             self._ask_read()

@@ -2,20 +2,23 @@
 
 import asyncio
 import sys
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Self, TextIO, TypeVar
 
 from quorate.kernel import Duration, NodeId
+from quorate.kernel.errors import UsageError
 from quorate.sim.choices import Choices
 from quorate.sim.disk import DiskPolicy
 from quorate.sim.failures import Deadlock, Overdue
 from quorate.sim.foreign import patched
 from quorate.sim.futures import settle
-from quorate.sim.graveyard import maybe_free
+from quorate.sim.graveyard import as_dead, maybe_free
 from quorate.sim.host import Host, Incarnation
 from quorate.sim.links import LinkPolicy, Links, TCPPolicy
+from quorate.sim.loop import finalize_generator
 from quorate.sim.observer import Observer
+from quorate.sim.order import ORDERS, Order, draw_order
 from quorate.sim.partitions import Partitions
 from quorate.sim.scheduler import Scheduler
 
@@ -37,6 +40,9 @@ class World:
         livelock_limit: maximum number of callbacks without progress of virtual time.
         patch: while the world runs, `time`, `random`, `open`, `socket` and similar calls act on the running host.
         mount: with `patch`, the directory that holds the host's simulated disk.
+        order: how ready tasks are ordered: "fifo" as in asyncio, "random", "pct" (by random priorities), or "mixed",
+            which draws one of these. Except with "fifo", threads are also preempted.
+        inline_executors: executors call their function at once, without a thread. They always do so without `patch`.
 
     Example:
         >>> world = World(7)
@@ -58,10 +64,18 @@ class World:
         livelock_limit: int = 1_000_000,
         patch: bool = False,
         mount: str = "/disk",
+        order: Order = "fifo",
+        inline_executors: bool = False,
     ) -> None:
+        if order not in ORDERS:
+            raise UsageError(f"order must be one of {', '.join(ORDERS)}, got {order!r}")
         maybe_free()
         self.choices = choices or Choices(seed)
         self.scheduler = Scheduler(livelock_limit=livelock_limit)
+        self.order = order
+        if order != "fifo":
+            self.scheduler.order = draw_order(order, self.choices.stream("order"))
+        self.has_inline_executors = inline_executors or not patch
         self.links = Links(self.choices, policy=link or LinkPolicy(), tcp=tcp or TCPPolicy())
         self.partitions = Partitions(self)
         self.hosts: list[Host] = []
@@ -181,7 +195,7 @@ class World:
         task.add_done_callback(lambda _: scheduler.stop())
         deadline = None if timeout is None else self.now + timeout
         hooks = sys.get_asyncgen_hooks()
-        sys.set_asyncgen_hooks(finalizer=_finalize)
+        sys.set_asyncgen_hooks(finalizer=finalize_generator)
         try:
             with self.patches():
                 self._run_until(task, main, deadline, timeout)
@@ -195,9 +209,11 @@ class World:
         while not task.done():
             if not scheduler.run(deadline) and not task.done():
                 task._log_destroy_pending = False  # type: ignore[attr-defined]  # it is abandoned on purpose
+                processes = [self.lab, *(host.incarnation for host in self.hosts if host.incarnation)]
+                places = "".join(f"; {place}" for process in processes for place in process.threads.describe())
                 if deadline is not None and scheduler.next_time() is not None:
-                    raise Overdue(f"{_name(main)} is not done after {(timeout or 0) / 1e9:.3f} s")
-                raise Deadlock(f"{_name(main)} waits at {self.now} ns , but no event is left that could wake it")
+                    raise Overdue(f"{_name(main)} is not done after {(timeout or 0) / 1e9:.3f} s{places}")
+                raise Deadlock(f"{_name(main)} waits at {self.now} ns, but no event is left that could wake it{places}")
 
     def patches(self) -> AbstractContextManager[None]:
         """Return the context in which the world runs."""
@@ -235,22 +251,19 @@ class World:
 
     def close(self) -> None:
         """End all hosts as a crash would. The memory is freed when later worlds need it."""
+        if self.is_closed:
+            return
         self.is_closed = True
         for host in [*self.hosts, *([self._lab] if self._lab else [])]:
             if host.incarnation is not None:
                 host.incarnation.end()
-
-
-def _finalize(generator: AsyncGenerator[Any, Any]) -> None:
-    """Close a dropped generator on the loop that dropped it."""
-    loop = asyncio._get_running_loop()
-    if loop is not None and not loop.is_closed():
-        loop.create_task(_aclose(generator))
+        threads = [thread for process in self.ended for thread in process.threads.running.values()]
+        if threads:
+            # A real thread can end only by unwinding its stack.
+            with self.patches(), as_dead(self):
+                for thread in threads:
+                    thread.resume()
 
 
 def _name(main: object) -> str:
     return str(getattr(main, "__qualname__", main))
-
-
-async def _aclose(generator: AsyncGenerator[Any, Any]) -> None:
-    await generator.aclose()

@@ -272,7 +272,7 @@ if __name__ == "__main__":
     main()
 """
 UVLOOP_SCRIPT = """
-import uvloop
+import asyncio, uvloop
 from aiohttp import web
 
 async def main():
@@ -281,6 +281,7 @@ async def main():
     runner = web.ServerRunner(web.Server(hello))
     await runner.setup()
     await web.TCPSite(runner, "0.0.0.0", 80).start()
+    await asyncio.Event().wait()
 
 uvloop.run(main())
 """
@@ -288,7 +289,7 @@ uvloop.run(main())
 
 @pytest.mark.parametrize("script", [AIOHTTP_SCRIPT, UVLOOP_SCRIPT], ids=["aiohttp", "uvloop"])
 def test_scripts_start_loops_as_their_libraries_say(stage: Any, tmp_path: Path, script: str) -> None:
-    """`web.run_app(app)` and `uvloop.run(main())` run on the host's loop."""
+    """`web.run_app(app)` and `uvloop.run(main())` get simulated loops."""
     path = tmp_path / "server.py"
     path.write_text(script)
     stage.world.host("web").script(str(path))

@@ -201,7 +201,7 @@ def test_correct_code_is_not_refuted(variant: str) -> None:
             | {'await catalog.set_price("': 'catalog.set_price("', "async def set_price(self": "def set_price(self"},
             "cannot be delayed",
         ),
-        ("book", {PUT: "import threading; threading.Thread().start()"}, "Unsimulated"),
+        ("book", {PUT: "import os; os.system('true')"}, "Unsimulated"),
         ("bill", {CHARGE: "return", "== 12": "== 0"} | ONE_JOB, "changed no key"),
         ("quote", {"await catalog.price(item)": "3"}, "no reply"),
     ],

@@ -3,7 +3,6 @@
 """Programs that do not use `Env` get the clocks, randomness, files and sockets of their host, and only there."""
 
 import asyncio
-import concurrent.futures
 import contextlib
 import datetime
 import itertools
@@ -12,10 +11,11 @@ import random
 import secrets
 import signal
 import socket
+import sqlite3
+import ssl
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 import uuid
 from pathlib import Path
@@ -297,24 +297,8 @@ def test_a_shared_file_is_refused() -> None:
         on_host(write)
 
 
-def refused_thread() -> None:
-    threading.Thread(target=print).start()
-
-
-def refused_pool() -> None:
-    concurrent.futures.ThreadPoolExecutor(1).submit(print)
-
-
 def refused_process() -> None:
     subprocess.run([sys.executable, "-c", "pass"], check=True)
-
-
-def refused_socket() -> None:
-    socket.create_connection(("b", 80))
-
-
-def refused_plain_socket() -> None:
-    socket.socket().connect(("b", 80))
 
 
 def refused_nested_run() -> None:
@@ -325,13 +309,11 @@ def refused_nested_run() -> None:
 @pytest.mark.parametrize(
     ("attempt", "reason"),
     [
-        (refused_thread, "threads are not simulated"),
-        (refused_pool, "threads are not simulated"),
         (refused_process, "subprocesses are not simulated"),
-        (refused_socket, "blocking sockets are not simulated"),
-        (refused_plain_socket, "blocking sockets are not simulated"),
+        (lambda: sqlite3.connect("shop.db"), "'shop.db' cannot be simulated"),
+        (lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(socket.socket()), "TLS on blocking sockets"),
         (lambda: socket.socketpair(), "socket pairs are not simulated"),
-        (refused_nested_run, "the event loop of a host runs already: give the coroutine to asyncio.run"),
+        (refused_nested_run, "the event loop of a host runs already"),
     ],
 )
 def test_what_cannot_be_simulated_fails_the_run_with_the_reason(attempt: Any, reason: str) -> None:
@@ -519,7 +501,7 @@ def test_what_follows_the_run_of_a_script_is_run(tmp_path: Path) -> None:
     assert script_result(tmp_path, text) == [1, 2, 30, 3, "three", "clean"]
 
 
-def test_a_script_may_run_in_a_function_and_then_ends_there(tmp_path: Path) -> None:
+def test_a_script_has_its_own_arguments_and_path(tmp_path: Path) -> None:
     text = (
         "import asyncio, sys\n"
         "from helper import answer\n"
@@ -532,8 +514,7 @@ def test_a_script_may_run_in_a_function_and_then_ends_there(tmp_path: Path) -> N
     )
     (tmp_path / "helper.py").write_text("answer = 42\n", "utf-8")
     before = (list(sys.argv), list(sys.path), sys.modules["__main__"])
-    # While coroutines run, process-wide state does not belong to the script.
-    assert script_result(tmp_path, text, "--port") == (42, sys.argv[1:])
+    assert script_result(tmp_path, text, "--port") == (42, ["--port"])
     assert (sys.argv, sys.path, sys.modules["__main__"]) == before
     del sys.modules["helper"]
 

@@ -194,7 +194,7 @@ class Trial:
         # The run without faults.
         self.calm = calm or self
         self.inputs = [item if isinstance(item, tuple) else (item,) for item in scenario.inputs]
-        self.world = World(1, patch=True)
+        self.world = World(1, patch=True, inline_executors=True)
         self.fleet = Fleet(self.world, timing=_TIMING)
         self.processes: list[Process] = []
         self.results: list[Any] = []

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.sim.choices import WorldRandom
 from quorate.sim.foreign.hosted import Make, Replacements, on_host
 from quorate.sim.names import address_info, resolve
-from quorate.sim.running import running_incarnation
+from quorate.sim.running import current, running_incarnation
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation
@@ -86,9 +86,11 @@ def _exec_module_of(real: Any) -> Callable[..., Any]:
         scheduler = incarnation.host.world.scheduler
         before = incarnation.chance, scheduler.serial_count
         incarnation.chance = random.Random(module.__name__)
+        current.import_depth += 1
         try:
             real(loader, module)
         finally:
+            current.import_depth -= 1
             incarnation.chance, scheduler.serial_count = before
 
     return on_host(exec_module)(real)

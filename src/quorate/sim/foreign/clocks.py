@@ -1,15 +1,13 @@
 """`time` and `datetime` by the clocks of the running host."""
 
-import ctypes
 import datetime as dt
-import gc
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from quorate.sim.foreign.hosted import Make, Replacements, on_host
+from quorate.sim.foreign.hosted import Make, Replacements, on_host, replace_method
 from quorate.sim.loop import SimLoop
-from quorate.sim.running import running_incarnation
+from quorate.sim.running import current, running_incarnation
 from quorate.sim.time import BILLION
 
 if TYPE_CHECKING:
@@ -22,7 +20,8 @@ def _sleep(incarnation: "Incarnation", seconds: float, /) -> None:
     """Block the host, and only this host, as a blocking call does."""
     if seconds < 0:
         raise ValueError("sleep length must be non-negative")
-    incarnation.check()
+    if current.thread is None:
+        incarnation.check()
     incarnation.stall(int(seconds * BILLION))
 
 
@@ -85,12 +84,4 @@ def install(undo: list[Callable[[], None]]) -> None:
         def real(cls: Any, *args: Any, original: Any = original, **keywords: Any) -> Any:
             return original.__get__(None, cls)(*args, **keywords)
 
-        _set_in_datetime(name, classmethod(on_host(answer)(real)))
-        undo.append(lambda name=name, original=original: _set_in_datetime(name, original))  # type: ignore[misc]
-
-
-def _set_in_datetime(name: str, value: Any) -> None:
-    """Write into the namespace of the type, which is implemented in C."""
-    space: Any = gc.get_referents(vars(dt.datetime))[0]
-    space[name] = value
-    ctypes.pythonapi.PyType_Modified(ctypes.py_object(dt.datetime))
+        replace_method(dt.datetime, name, classmethod(on_host(answer)(real)), undo)

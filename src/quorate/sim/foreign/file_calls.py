@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Self
 
 from quorate.sim.failures import Unsimulated
-from quorate.sim.foreign.files import DESCRIPTOR_MIN, OpenDirectory, Place
+from quorate.sim.foreign.files import OpenDirectory, Place
 from quorate.sim.foreign.hosted import Make, Replacements, on_host
 from quorate.sim.running import refusal, running_incarnation
-from quorate.sim.sockets import os_error
+from quorate.sim.sockets import DESCRIPTOR_MIN, os_error
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation

@@ -9,7 +9,7 @@ import io
 import os
 import stat
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from quorate.kernel.errors import DiskFull, StorageError
 from quorate.sim.disk import Inode
@@ -19,9 +19,6 @@ from quorate.sim.time import BILLION
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation
-
-# Simulated descriptors begin here: no process has this many real ones.
-DESCRIPTOR_MIN: Final = 1 << 28
 
 
 def translated(act: Callable[[], Any]) -> Any:
@@ -46,7 +43,7 @@ class RawFile(io.RawIOBase):
         self._access = flags & (os.O_RDONLY | os.O_WRONLY | os.O_RDWR)
         self._is_appending = bool(flags & os.O_APPEND)
         self._offset = 0
-        self._descriptor = _give_descriptor(incarnation, self)
+        self._descriptor = incarnation.add_descriptor(self)
 
     def readable(self) -> bool:
         """Return whether it was opened for reading."""
@@ -147,7 +144,7 @@ class OpenDirectory:
     def __init__(self, incarnation: "Incarnation", path: str) -> None:
         self.name = path
         self._incarnation = incarnation
-        self.descriptor = _give_descriptor(incarnation, self)
+        self.descriptor = incarnation.add_descriptor(self)
 
     def sync(self) -> None:
         """Make all creations, renames and removals durable."""
@@ -158,12 +155,6 @@ class OpenDirectory:
     def close(self) -> None:
         """Release the descriptor."""
         self._incarnation.descriptors.pop(self.descriptor, None)
-
-
-def _give_descriptor(incarnation: "Incarnation", what: Any) -> int:
-    incarnation.last_descriptor += 1
-    incarnation.descriptors[DESCRIPTOR_MIN + incarnation.last_descriptor] = what
-    return DESCRIPTOR_MIN + incarnation.last_descriptor
 
 
 class Place:

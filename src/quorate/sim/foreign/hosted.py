@@ -1,5 +1,7 @@
 """Replacements that answer for the running host, and call the original outside every host."""
 
+import ctypes
+import gc
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -25,3 +27,15 @@ def on_host(answer: Callable[..., Any]) -> Make:
         return call
 
     return make
+
+
+def replace_method(kind: type, name: str, method: Any, undo: list[Callable[[], None]]) -> None:
+    """Write into the namespace of a type that is implemented in C."""
+
+    def put(value: Any) -> None:
+        gc.get_referents(vars(kind))[0][name] = value
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))
+
+    original = vars(kind)[name]
+    put(method)
+    undo.append(lambda: put(original))

@@ -12,8 +12,6 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
-from quorate.sim.foreign import chance, ciphers, clocks, file_calls, refusals, serial
-
 # Modules of the interpreter itself, which must keep the real functions.
 _UNTOUCHED: Final = frozenset(
     {"posix", "nt", "_io", "_thread", "_socket", "_random", "_posixsubprocess", "_frozen_importlib",
@@ -40,8 +38,11 @@ def patched() -> Iterator[None]:
 
 
 def _install() -> None:
+    # Here, because they import every module that they patch.
+    from quorate.sim.foreign import chance, ciphers, clocks, concurrency, file_calls, polling, refusals, serial, sqlite
+
     replacements: dict[int, tuple[Any, Any]] = {}
-    for room in (clocks, chance, file_calls, refusals):
+    for room in (clocks, chance, file_calls, refusals, concurrency, polling, sqlite):
         for holder, name, make in room.replacements():
             # Some functions exist only on some systems.
             original = getattr(holder, name, None)
@@ -59,7 +60,9 @@ def _install() -> None:
     file_calls.install(_undo)
     refusals.install(_undo)
     ciphers.install(_undo)
-    chance.install(_undo, serial.install(_undo))
+    objects = serial.install(_undo)
+    chance.install(_undo, objects)
+    concurrency.install(_undo, objects)
 
 
 def _rebind(table: dict[int, tuple[Any, Any]], names: set[str], undo: list[Callable[[], None]]) -> None:

@@ -108,6 +108,8 @@ def install(undo: list[Callable[[], None]]) -> list[Any]:
     for kind in kinds:
         _replace(kind)
     numbered = {kind for kind in kinds if _slot(kind).value == _BY_BIRTH}
+    # Frozen objects would not be listed, and their hash would change.
+    gc.unfreeze()
     objects = gc.get_objects()
     objects = list(compress(objects, map(numbered.__contains__, map(type, objects))))
     ids = set(map(id, objects))

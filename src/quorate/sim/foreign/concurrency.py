@@ -1,0 +1,147 @@
+"""Threads, locks, queues, executors and new event loops on a host.
+
+Everything in `threading`, `queue` and `concurrent.futures` blocks in a lock or a `SimpleQueue`. Their methods are
+replaced in the types themselves, so objects that were created at import also work.
+"""
+
+import _thread
+import asyncio
+import contextlib
+import importlib
+import os
+import queue
+import threading
+import weakref
+from collections.abc import Callable
+from concurrent.futures import thread as pools
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from quorate.sim.foreign.hosted import Replacements, on_host, replace_method
+from quorate.sim.running import running_incarnation
+from quorate.sim.scheduler import DEAD, Gate
+from quorate.sim.thread_loop import ThreadLoop
+
+if TYPE_CHECKING:
+    from quorate.sim.host import Incarnation
+
+# The default size of executors depends on it.
+CPU_COUNT: Final = 4
+
+# The process that last acquired each lock.
+_holders: Final[weakref.WeakKeyDictionary[Any, Gate]] = weakref.WeakKeyDictionary()
+
+
+def _wait_for(incarnation: "Incarnation", lock: Any, timeout_s: float | None) -> bool:
+    """Block until a lock is free. A global lock that a crashed process held is free, as in a new process."""
+
+    def is_free() -> bool:
+        # Before Python 3.14 an RLock has no method `locked`.
+        return not lock.locked() if type(lock) is _thread.LockType else repr(lock).startswith("<unlocked")
+
+    holder = _holders.get(lock)
+    if holder is not None and holder.state == DEAD and incarnation.is_alive:
+        lock._at_fork_reinit()
+    return incarnation.threads.block(is_free, timeout_s)
+
+
+def _acquire_of(real: Any) -> Callable[..., Any]:
+    def acquire(lock: Any, blocking: bool = True, timeout: float = -1) -> Any:  # noqa: FBT001, FBT002  its signature
+        incarnation = running_incarnation()
+        if incarnation is None:
+            return real(lock, blocking, timeout)
+        if not real(lock, blocking=False):
+            if not _wait_for(incarnation, lock, 0 if not blocking else None if timeout < 0 else timeout):
+                return False
+            real(lock)
+        _holders[lock] = incarnation.threads.gate
+        return True
+
+    return acquire
+
+
+def _restore_of(real: Any) -> Callable[..., Any]:
+    def restore(incarnation: "Incarnation", lock: Any, state: Any) -> None:
+        _wait_for(incarnation, lock, None)
+        real(lock, state)
+        _holders[lock] = incarnation.threads.gate
+
+    return on_host(restore)(real)
+
+
+def _get(incarnation: "Incarnation", items: Any, block: bool = True, timeout: float | None = None) -> Any:  # noqa: FBT001, FBT002
+    incarnation.threads.block(items.qsize, timeout if block else 0)
+    return items.get_nowait()
+
+
+def _start(incarnation: "Incarnation", thread: threading.Thread) -> None:
+    if thread.ident is not None:
+        raise RuntimeError("threads can only be started once")
+    incarnation.threads.start(thread)
+
+
+def _join(incarnation: "Incarnation", thread: threading.Thread, timeout: float | None = None) -> None:
+    if thread.ident is None or thread is threading.current_thread():
+        raise RuntimeError("cannot join the current thread, or one that is not started")
+    incarnation.threads.block(lambda: id(thread) not in incarnation.threads.running, timeout)
+
+
+def _main_thread_of(real: Any) -> Callable[..., Any]:
+    return on_host(lambda incarnation: incarnation.threads.main.thread if incarnation.threads.main else real())(real)
+
+
+def _in_own_pool(real: Any) -> Callable[..., Any]:
+    """Use a copy of an executor for each process: a global one would count the threads of dead processes as idle."""
+
+    def call(incarnation: "Incarnation", pool: Any, /, *args: Any, **keywords: Any) -> Any:
+        own = incarnation.threads.pools.get(pool)
+        if own is None:
+            own = incarnation.threads.pools[pool] = pools.ThreadPoolExecutor(
+                pool._max_workers, pool._thread_name_prefix
+            )
+            for name in vars(pool).keys() & {"_initializer", "_initargs", "_create_worker_context"}:
+                setattr(own, name, getattr(pool, name))
+        result = real(own, *args, **keywords)
+        # The interpreter must not wait for these threads when it exits.
+        for thread in own._threads:
+            pools._threads_queues.pop(thread, None)  # type: ignore[attr-defined]
+        return result
+
+    return on_host(call)(real)
+
+
+def _become_simulated(incarnation: "Incarnation", loop: Any, selector: object = None) -> None:
+    loop.__class__ = ThreadLoop
+    loop.__init__(incarnation)
+
+
+def replacements() -> Replacements:
+    """Yield the functions that start threads and event loops."""
+    yield threading.Thread, "start", on_host(_start)
+    yield threading.Thread, "join", on_host(_join)
+    yield threading, "main_thread", _main_thread_of
+    yield pools.ThreadPoolExecutor, "submit", _in_own_pool
+    yield pools.ThreadPoolExecutor, "shutdown", _in_own_pool
+    yield os, "cpu_count", on_host(lambda _: CPU_COUNT)
+    yield os, "process_cpu_count", on_host(lambda _: CPU_COUNT)
+    yield asyncio.SelectorEventLoop, "__init__", on_host(_become_simulated)
+    # The policy would outlive the run.
+    yield asyncio, "set_event_loop_policy", on_host(lambda *_: None)
+    with contextlib.suppress(ImportError):
+        uvloop = importlib.import_module("uvloop")
+        yield uvloop, "new_event_loop", on_host(ThreadLoop)
+        yield uvloop, "run", on_host(lambda _, main, **__: asyncio.run(main))
+
+
+def install(undo: list[Callable[[], None]], objects: list[Any]) -> None:
+    """Replace the blocking methods of locks and queues, including those that existing conditions have stored."""
+    recursive = type(threading.RLock())
+    for kind in (_thread.LockType, recursive):
+        for name in ("acquire", "__enter__"):
+            replace_method(kind, name, _acquire_of(vars(kind)[name]), undo)
+    replace_method(recursive, "_acquire_restore", _restore_of(vars(recursive)["_acquire_restore"]), undo)
+    replace_method(queue.SimpleQueue, "get", on_host(_get)(queue.SimpleQueue.get), undo)
+    for space in [vars(found) for found in objects if type(found) is threading.Condition]:
+        for name in space.keys() & {"acquire", "_acquire_restore"}:
+            undo.append(partial(space.__setitem__, name, space[name]))
+            space[name] = getattr(space["_lock"], name)
