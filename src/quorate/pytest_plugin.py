@@ -3,6 +3,8 @@
 Under xdist the seeds of one test are spread over the workers: the test becomes several items, each with some of its
 seeds. The first item that fails writes its seed to a file. The others check this file before each seed and stop, so
 only one failure is reported.
+
+pytest loads this module in every project that it runs, so the simulator is imported only when it is needed.
 """
 
 import hashlib
@@ -11,12 +13,12 @@ import sys
 import tempfile
 from collections.abc import Generator, Iterator
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from quorate.kernel.errors import UsageError
-from quorate.sim import FailedElsewhere, Recipe, StepLog, World, audit, run_trial, settings
+if TYPE_CHECKING:
+    from quorate.sim import World
 
 # Items per worker, so that a worker that finishes early can take another one; and the minimum of seeds in an item.
 _PARTS_PER_WORKER = 2
@@ -25,6 +27,7 @@ _PART = "quorate_part"
 _FAILURES = "quorate_failures"
 _REPORTS = pytest.StashKey[list[str]]()
 _DIRECTORY = pytest.StashKey[tempfile.TemporaryDirectory[str]]()
+_IS_CONFIGURED = pytest.StashKey[bool]()
 _current: list[pytest.Item] = []
 
 
@@ -47,7 +50,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Pass the command-line options to the simulator."""
+    """Load the simulator if one of its options is given."""
+    if any(value for name, value in vars(config.option).items() if name.startswith("sim_")):
+        _settings(config)
+
+
+def _settings(config: pytest.Config) -> Any:
+    """Return the simulator's settings; on the first call, pass the command-line options to them."""
+    from quorate.kernel.errors import UsageError
+    from quorate.sim import Recipe, settings
+
+    if _IS_CONFIGURED in config.stash:
+        return settings
+    config.stash[_IS_CONFIGURED] = True
     token = config.getoption("--sim-seed")
     try:
         settings.recipe = None if token is None else Recipe.from_token(token)
@@ -64,6 +79,7 @@ def pytest_configure(config: pytest.Config) -> None:
         settings.auditor = _write_log
     elif config.getoption("--sim-audit"):
         settings.auditor = _audit
+    return settings
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -86,10 +102,13 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Split the seeds of a simulated test into parts, if there are workers to run them."""
     seed_count = getattr(metafunc.function, "quorate_seed_count", None)
     workers = getattr(metafunc.config, "workerinput", {}).get("workercount", 1)
+    if seed_count is None or workers < 2:
+        return
+    settings = _settings(metafunc.config)
     is_one_run = (
         settings.recipe is not None or settings.auditor is not None or metafunc.config.getoption("--sim-no-spread")
     )
-    if seed_count is None or workers < 2 or is_one_run:
+    if is_one_run:
         return
     if settings.seed_count is not None:
         seed_count = settings.seed_count
@@ -114,6 +133,8 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]
     part = callspec.params.get(_PART) if callspec is not None else None
     if part is None:
         return (yield)
+    from quorate.sim import FailedElsewhere, settings
+
     assert callspec is not None, "a part is a parameter"
     words = [word for word in callspec.id.split("-") if word != f"part{part[0] + 1}of{part[1]}"]
     settings.identity = pyfuncitem.nodeid.rsplit("[", 1)[0] + (f"[{'-'.join(words)}]" if words else "")
@@ -162,6 +183,8 @@ def _keep(report: str) -> None:
 
 def _write_log(_: str, program: Any, setup: Any, seed: int) -> None:
     """Run once and log every step; the test's result does not matter here."""
+    from quorate.sim import Recipe, StepLog, run_trial, settings
+
     recipe = settings.recipe or Recipe(seed=seed)
     if "QUORATE_SECOND_RUN" in os.environ:
         run_trial(program, setup, Recipe(seed=recipe.seed + 1))
@@ -170,6 +193,8 @@ def _write_log(_: str, program: Any, setup: Any, seed: int) -> None:
 
 
 def _audit(identity: str, program: Any, setup: Any, seed: int) -> None:
+    from quorate.sim import Recipe, audit, settings
+
     recipe = settings.recipe or Recipe(seed=seed)
     config = _current[-1].config
     command = [
@@ -194,8 +219,10 @@ def _audit(identity: str, program: Any, setup: Any, seed: int) -> None:
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, Any]:
     """Remember which test is running."""
     _current.append(item)
-    settings.regressions = item.path.parent / "sim-regressions"
-    settings.on_pass = lambda line: item.user_properties.append(("simulation", line))
+    if "quorate.sim" in sys.modules:
+        settings = _settings(item.config)
+        settings.regressions = item.path.parent / "sim-regressions"
+        settings.on_pass = lambda line: item.user_properties.append(("simulation", line))
     try:
         return (yield)
     finally:
@@ -225,7 +252,9 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
 
 
 @pytest.fixture
-def world() -> Iterator[World]:
+def world() -> Iterator["World"]:
     """Provide a patched world whose seed is 0, or that of `--sim-seed`."""
+    from quorate.sim import World, settings
+
     with World(settings.recipe.seed if settings.recipe is not None else 0, patch=True) as made:
         yield made

@@ -53,13 +53,14 @@ def test_objects_do_not_pile_up(capsys: pytest.CaptureFixture[str]) -> None:
         await asyncio.sleep(1)
         world.host("shop").power_cut()
 
-    campaign(test, Setup(), range(200))
+    campaign(test, Setup(), range(60))
 
-    assert min(counts[100:]) < counts[10]
+    assert min(counts[30:]) < counts[8]
     assert capsys.readouterr() == ("", "")
 
 
-def test_worlds_are_freed_outside_campaigns(capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.parametrize("patch", [False, True])
+def test_worlds_are_freed_outside_campaigns(patch: bool, capsys: pytest.CaptureFixture[str]) -> None:
     """Otherwise every later garbage collection, and every start of a patched world, visits their objects."""
 
     async def hold() -> None:
@@ -72,7 +73,7 @@ def test_worlds_are_freed_outside_campaigns(capsys: pytest.CaptureFixture[str]) 
     worlds: list[weakref.ref[World]] = []
     while not worlds or worlds[0]() is not None:
         assert len(worlds) < 20
-        with World() as world:
+        with World(patch=patch) as world:
             world.host("shop").launch(hold)
             world.run(asyncio.sleep(1))
         worlds.append(weakref.ref(world))

@@ -3,7 +3,6 @@
 import ast
 import os
 import subprocess
-import tempfile
 from collections.abc import Iterator, Sequence
 from functools import cache
 from itertools import zip_longest
@@ -66,6 +65,8 @@ def audit(command: Sequence[str], *, seed: int) -> int:
     Raises:
         Diverged: two runs differed; the message names the first callback and the likely reason.
     """
+    import tempfile
+
     with tempfile.TemporaryDirectory(prefix="quorate-audit-") as directory:
         logs = [Path(directory) / f"{place}.log" for place in range(len(PROCESSES))]
         begun = [_begin(command, log, *how) for log, how in zip(logs, PROCESSES, strict=True)]

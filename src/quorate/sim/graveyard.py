@@ -15,6 +15,7 @@ import weakref
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
+from quorate.sim.foreign import patched
 from quorate.sim.running import running_incarnation
 from quorate.sim.scheduler import COLLECT_MASK
 
@@ -28,7 +29,7 @@ SPARED_COUNT: Final = 3
 # A sweep visits all objects, so it waits until their number has grown by this factor.
 GROWTH: Final = 1.3
 # Within `burying` a sweep is cheap, and follows this many short runs.
-BATCH_COUNT: Final = 32
+BATCH_COUNT: Final = 8
 
 
 class _Graveyard:
@@ -57,16 +58,15 @@ def burying() -> Iterator[None]:
     if _yard.is_burying:
         yield
         return
-    maybe_free()
     was_enabled = gc.isenabled()
     gc.freeze()
     gc.disable()
-    _yard.is_burying = True
+    older, _yard.worlds, _yard.world_count_max, _yard.is_burying = _yard.worlds, {}, BATCH_COUNT, True
     try:
         yield
     finally:
         _sweep()
-        _yard.is_burying = False
+        _yard.worlds, _yard.is_burying = older | _yard.worlds, False
         gc.unfreeze()
         if was_enabled:
             gc.enable()
@@ -88,9 +88,12 @@ def maybe_free() -> bool:
     """Free old worlds if the heap has grown. Complexity: amortised O(objects of these worlds)."""
     if _yard.is_burying or len(_yard.worlds) <= SPARED_COUNT or running_incarnation() is not None:
         return False
-    if sys.getallocatedblocks() < _yard.block_count_max:
+    block_count = sys.getallocatedblocks()
+    if block_count < _yard.block_count_max:
+        _yard.block_count_max = min(_yard.block_count_max, GROWTH * block_count)
         return False
-    with max(_yard.worlds, key=lambda world: world.is_patched and not world.is_buried).patches():
+    needs_patches = any(world.is_patched for world in _yard.worlds)
+    with patched(with_objects=False) if needs_patches else contextlib.nullcontext():
         _close_old_worlds()
         _sweep()
     _yard.block_count_max = GROWTH * sys.getallocatedblocks()

@@ -14,7 +14,7 @@ from quorate.sim.futures import settle
 from quorate.sim.listeners import Dial, connect
 from quorate.sim.names import resolve
 from quorate.sim.running import refusal, running_incarnation
-from quorate.sim.sockets import SimSocket, os_error
+from quorate.sim.sockets import DESCRIPTOR_MIN, SimSocket, os_error
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation
@@ -36,8 +36,6 @@ class ProgramSocket(socket.socket):
     ) -> None:
         if fileno is not None or family not in {-1, socket.AF_INET, socket.AF_INET6}:
             raise refusal(Unsimulated("only AF_INET sockets are simulated, without descriptors; Unix sockets are not"))
-        if type not in {-1, socket.SOCK_STREAM}:
-            raise refusal(Unsimulated("datagram sockets are simulated by loop.create_datagram_endpoint only"))
         incarnation = running_incarnation()
         assert incarnation is not None, "only a program on a host creates these sockets"
         self.incarnation = incarnation
@@ -338,6 +336,19 @@ class ProgramSocket(socket.socket):
     wake_reader = wake_writer = _wake
 
 
+class AddressProbe(ProgramSocket):
+    """A datagram socket. Programs connect one to find their own address; it cannot send or receive."""
+
+    def connect(self, address: Any, /) -> None:
+        """Choose the local address."""
+        super().bind(("", 0))
+
+    def _refuse(self, *_: Any, **__: Any) -> Any:
+        raise refusal(Unsimulated("datagram sockets are simulated by loop.create_datagram_endpoint only"))
+
+    bind = send = sendto = recv = recvfrom = _refuse
+
+
 class _Doorman:
     """Accepts the connections of a listening socket, whose own `accept` is the blocking call."""
 
@@ -351,6 +362,8 @@ class _Doorman:
 
 def own_socket(sock: Any) -> ProgramSocket:
     """Return a simulated socket; raise ValueError for a real one."""
+    if isinstance(sock, AddressProbe):
+        sock._refuse()
     if not isinstance(sock, ProgramSocket):
         raise ValueError(f"{sock!r} was created outside the simulation and cannot be used in it")  # noqa: TRY004  as asyncio says it
     return sock
@@ -382,6 +395,9 @@ class SocketCalls:
     def _watch(self, condition: str, fd: Any, callback: Callable[..., object], *args: Any) -> None:
         """Call back whenever a method of the socket returns True."""
         threads, key, context = self._loop.incarnation.threads, (descriptor_of(fd), condition), copy_context()
+        if key[0] < DESCRIPTOR_MIN:
+            # The error of asyncio's base class, which libraries catch.
+            raise NotImplementedError("real descriptors are not simulated: use asyncio's transports")
         sock = socket_of(threads.incarnation, fd)
         watch = (threads.gate, lambda: sock.fileno() >= 0 and getattr(sock, condition)())
 

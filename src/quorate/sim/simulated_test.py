@@ -17,7 +17,7 @@ from quorate.sim.coverage import Coverage
 from quorate.sim.disk import DiskPolicy
 from quorate.sim.faults import KINDS, Mix, kind_of
 from quorate.sim.foreign import patched
-from quorate.sim.graveyard import burying
+from quorate.sim.graveyard import burying, maybe_free
 from quorate.sim.links import LinkPolicy, TCPPolicy
 from quorate.sim.nemesis import Atlas
 from quorate.sim.observer import observing_logs
@@ -158,6 +158,7 @@ def campaign(program: Program, setup: Setup, seeds: Iterable[int]) -> None:
     number, part_count = settings.part
     # Deal the seeds out in turn, so that every part starts with low seeds.
     share = seeds[number::part_count]
+    maybe_free()
     with patched(), burying(), observing_logs():
         if settings.recipe is not None:
             _replay(program, setup, settings.recipe, f"seed {settings.recipe.seed}")

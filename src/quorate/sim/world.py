@@ -4,6 +4,7 @@ import asyncio
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from typing import Any, Self, TextIO, TypeVar
 
 from quorate.kernel import Duration, NodeId
@@ -21,6 +22,7 @@ from quorate.sim.observer import Observer
 from quorate.sim.order import ORDERS, Order, draw_order
 from quorate.sim.partitions import Partitions
 from quorate.sim.scheduler import Scheduler
+from quorate.sim.servers import NODE_COUNT_MAX, Cluster, Fake, Mail, Request, Respond, talk_http, talk_smtp
 
 T = TypeVar("T")
 
@@ -168,6 +170,26 @@ class World:
         if fires:
             self.buggified[site] = self.buggified.get(site, 0) + 1
         return fires
+
+    # -- ready-made servers -----------------------------------------------------------------------------------------
+
+    def quorate(self, nodes: int = 3, *, name: str = "quorate") -> Cluster:
+        """Start a Quorate cluster on the hosts `quorate-1`, `quorate-2` and so on."""
+        if not 1 <= nodes <= NODE_COUNT_MAX:
+            raise UsageError(f"nodes must be between 1 and {NODE_COUNT_MAX}, got {nodes!r}")
+        return Cluster(self, "quorate", [f"{name}-{number + 1}" for number in range(nodes)])
+
+    def redis(self, name: str = "redis") -> Cluster:
+        """Start a server for Redis clients: one Quorate node, as durable as Redis with `appendfsync always`."""
+        return Cluster(self, "redis", [name])
+
+    def http(self, name: str, respond: Respond = lambda _: (200, b""), *, port: int = 80) -> Fake[Request]:
+        """Start an HTTP server that records requests; `respond` returns the status and the body of each response."""
+        return Fake(self.host(name), port, partial(talk_http, respond))
+
+    def smtp(self, name: str, *, port: int = 25) -> Fake[Mail]:
+        """Start a mail server that records messages."""
+        return Fake(self.host(name), port, talk_smtp)
 
     # -- running ----------------------------------------------------------------------------------------------------
 

@@ -9,7 +9,19 @@ import pytest
 from quorate.kernel import milliseconds, seconds
 from quorate.kernel.errors import UsageError
 from quorate.pytest_plugin import pytest_addoption
-from quorate.sim import LinkPolicy, Mix, Recipe, Setup, World, campaign, run_trial, settings, shrink_trial, simulate
+from quorate.sim import (
+    LinkPolicy,
+    Mix,
+    Recipe,
+    Setup,
+    World,
+    campaign,
+    patched,
+    run_trial,
+    settings,
+    shrink_trial,
+    simulate,
+)
 from quorate.sim.audit import compare, explain
 from quorate.sim.simulated_trial import Outcome
 
@@ -22,7 +34,8 @@ def own_settings() -> Any:
     before = {name: getattr(settings, name) for name in settings.__struct_fields__}
     settings.recipe, settings.seed_count, settings.auditor, settings.is_shrinking = None, None, None, True
     settings.reports = None
-    yield
+    with patched():
+        yield
     for name, value in before.items():
         setattr(settings, name, value)
 

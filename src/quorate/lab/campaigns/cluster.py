@@ -1,6 +1,6 @@
 """The shipped server on simulated machines: production code with a simulated Env."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from quorate.client import Connection, RemoteExecutor
@@ -34,11 +34,15 @@ class SimCluster:
         keyspaces: Mapping[str, Keyspace] | None = None,
         founder_count: int | None = None,
         name: str = "node",
+        host_names: Sequence[str] = (),
         design: str = "raft",
     ) -> None:
         self.world = world
         self.design = Design.parse(design)
-        self.hosts: list[Host] = [world.host(f"{name}-{number}", node=number) for number in range(1, node_count + 1)]
+        names = host_names or [f"{name}-{number}" for number in range(1, node_count + 1)]
+        self.hosts: list[Host] = [world.host(host_name) for host_name in names]
+        for number, host in enumerate(self.hosts, 1):
+            host.node = NodeId(number)
         nodes = [host.node for host in self.hosts]
         self._signing = Signing.dealt(nodes, b"simulated") if self.design.machine.SIGNS else {}
         # The running server of each node; absent while it is down.

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.sim.choices import WorldRandom
-from quorate.sim.foreign.hosted import Make, Replacements, on_host
+from quorate.sim.foreign.hosted import Make, Replacements, after_import, on_host
 from quorate.sim.names import address_info, resolve
 from quorate.sim.running import current, running_incarnation
 
@@ -137,7 +137,7 @@ def replacements() -> Replacements:
         yield random, name, _drawing(name)
     yield importing._LoaderBasics, "exec_module", _exec_module_of  # type: ignore[attr-defined]
     yield os, "urandom", on_host(lambda incarnation, size: generator_of(incarnation).randbytes(size))
-    yield os, "getpid", on_host(lambda incarnation: 1_000 * (incarnation.host.number + 1) + incarnation.boot_count)
+    yield os, "getpid", after_import(lambda incarnation: 1_000 * (incarnation.host.number + 1) + incarnation.boot_count)
     yield os, "getppid", on_host(lambda _: 1)
     yield uuid, "uuid1", on_host(_uuid1)
     yield uuid, "getnode", on_host(_node)

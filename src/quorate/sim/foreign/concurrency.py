@@ -17,7 +17,7 @@ from concurrent.futures import thread as pools
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.sim.foreign.hosted import Replacements, on_host, replace_method
+from quorate.sim.foreign.hosted import Replacements, after_import, on_host, replace_method
 from quorate.sim.running import running_incarnation
 from quorate.sim.scheduler import DEAD, Gate
 from quorate.sim.thread_loop import ThreadLoop
@@ -122,8 +122,8 @@ def replacements() -> Replacements:
     yield threading, "main_thread", _main_thread_of
     yield pools.ThreadPoolExecutor, "submit", _in_own_pool
     yield pools.ThreadPoolExecutor, "shutdown", _in_own_pool
-    yield os, "cpu_count", on_host(lambda _: CPU_COUNT)
-    yield os, "process_cpu_count", on_host(lambda _: CPU_COUNT)
+    yield os, "cpu_count", after_import(lambda _: CPU_COUNT)
+    yield os, "process_cpu_count", after_import(lambda _: CPU_COUNT)
     yield asyncio.SelectorEventLoop, "__init__", on_host(_become_simulated)
     # The policy would outlive the run.
     yield asyncio, "set_event_loop_policy", on_host(lambda *_: None)

@@ -81,7 +81,8 @@ def _flags_of(mode: str) -> int:
 def _refuse_shared(incarnation: "Incarnation", file: Any, mode: str) -> None:
     if incarnation.host.number == 0 or isinstance(file, int) or not set(mode) & set("wax+"):
         return
-    if not os.fspath(file) or os.fsdecode(file).startswith("/dev/"):
+    # pytest writes bytecode with `open` when a host imports a module.
+    if not os.fspath(file) or os.fsdecode(file).startswith("/dev/") or "/__pycache__/" in os.fsdecode(file):
         return
     mount = incarnation.host.world.mount
     reason = f"hosts would share this file, and no fault would reach it: write below {mount}"
@@ -292,7 +293,7 @@ def _refuse_lock(*_: Any) -> None:
     raise refusal(
         Unsimulated(
             "file locks are not simulated, so quorate.open and quorate.join do not work on a host: "
-            "run the nodes with quorate.lab.campaigns.SimCluster and use quorate.connect"
+            "run the nodes with world.quorate() and use quorate.connect"
         )
     )
 

@@ -5,7 +5,7 @@ import gc
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from quorate.sim.running import running_incarnation
+from quorate.sim.running import current, running_incarnation
 
 # Returns the replacement of an original.
 Make = Callable[[Any], Callable[..., Any]]
@@ -27,6 +27,11 @@ def on_host(answer: Callable[..., Any]) -> Make:
         return call
 
     return make
+
+
+def after_import(answer: Callable[..., Any]) -> Make:
+    """Return `on_host(answer)`, except that a module gets the real answer during its import: it outlives the run."""
+    return lambda real: on_host(lambda incarnation: real() if current.import_depth else answer(incarnation))(real)
 
 
 def replace_method(kind: type, name: str, method: Any, undo: list[Callable[[], None]]) -> None:

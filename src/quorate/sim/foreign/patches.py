@@ -23,12 +23,15 @@ _undo: list[Callable[[], None]] = []
 
 
 @contextmanager
-def patched() -> Iterator[None]:
-    """Give programs on hosts their host's clocks, randomness, files and sockets; can be nested."""
+def patched(*, with_objects: bool = True) -> Iterator[None]:
+    """Give programs on hosts their host's clocks, randomness, files and sockets; can be nested.
+
+    `with_objects` also adapts the objects that already exist, which keeps them alive meanwhile.
+    """
     _depth[0] += 1
     try:
         if _depth[0] == 1:
-            _install()
+            _install(with_objects=with_objects)
         yield
     finally:
         _depth[0] -= 1
@@ -37,7 +40,7 @@ def patched() -> Iterator[None]:
                 _undo.pop()()
 
 
-def _install() -> None:
+def _install(*, with_objects: bool) -> None:
     # Here, because they import every module that they patch.
     from quorate.sim.foreign import chance, ciphers, clocks, concurrency, file_calls, polling, refusals, serial, sqlite
 
@@ -60,7 +63,7 @@ def _install() -> None:
     file_calls.install(_undo)
     refusals.install(_undo)
     ciphers.install(_undo)
-    objects = serial.install(_undo)
+    objects = serial.install(_undo) if with_objects else []
     chance.install(_undo, objects)
     concurrency.install(_undo, objects)
 

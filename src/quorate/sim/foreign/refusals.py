@@ -3,6 +3,7 @@
 import _posixsubprocess
 import _thread
 import asyncio
+import errno
 import os
 import signal
 import socket
@@ -12,17 +13,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.hosted import Make, Replacements, on_host
-from quorate.sim.program_sockets import ProgramSocket
+from quorate.sim.program_sockets import AddressProbe, ProgramSocket
 from quorate.sim.refused import PROCESSES
 from quorate.sim.running import refusal, running_incarnation
+from quorate.sim.sockets import os_error
+from quorate.sim.threads import never
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation
 
 THREADS: Final = "threads of the module _thread are not simulated: use threading.Thread"
 BLOCKING_TLS: Final = "TLS on blocking sockets is not simulated: use asyncio, or connect without TLS"
-SIGNALS: Final = "signals are not simulated: end a program with Host.stop, Host.crash or Host.power_cut"
-
 SOCKET_PAIRS: Final = "socket pairs are not simulated: use an asyncio.Queue, or a connection to localhost"
 
 _REFUSED: Final = (
@@ -33,7 +34,6 @@ _REFUSED: Final = (
     (os, "posix_spawn", PROCESSES),
     (os, "posix_spawnp", PROCESSES),
     (os, "system", PROCESSES),
-    (os, "kill", SIGNALS),
     (ssl.SSLContext, "wrap_socket", BLOCKING_TLS),
     (socket, "socketpair", SOCKET_PAIRS),
 )
@@ -54,12 +54,24 @@ def _signal(incarnation: "Incarnation", signalnum: int, handler: Any) -> Any:
     return before
 
 
+def _kill(incarnation: "Incarnation", pid: int, number: int) -> None:
+    """Send a signal to the only process of the host."""
+    if pid != os.getpid():
+        raise os_error(errno.ESRCH)
+    if number == signal.SIGKILL:
+        incarnation.host.crash()
+        incarnation.threads.block(never)
+    elif number:
+        incarnation.host.stop(number)
+
+
 def replacements() -> Replacements:
     """Yield the refused calls, signals and `as_completed`."""
     for module, name, reason in _REFUSED:
         yield module, name, _refuse(reason)
     yield signal, "signal", on_host(_signal)
     yield signal, "getsignal", on_host(lambda process, number: process.signal_handlers.get(number, signal.SIG_DFL))
+    yield os, "kill", on_host(_kill)
     # Servers send themselves the signal again after they have closed.
     yield signal, "raise_signal", on_host(lambda incarnation, number: incarnation.host.stop(number))
     yield asyncio.tasks, "as_completed", _as_completed_of
@@ -82,7 +94,8 @@ def install(undo: list[Callable[[], None]]) -> None:
 
     def make(cls: Any, *args: Any, **keywords: Any) -> Any:
         if cls is kind and running_incarnation() is not None:
-            return ProgramSocket.__new__(ProgramSocket)
+            is_stream = (args[1] if len(args) > 1 else keywords.get("type", -1)) in {-1, socket.SOCK_STREAM}
+            return ProgramSocket.__new__(ProgramSocket if is_stream else AddressProbe)
         return kind.__base__.__new__(cls, *args, **keywords)
 
     kind.__new__ = staticmethod(make)

@@ -24,6 +24,8 @@ from quorate.sim.running import running_incarnation
 # Where `tp_hash` is in a type: behind the head, `ob_size` and twelve other pointers.
 _SLOT_OFFSET: Final = object.__basicsize__ + 13 * ctypes.sizeof(ctypes.c_void_p)
 _IS_HEAP_TYPE: Final = 1 << 9
+# Their objects are hashed very often (a loop three times per step of a task), and only to look them up.
+_EXEMPT_MODULES: Final = ("_thread", "quorate.sim.loop", "quorate.sim.thread_loop", "quorate.sim.world")
 
 
 class _Birth(weakref.ref[Any]):
@@ -79,6 +81,7 @@ def _replace(kind: Any) -> None:
         and kind.__flags__ & _IS_HEAP_TYPE
         and kind.__weakrefoffset__
         and not issubclass(kind, type)
+        and vars(kind).get("__module__") not in _EXEMPT_MODULES
     ):
         _slot(kind).value = _BY_BIRTH
 
