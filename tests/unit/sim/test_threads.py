@@ -2,12 +2,12 @@
 
 import asyncio
 import contextlib
-import itertools
 import queue
 import select
 import signal
 import socket
 import sqlite3
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from quorate.sim import Deadlock, Recipe, Setup, World, burying, patched, run_trial, shrink_trial, simulate
+from quorate.sim import Choices, Deadlock, Recipe, Setup, World, burying, patched, run_trial, shrink_trial, simulate
 
 # Created before any world, as programs do at import.
 LOCK, CONDITION, POOL = threading.Lock(), threading.Condition(), ThreadPoolExecutor(2)
@@ -81,12 +81,47 @@ async def test_callbacks_and_tasks_of_libraries_are_not_overtaken(world: World) 
     assert seen == [0, 1, -1, 2, 3]
 
 
-@simulate(seeds=30, order="pct")
-async def test_a_polling_task_does_not_starve_others(world: World) -> None:
-    task = asyncio.create_task(interleave(0))
-    for count in itertools.takewhile(lambda _: not task.done(), itertools.count()):
-        assert count < 700
-        await asyncio.sleep(0)
+def test_a_polling_task_does_not_starve_others() -> None:
+    async def poll() -> bool:
+        task = asyncio.create_task(interleave(1))
+        for _ in range(1_000):
+            await asyncio.sleep(0)
+        return task.done()
+
+    # The first draws choose PCT and the best rank for the poller; then no rank changes.
+    with World(choices=Choices(0, replay={"order": [0.0] * 2 + [0.9, 0.0]}, is_calm=True), order="pct") as world:
+        assert world.run(poll())
+
+
+def test_late_tasks_continue_in_the_next_run() -> None:
+    for seed in range(20):
+        with World(seed, order="pct") as world:
+            task = world.host("a").launch(interleave, 10)
+            world.run(interleave(1))
+            assert len(world.run(world.result(task))) == 20
+
+
+def test_a_blocked_loop_stays_blocked_after_a_pause_and_the_run_still_ends() -> None:
+    async def block() -> bool:
+        other = asyncio.create_task(asyncio.sleep(0))
+        threading.Event().wait(5)
+        asyncio.get_running_loop().call_later(60, int)
+        return other.done()
+
+    with World(patch=True) as world:
+        task = world.host("a").launch(block)
+        world.at(1, world.host("a").pause)
+        world.at(2, world.host("a").resume)
+        world.run(asyncio.sleep(1))
+        assert (task.result(), round(world.now / 1e9)) == (False, 5)
+
+
+def test_an_import_in_a_thread_does_not_change_the_first_run(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "late_import.py").write_text("x = 1\n" * 100)
+    monkeypatch.syspath_prepend(tmp_path)
+    runs = [run_trial(lambda _: asyncio.to_thread(__import__, "late_import"), Setup(), Recipe(seed=0)) for _ in "ab"]
+    del sys.modules["late_import"]
+    assert runs[0].trace_hash == runs[1].trace_hash
 
 
 async def count_in_threads(guard: Any) -> int:
@@ -150,7 +185,9 @@ async def test_a_waiter_gets_the_lock_of_a_global_condition_back(world: World) -
     ],
 )
 @simulate(seeds=1, timeout=10**13)
-async def test_a_blocking_call_takes_virtual_time_and_blocks_only_its_caller(world: World, wait: Any, is_in_thread: bool) -> None:
+async def test_a_blocking_call_takes_virtual_time_and_blocks_only_its_caller(
+    world: World, wait: Any, is_in_thread: bool
+) -> None:
     own, other = asyncio.create_task(asyncio.sleep(1)), world.host("other").launch(asyncio.sleep, 1)
     with contextlib.suppress(queue.Empty, TimeoutError):
         await asyncio.to_thread(wait) if is_in_thread else wait()
