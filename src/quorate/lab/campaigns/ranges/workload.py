@@ -52,6 +52,7 @@ class Workload:
 
     def __init__(self, keyspace: Keyspace, rng: random.Random, outcomes: Counter[str]) -> None:
         self._level = _JUDGED_AS[keyspace.isolation][keyspace.time == "interval"]
+        assert self._level in txn.LEVEL_NAMES, "the checkers can refute this level"
         self._has_snapshot = keyspace.isolation != "read-committed"
         self._has_index = bool(keyspace.indexes)
         self._rng = rng
@@ -205,7 +206,7 @@ class Workload:
             ("lists", txn.check_list_append(History(self._lists))),
             ("registers", txn.check_rw_register(History(self._registers))),
         ):
-            if txn.level_named(self._level).name in found.refuted:
+            if self._level in found.refuted:
                 raise Failed("anomaly", f"the history of the {name} is not {self._level}: {', '.join(found.anomalies)}")
         bank = workloads.check_bank(self._audits, total=0, allow_negative=True)
         for finding in (bank, workloads.check_long_fork(self._forks)):
