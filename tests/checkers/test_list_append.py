@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from quorate.check import BadHistory, Operation
-from quorate.check.txn import LEVEL_NAMES, check_exactly, check_list_append
+from quorate.check.txn import LEVEL_NAMES, check_exactly, check_list_append, judge_levels
 from tests.checkers.transactions import together, txn
 
 
@@ -227,3 +227,10 @@ def test_a_refuted_level_takes_all_stronger_ones_with_it():
 
 if __name__ == "__main__":
     print(compare(10_000, int(sys.argv[1])), "(levels refuted, levels complete)")
+
+
+def test_a_graph_without_cycles_is_no_proof():
+    """Inference omits the edges to many unread appends, so only the replay of its order notices that they are lost."""
+    history = [*(txn(at, 2 * at, 2 * at + 1, a("x", at)) for at in range(9)), txn(9, 20, 21, r("x"))]
+    level = "strict-serializable"
+    assert judge_levels(history, "list-append", [level])[1][level].verdict == "invalid"

@@ -107,3 +107,13 @@ def test_the_same_faults_are_found_with_the_same_words(text, words):
         with pytest.raises(BadHistory) as caught:
             read(text.splitlines())
         assert str(caught.value).startswith(words)
+
+
+@pytest.mark.parametrize(("text", "verdict"), [("?1 r1 w2 r1", "invalid"), ("?1 w1 r1 w2 r1", "valid")])
+def test_a_crashed_write_takes_effect_once_and_at_any_time(text, verdict):
+    events = []
+    for process, (f, value) in enumerate(text.split()):
+        fields = {"process": process, "f": "read" if f == "r" else "write", "value": value}
+        for kind in ("invoke", "info" if f == "?" else "ok"):
+            events.append(Event(index=len(events), type=kind, **fields))
+    assert judge(events, model_named("register"), 1).verdict == verdict

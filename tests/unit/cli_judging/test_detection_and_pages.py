@@ -78,6 +78,8 @@ def test_the_options_of_elle_change_the_question(tmp_path, texts, options, expec
 @pytest.mark.parametrize("keys", ["sequential", "linearizable"])
 def test_a_true_assumption_about_keys_refutes_nothing(keys):
     history = transaction_history(150, random.Random(1), "rw-register")
+    unanswered = [["r", key, None] for key in range(8)]
+    history.append(Operation(process=0, f="txn", value=unanswered, outcome="info", call=10_000))
     assert txn.judge_levels(history, "rw-register", [], keys=keys)[0].refuted == ()
 
 

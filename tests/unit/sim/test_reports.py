@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from quorate.kernel.errors import UsageError
-from quorate.sim import Mix, Observer, Setup, World, campaign, settings
+from quorate.sim import FaultSchedule, Heal, Mix, Observer, Partition, Planned, Setup, World, campaign, settings
 from quorate.sim.payloads import Decoder
 
 UPGRADE = b"GET /chat HTTP/1.1\r\nUpgrade: WebSocket\r\n\r\n"
@@ -97,3 +97,8 @@ def test_a_failure_leaves_a_page_and_a_regression_test(tmp_path: Path, monkeypat
     saved.write_text("{")
     with pytest.raises(UsageError, match="not a saved run"):
         campaign(patient, CRASHES, [])
+
+
+def test_a_partition_that_is_kept_keeps_only_its_own_heal() -> None:
+    items = tuple(map(Planned, range(6), [Partition("", ((1, 2),)), Heal()] * 3))
+    assert FaultSchedule(items).only([items[2]]).items == items[2:4]
