@@ -12,7 +12,7 @@ import pytest
 import quorate.sync
 from quorate import sql
 from quorate.protocols.transactions import encode_ordered as encode
-from quorate.sql import work
+from quorate.sql import migration, work
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -147,6 +147,37 @@ def test_refused_statements_name_the_reason_and_change_nothing(shop, auto):
             auto.execute(text)
     auto.commit()
     assert dict(shop.scan()) == before
+
+
+def test_create_index_and_drop_exceed_the_limit_of_a_transaction_with_autocommit(shop, auto, monkeypatch):
+    auto.execute("INSERT INTO t SELECT key + 4, key, NULL FROM json_each(?)", [str([0] * 17)])
+    monkeypatch.setattr(work, "KEY_COUNT_MAX", 9)
+    monkeypatch.setattr(migration, "STEP_ROW_COUNT", 5)
+    with pytest.raises(sql.DataError, match="autocommit"):
+        sql.connect(shop).execute("CREATE INDEX i ON t (n)")
+    with pytest.raises(sql.IntegrityError):
+        auto.execute("CREATE UNIQUE INDEX i ON t (n)")
+    auto.execute("CREATE INDEX i ON t (n)")
+    assert ":i:" in auto.execute("EXPLAIN QUERY PLAN SELECT n FROM t ORDER BY n").fetchone()[3]
+    assert [n for (n,) in auto.execute("SELECT n FROM t ORDER BY n")] == sorted([*range(17), 10, 20, 30])
+    auto.execute("DROP TABLE t")
+    assert list(dict(shop.scan())) == [b"sql:schema"]
+
+
+def test_a_table_works_during_an_interrupted_build_and_reindex_finishes_it(auto):
+    auto.execute("INSERT INTO t VALUES (4, 10, 'd')")
+    auto._alone(lambda one: migration.change_schema(one, "CREATE", "CREATE UNIQUE INDEX i ON t (n)"))
+    auto._alone(lambda one: migration.maybe_step(one, "i", 2, is_built=True))
+    auto.execute("DELETE FROM t WHERE id IN (2, 4)")
+    auto.execute("INSERT INTO t VALUES (0, 0, 'x'), (5, 50, 'y')")
+    for _ in range(2):
+        assert list(auto.execute("SELECT id FROM t ORDER BY n")) == [(0,), (1,), (3,), (5,)]
+        auto.execute("REINDEX")
+    auto._alone(lambda one: migration.change_schema(one, "DROP", "DROP INDEX i"))
+    with pytest.raises(sql.OperationalError, match="run REINDEX"):
+        auto.execute("CREATE INDEX i ON t (mail)")
+    auto.execute("REINDEX")
+    auto.execute("CREATE INDEX i ON t (mail)")
 
 
 def test_an_index_is_not_used_with_another_collation(auto):

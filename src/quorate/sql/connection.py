@@ -2,24 +2,26 @@
 
 import re
 import threading
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import islice
-from typing import Any, Final, Literal, Self, TypeAlias
+from typing import Any, Final, Literal, Self, TypeAlias, TypeVar
 
 import apsw
 
 from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.kernel.errors import Conflict, IndefiniteError, OperationError, TooLarge
-from quorate.sql import errors
+from quorate.sql import errors, migration
 from quorate.sql.engine import Engine, Result
-from quorate.sql.schema import SCHEMA_KEY, Row, change_schema
-from quorate.sql.text import words_of
+from quorate.sql.schema import SCHEMA_KEY, Row
+from quorate.sql.text import quoted, words_of
 from quorate.sql.work import Work
 
+T = TypeVar("T")
 Parameters: TypeAlias = Sequence[Any] | Mapping[str, Any]
 
-_VERBS: Final = ("SELECT", "VALUES", "WITH", "EXPLAIN", "INSERT", "REPLACE", "UPDATE", "DELETE", "CREATE", "DROP")
+_SCHEMA_VERBS: Final = ("CREATE", "DROP", "REINDEX")
+_VERBS: Final = ("SELECT", "VALUES", "WITH", "EXPLAIN", "INSERT", "REPLACE", "UPDATE", "DELETE", *_SCHEMA_VERBS)
 _CONTROL: Final = re.compile(r"(BEGIN|COMMIT|END|ROLLBACK)(?:(?<=BEGIN) DEFERRED)?(?: TRANSACTION)?")
 _SAVEPOINT: Final = re.compile(r"SAVEPOINT|(RELEASE|ROLLBACK( TRANSACTION)? TO)( SAVEPOINT)?")
 _ERRORS: Final[dict[type[Exception], type[errors.Error]]] = {
@@ -130,18 +132,16 @@ class Connection:
         return self._work
 
     def _execute(self, text: str, parameters: Parameters) -> Result:
-        def alone(tx: SyncRangeTransaction) -> Result:
-            result = self._run(work := Work(tx), words[0], text, parameters)
-            work.flush()
-            return result
-
         with self._calling():
             words = words_of(text)
             if words and words[0] in _VERBS:
-                if self.autocommit and self._work is None:
-                    return self._keyspace.run(alone, isolation=self._isolation)
-                return self._run(self._work or self._begin(), words[0], text, parameters)
-            if _CONTROL.fullmatch(" ".join(words)):
+                if self._work is not None or not self.autocommit:
+                    return self._run(self._work or self._begin(), words[0], text, parameters)
+                if words[0] not in _SCHEMA_VERBS:
+                    return self._alone(lambda work: self._run(work, words[0], text, parameters))
+                for name, is_built in self._alone(lambda work: migration.change_schema(work, words[0], text)):
+                    self._migrate(name, is_built=is_built)
+            elif _CONTROL.fullmatch(" ".join(words)):
                 if (words[0] == "BEGIN") == self.in_transaction:
                     raise errors.ProgrammingError(
                         f"cannot {words[0]}: {'a' if self._work else 'no'} transaction is open"
@@ -153,11 +153,39 @@ class Connection:
                 raise errors.unsupported(" ".join(words[:2]))
             return Result()
 
+    def _alone(self, body: Callable[[Work], T]) -> T:
+        def attempt(tx: SyncRangeTransaction) -> T:
+            result = body(work := Work(tx))
+            work.flush()
+            return result
+
+        return self._keyspace.run(attempt, isolation=self._isolation)
+
+    def _migrate(self, name: str, *, is_built: bool) -> None:
+        """Fill or empty an index with many transactions. They get smaller after each conflict."""
+        row_count = migration.STEP_ROW_COUNT
+
+        def step(work: Work) -> bool:
+            nonlocal row_count
+            wanted, row_count = row_count, max(1, row_count // 2)
+            return migration.maybe_step(work, name, wanted, is_built=is_built)
+
+        try:
+            while self._alone(step):
+                row_count = min(4 * row_count, migration.STEP_ROW_COUNT)
+        except (errors.IntegrityError, errors.DataError):
+            self._execute(f"DROP INDEX IF EXISTS {quoted(name)}", ())
+            raise
+        except OperationError as cause:
+            raise errors.CommitUnknown(f"the change of {name} has begun; run REINDEX to finish it ({cause})") from cause
+
     def _run(self, work: Work, verb: str, text: str, parameters: Parameters) -> Result:
         mark, schema = work.mark(), work.get_cached(SCHEMA_KEY)
         try:
-            if verb in ("CREATE", "DROP"):
-                change_schema(work, schema, text)
+            if verb in _SCHEMA_VERBS:
+                for name, is_built in migration.change_schema(work, verb, text):
+                    while migration.maybe_step(work, name, migration.STEP_ROW_COUNT, is_built=is_built):
+                        pass
                 return Result()
             if schema != self._engine.schema:
                 outdated, self._engine = self._engine, Engine(schema)

@@ -8,7 +8,7 @@ import apsw
 
 from quorate.protocols.transactions import KEY_BYTES_MAX, encode_ordered
 from quorate.sql.errors import IntegrityError, unsupported
-from quorate.sql.schema import AFTER, Index, Row, Table, load_model, tables_of
+from quorate.sql.schema import AFTER, Index, Row, Schema, Table, tables_of
 from quorate.sql.text import quoted
 from quorate.sql.work import Work
 
@@ -47,7 +47,8 @@ class Engine:
     def __init__(self, schema: bytes | None) -> None:
         self.schema = schema
         self.sqlite = apsw.Connection(":memory:")
-        for number, table in enumerate(tables_of(load_model(schema))):
+        decoded = Schema.from_stored(schema)
+        for number, table in enumerate(tables_of(decoded.to_model(), decoded.pending)):
             module: Any = _VirtualTable(self, table)
             self.sqlite.create_module(f"quorate{number}", module, use_bestindex_object=True)
             self.sqlite.execute(f"CREATE VIRTUAL TABLE {quoted(table.name)} USING quorate{number}")
@@ -94,6 +95,8 @@ class _VirtualTable:
         order = [None if info.get_aOrderBy_desc(at) else info.get_aOrderBy_iColumn(at) for at in range(info.nOrderBy)]
         plans = []
         for number, index in enumerate(self._table.indexes):
+            if index.name in self._table.incomplete:
+                continue
             used: list[tuple[int, str]] = []
             row_count = _ASSUMED_ROW_COUNT
             for column in index.columns:

@@ -1,13 +1,15 @@
 """Tables and indexes as keys.
 
-    sql:schema                          the CREATE statements
+    sql:schema                          see `Schema`
+    sql:cursor: index                   the key at which its build or removal continues
     sql: table, primary key             the row, as MessagePack
     sql: index, values [, primary key]  the key of the row; the primary key is left out if the values must be unique
 
 Each client has an empty SQLite database with the same schema. It describes the tables, and converts and checks rows.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
+from itertools import chain
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import apsw
@@ -41,8 +43,8 @@ class Index(NamedTuple):
 class Table:
     """Reads and writes the rows of one table together with their index entries."""
 
-    def __init__(self, model: apsw.Connection, name: str) -> None:
-        self.name, self._model = name, model
+    def __init__(self, model: apsw.Connection, name: str, incomplete: Container[str]) -> None:
+        self.name, self._model, self.incomplete = name, model, incomplete
         columns: list[Row] = list(model.execute("SELECT name, type, pk, hidden FROM pragma_table_xinfo(?)", (name,)))
         self.names, declared, ranks, hidden = zip(*columns, strict=True)
         if any(hidden):
@@ -84,8 +86,8 @@ class Table:
 
     def scan(self, work: Work, index: Index, start: bytes = b"", end: bytes = AFTER) -> Iterator[Row]:
         """Yield the rows between two encoded values of an index."""
-        for page in work.pages(index.key() + start, index.key() + end):
-            yield from self.rows(work, index, page)
+        pages = work.pages(index.key() + start, index.key() + end)
+        return chain.from_iterable(self.rows(work, index, page) for page in pages)
 
     def find(self, work: Work, index: Index, key: bytes) -> list[Row]:
         """Return the row with a key of a unique index, if there is one."""
@@ -97,15 +99,30 @@ class Table:
             key = self.key(index, row)
             for other in self.find(work, index, key) if index.is_unique else ():
                 if not is_replacing:
-                    names = ", ".join(f"{self.name}.{self.names[place]}" for place in index.columns)
-                    raise IntegrityError(f"UNIQUE constraint failed: {names}")
+                    raise self._duplicate(index)
                 self.remove(work, other, self.indexes)
             work.put(key, msgpack.encode(row) if index is self.primary else self.key(self.primary, row))
+
+    def fill(self, work: Work, index: Index, stored: dict[bytes, bytes]) -> None:
+        """Write stored rows to a new index, which may already have some of them."""
+        entries = {self.key(index, _ROWS.decode(row)): key for key, row in stored.items()}
+        present = zip(entries.values(), work.get(list(entries)), strict=True) if index.is_unique else ()
+        if len(entries) < len(stored) or any(other not in (None, key) for key, other in present):
+            raise self._duplicate(index)
+        for entry, key in entries.items():
+            work.put(entry, key)
+
+    def _duplicate(self, index: Index) -> IntegrityError:
+        names = ", ".join(f"{self.name}.{self.names[place]}" for place in index.columns)
+        return IntegrityError(f"UNIQUE constraint failed: {names}")
 
     def remove(self, work: Work, row: Row, indexes: list[Index]) -> None:
         """Delete a row from indexes."""
         for index in indexes:
-            work.put(self.key(index, row), None)
+            key = self.key(index, row)
+            # In an incomplete unique index, the entry may belong to a duplicate.
+            if index.name not in self.incomplete or work.get([key]) == [self.key(self.primary, row)]:
+                work.put(key, None)
 
     def update(self, work: Work, old: Row, new: Row) -> None:
         """Replace a row, and those index entries that change."""
@@ -124,31 +141,36 @@ def _affinity(declared: str) -> str:
     return "BLOB" if "BLOB" in declared or not declared else "NUMERIC"
 
 
-def load_model(schema: bytes | None) -> apsw.Connection:
-    """Return an empty database with a stored schema."""
-    model = apsw.Connection(":memory:")
-    model.limit(apsw.SQLITE_LIMIT_ATTACHED, 0)  # a stored statement must not reach the files of this client
-    for statement in msgpack.decode(schema) if schema else ():
-        model.execute(statement)
-    return model
+class Schema(NamedTuple):
+    """The value of `SCHEMA_KEY`."""
+
+    statements: list[str]
+    # The indexes that are being built (True), and the indexes and tables whose keys are being removed (False).
+    pending: dict[str, bool]
+
+    @staticmethod
+    def from_stored(stored: bytes | None) -> "Schema":
+        """Decode a schema."""
+        return msgpack.decode(stored, type=Schema) if stored else Schema([], {})
+
+    def to_stored(self) -> bytes:
+        """Encode the schema."""
+        return msgpack.encode(self)
+
+    def to_model(self) -> apsw.Connection:
+        """Return an empty database with this schema."""
+        model = apsw.Connection(":memory:")
+        model.limit(apsw.SQLITE_LIMIT_ATTACHED, 0)  # a stored statement must not reach the files of this client
+        for statement in self.statements:
+            model.execute(statement)
+        return model
 
 
-def tables_of(model: apsw.Connection) -> list[Table]:
+def tables_of(model: apsw.Connection, incomplete: Container[str] = ()) -> list[Table]:
     """Return the tables of a database. Raise NotSupportedError if one cannot be stored."""
     if list(model.execute("SELECT 1 FROM sqlite_temp_schema")):
         raise unsupported("a TEMP table")
-    return [Table(model, name) for (name,) in model.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
-
-
-def change_schema(work: Work, schema: bytes | None, statement: str) -> None:
-    """Run CREATE or DROP. Every transaction reads the schema, so none can write rows with an outdated one."""
-    model = load_model(schema)
-    old = {index.name: (table, index) for table in tables_of(model) for index in table.indexes}
-    model.execute(statement)
-    new = {index.name: (table, index) for table in tables_of(model) for index in table.indexes}
-    for name, (table, index) in reversed((old | new).items()):  # the rows of a table are removed last
-        for row in table.scan(work, table.primary) if (name in old) != (name in new) else ():
-            (table.add if name in new else table.remove)(work, row, [index])
-    if old.keys() != new.keys():
-        statements = model.execute("SELECT sql FROM sqlite_schema WHERE sql NOT NULL ORDER BY type DESC, name")
-        work.put(SCHEMA_KEY, msgpack.encode([text for (text,) in statements]))
+    return [
+        Table(model, name, incomplete)
+        for (name,) in model.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")
+    ]

@@ -41,18 +41,27 @@ class Work:
         """Yield the values of a span in the order of their keys."""
         limit = _FIRST_PAGE_COUNT
         while start < end:
-            stored = self.tx.page(start, end, limit)
-            reached = stored[-1][0] + b"\0" if len(stored) == limit else end
-            own = {key: self._writes[key] for key in self._writes.irange(start, reached, (True, False))}
-            yield [value for _key, value in sorted((dict(stored) | own).items()) if value is not None]
-            start, limit = reached, min(limit * 8, _PAGE_COUNT_MAX)
+            page, start = self.page(start, end, limit)
+            yield list(page.values())
+            limit = min(limit * 8, _PAGE_COUNT_MAX)
+
+    def page(self, start: bytes, end: bytes, limit: int) -> tuple[dict[bytes, bytes], bytes]:
+        """Return the first pairs of a span in order, and where the rest begins."""
+        stored = self.tx.page(start, end, limit)
+        reached = stored[-1][0] + b"\0" if len(stored) == limit else end
+        if own := {key: self._writes[key] for key in self._writes.irange(start, reached, (True, False))}:
+            stored = [(key, value) for key, value in sorted((dict(stored) | own).items()) if value is not None]
+        return dict(stored), reached
 
     def put(self, key: bytes, value: bytes | None) -> None:
         """Set a key, or delete it with None."""
         if len(key) >= KEY_BYTES_MAX:  # the bound after it needs one more byte
             raise DataError(f"the key of a row or index must be shorter than {KEY_BYTES_MAX} bytes, got {len(key):,}")
         if len(self._writes) == KEY_COUNT_MAX and key not in self._writes:
-            raise DataError(f"a transaction may write {KEY_COUNT_MAX:,} rows and index entries; split it into several")
+            raise DataError(
+                f"a transaction may write {KEY_COUNT_MAX:,} rows and index entries; "
+                "split it, or run CREATE INDEX and DROP with autocommit"
+            )
         self._undo.append((key, key in self._writes, self._writes.get(key)))
         self._writes[key] = value
 
