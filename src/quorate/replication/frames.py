@@ -8,6 +8,7 @@ A frame that is too long or has a wrong checksum closes the connection, because 
 """
 
 import struct
+import zlib
 from enum import IntEnum
 from typing import Final
 
@@ -21,6 +22,8 @@ PROTOCOL_VERSION: Final = 1
 HEADER: Final = struct.Struct(">IIB")
 FRAME_BYTES_MAX: Final = 80 << 20
 """Greater than the largest append and the largest snapshot chunk; longer frames are invalid."""
+_PACKED_BYTES_MIN: Final = 512
+_PACKED_BYTES_MAX: Final = 8 << 20
 
 
 class Kind(IntEnum):
@@ -38,6 +41,8 @@ class Kind(IntEnum):
     PUBLISH = 8
     # The sender's disk is short of space; payload: bytes by which its state may still grow (u64).
     SHORT_OF_SPACE = 9
+    # Other frames, compressed with zlib.
+    COMPRESSED = 10
 
 
 def frame(kind: int, payload: bytes) -> bytes:
@@ -85,3 +90,23 @@ class FrameReader:
         self.waiting_bytes = size_bytes - offset
         self._pieces = [buffer[offset:]] if self.waiting_bytes else []
         return frames
+
+
+def compress(frames: bytes) -> bytes:
+    """Return encoded frames as one compressed frame, or unchanged if that is not worth the time."""
+    if not _PACKED_BYTES_MIN <= len(frames) <= _PACKED_BYTES_MAX:
+        return frames
+    return min(frames, frame(Kind.COMPRESSED, zlib.compress(frames, zlib.Z_BEST_SPEED)), key=len)
+
+
+def decompress(payload: bytes) -> list[tuple[int, bytes]]:
+    """Return the frames in a compressed one. Raise Malformed instead of producing more than `compress` accepts."""
+    stream, reader = zlib.decompressobj(), FrameReader()
+    try:
+        data = stream.decompress(payload, _PACKED_BYTES_MAX + 1)
+    except zlib.error as cause:
+        raise Malformed(f"invalid compressed frame: {cause}") from cause
+    frames = reader.feed(data) if stream.eof else []
+    if not frames or reader.waiting_bytes or any(kind == Kind.COMPRESSED for kind, _payload in frames):
+        raise Malformed(f"a compressed frame must hold whole plain frames of at most {_PACKED_BYTES_MAX} bytes")
+    return frames

@@ -19,7 +19,7 @@ import msgspec
 
 from quorate.env import Address, Env, Listener, Timer
 from quorate.kernel import Codec, Duration, Instant, Malformed, NodeId, milliseconds, seconds
-from quorate.replication.frames import PROTOCOL_VERSION, FrameReader, Kind, frame
+from quorate.replication.frames import PROTOCOL_VERSION, FrameReader, Kind, compress, decompress, frame
 from quorate.replication.turn import Turn
 
 log = logging.getLogger("quorate.links")
@@ -60,6 +60,8 @@ class LinksConfig:
     stranger_count_max: int = 256
     # Maximum length of a greeting; a longer one is invalid.
     greeting_bytes_max: int = 4_096
+    # Compress what this node sends. Every node can receive both forms.
+    compress: bool = False
 
 
 class Links:
@@ -199,6 +201,8 @@ class Links:
                 continue
             connection.queued_bytes = 0
             data = frames[0] if len(frames) == 1 else b"".join(frames)
+            if self.config.compress:
+                data = compress(data)
             self.sent_bytes += len(data)
             connection.write(data)
 
@@ -312,6 +316,8 @@ class Links:
             handler = self._handlers.get(kind)
             if handler is not None:
                 handler(node, payload)
+            elif kind == Kind.COMPRESSED:
+                self.received(node, decompress(payload))
             elif kind == Kind.REFUSAL and node in self._connections:
                 self._connections[node].refused(payload)
 

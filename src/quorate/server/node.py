@@ -18,7 +18,7 @@ import msgspec
 from quorate.env import Address, Env
 from quorate.kernel import Codec, GroupId, NodeId, milliseconds
 from quorate.kernel.errors import ForeignData, QuorateError
-from quorate.replication import Kind, Links, Turn
+from quorate.replication import Kind, Links, LinksConfig, Turn
 from quorate.server.administration import Administration
 from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
@@ -68,7 +68,8 @@ class Node:
         self.turn = Turn(env.clock)
         # Nodes with different designs refuse each other, like nodes of different clusters.
         cluster = config.cluster if config.design.name == "raft" else f"{config.cluster} ({config.design_label})"
-        self.links = Links(env, self.turn, cluster=cluster, server_tls=server_tls, client_tls=client_tls)
+        links = LinksConfig(compress=config.compress)
+        self.links = Links(env, self.turn, cluster=cluster, config=links, server_tls=server_tls, client_tls=client_tls)
         self.peer_address = Address("", 0)
         self.on_publish: Callable[[bytes, bytes], int] | None = None
         # Called when watchers may have missed changes.

@@ -1,6 +1,7 @@
 """Links between simulated nodes: greetings, delivery, and behaviour during partitions."""
 
 import asyncio
+import zlib
 from collections.abc import Callable
 from typing import Any
 
@@ -220,3 +221,23 @@ def test_a_link_is_reported_again_after_a_restart_of_the_peer(net: Net) -> None:
     net.run()
 
     assert net.parties[1].found.count(3) == 2
+
+
+def test_compressed_frames_arrive_in_order_at_a_node_that_does_not_compress(net: Net) -> None:
+    net.run(1)
+    links, payloads = net.parties[1].links, [b"a" * 9_000, b"", b"b" * 9_000]
+    links.config = LinksConfig(compress=True)
+    net.on(1, lambda: [links.send(NodeId(2), Kind.MESSAGE, payload) for payload in payloads])
+    net.run(0.1)
+    assert net.parties[2].heard == [(1, payload) for payload in payloads]
+    assert links.sent_bytes < 500
+
+
+def test_an_oversized_nested_or_damaged_compressed_frame_closes_the_link(net: Net) -> None:
+    plain = frame(Kind.MESSAGE, b"x")
+    contents = [frame(Kind.MESSAGE, bytes(9 << 20)), frame(Kind.COMPRESSED, zlib.compress(plain)), plain + b"x"]
+    for payload in [*map(zlib.compress, contents), zlib.compress(plain)[:-1], b"garbage"]:
+        net.run(1)
+        net.on(1, net.parties[1].links.send, NodeId(2), Kind.COMPRESSED, payload)
+    net.run(1)
+    assert (net.parties[2].heard, net.parties[2].lost) == ([], [1] * 5)

@@ -119,6 +119,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lease_reads: bool = False
     # Accept Lua scripts. A malicious one can block the cluster: set false on all nodes unless you trust the clients.
     scripts: bool = True
+    # Compress the log entries, snapshots and other messages that this node sends to peers: less traffic, more CPU time.
+    compress: bool = False
     listen: Listen = Listen()
     # Redis addresses of all nodes, sent to clients on request: id → host:port.
     redis: dict[int, str] = {}
