@@ -14,6 +14,7 @@ from quorate.kernel.errors import Conflict, OperationError, Refused, TooLarge, U
 from quorate.protocols.transactions import END, RESERVED
 from quorate.server import Index
 from quorate.server.ranges import index_builder, local_indexes
+from quorate.storage import MemoryBase
 from tests.sim.test_ranges import Bed, simulated
 
 BOTH = {"global": Index("n"), "local": Index("n", "local")}
@@ -154,3 +155,22 @@ async def test_writes_between_the_steps_of_a_build_are_indexed(bed: Bed, is_canc
     gateway.scan = scan
     entries = bed.shop.stored_rows(None, await bed.shop.now(), (RESERVED + b"i", END))
     assert [value async for _, _, value in entries] == ([] if is_cancelled else [b"\0b", b"\0c", b"\0a"])
+
+
+@simulated(indexes=BOTH)
+async def test_concurrent_blind_writes_leave_one_entry(bed: Bed) -> None:
+    await bed.shop.find("global")
+    async with contextlib.AsyncExitStack() as stack:
+        stack.enter_context(pytest.raises(Conflict))
+        tx = await stack.enter_async_context(bed.shop.transaction())
+        await tx.get("b")
+        tx.put("a", doc(1))
+        await bed.shop.put("a", doc(2))
+    await assert_agreement(bed, "n")
+
+
+def test_a_local_index_is_not_used_before_it_is_complete() -> None:
+    table = local_indexes.IndexedTable(MemoryBase(), ["n"])
+    table.put(b"d1", bytes(9))
+    states = [(table.entry_prefix("n", b"") is None, table.maybe_build()) for _ in range(3)]
+    assert states == [(True, True), (True, True), (False, False)]

@@ -5,7 +5,9 @@ import asyncio
 import pytest
 
 from quorate.kernel.errors import Refused, TooLarge
+from quorate.protocols.transactions import Rows
 from quorate.server.ranges import key_listing
+from quorate.store import range_calls
 from tests.sim.test_ranges import Bed, simulated
 
 
@@ -53,3 +55,11 @@ async def test_keys_are_listed_across_ranges(bed: Bed, monkeypatch) -> None:
     for line, text in {"KEYS *": "use SCAN", "SCAN x": "invalid cursor", "FLUSHDB": "in ranges"}.items():
         with pytest.raises((Refused, TooLarge), match=text):
             await ask(line)
+
+
+def test_a_failing_command_undoes_its_atomic_transaction_but_not_its_neighbours() -> None:
+    failing = range_calls.Call([[b"RPUSH", b"a", b"y"], [b"SET", b"b", b"1"], [b"INCR", b"a"]], [], [], is_atomic=True)
+    calls = [range_calls.Call([[b"RPUSH", b"a", b"x"]], [], [], is_atomic=True), failing]
+    replies, writes = range_calls.run_calls(calls, Rows(1, [(b"a", 0, None), (b"b", 0, None)]), b"", seed=1, now_ms=1)
+    assert (replies[0], replies[1].code) == ([1], "WRONGTYPE")
+    assert {key: range_calls.to_plain(value) for key, value in writes.items()} == {b"a": [b"x"]}

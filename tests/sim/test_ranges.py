@@ -27,8 +27,10 @@ from quorate.kernel.errors import (
 from quorate.lab.campaigns.cluster import PEER_PORT, REDIS_PORT, SimCluster
 from quorate.lab.campaigns.options import SimOptions
 from quorate.lab.campaigns.ranges import run_ranges
-from quorate.protocols.transactions import END, Check, Commit, Get, Keys, Scan, make_id
-from quorate.server import Keyspace, Placement, Storage
+from quorate.lab.campaigns.ranges.workload import Workload
+from quorate.protocols.transactions import END, Check, Commit, Commits, Get, Keys, Scan, Votes, make_id
+from quorate.server import Keyspace, Move, Placement, Storage
+from quorate.server.ranges.gateway import Gateway
 from quorate.sim import World, make_env
 
 
@@ -248,6 +250,44 @@ async def test_load_splits_a_range_unless_one_key_causes_it(bed: Bed, keys: str,
         await bed.shop.get(key)
         await asyncio.sleep(0.01)
     assert [one.hot_key for one in await bed.shop.ranges()] == hot_keys
+    (info,) = bed.cluster.servers[NodeId(1)].node.info().keyspaces
+    assert ("hot key" in info.placement[-1]) == any(hot_keys)
+
+
+@simulated(history_s=4_000)
+async def test_a_transaction_can_last_an_hour_within_history_s(bed: Bed) -> None:
+    await bed.shop.put("b", 1)
+    async with bed.shop.transaction(isolation="snapshot") as tx:
+        await add(tx, "a", 1)
+        for host in bed.cluster.hosts:
+            host.jump_wall(seconds(3_700))
+        assert await bed.shop.now() > tx.read_time + 3_600_000_000
+        await bed.fill(["a2", "b"], "2")
+        await asyncio.sleep(1)
+        assert await tx.get("b") == b"1"
+    assert await bed.shop.get("a") == b"1"
+
+
+@simulated(split_at=())
+async def test_a_node_that_returns_after_its_range_moved_deletes_its_copy_and_reads_new_values(bed: Bed) -> None:
+    spare = bed.cluster.hosts[3]
+    spare.start(bed.cluster._main)
+    bed.cluster.administer(
+        bed.cluster.leader(), b"ADD", f"4 {spare.ip}:{PEER_PORT} {spare.ip}:{REDIS_PORT}".encode().split()
+    )
+    await bed.shop.put("a", 1)
+    await asyncio.sleep(2)
+    bed.cluster.hosts[0].crash()
+    await bed.shop.put("a", 2)
+    for node in (2, 3):
+        upkeep = bed.cluster.servers[node].node.keyspaces["shop"].upkeeps[1]
+        bed.cluster.host_of(node).incarnation.enter(upkeep.order, Move((1, 2, 3), (2, 3, 4)))
+    await asyncio.sleep(3)
+    bed.cluster.hosts[0].restart()
+    await asyncio.sleep(0.2)
+    assert await (await bed.redis(0))("GET s:a") == b"2"
+    await asyncio.sleep(2)
+    assert not list(bed.cluster.servers[1].node.keyspaces["shop"].copies.table.scan(b"d", b"e"))
 
 
 @pytest.mark.parametrize("is_dead", [False, True])
@@ -371,3 +411,27 @@ async def test_a_client_cannot_share_votes_between_commits_or_drag_the_clock(bed
 def test_a_run_of_the_campaign_passes_at_each_level(seed: int) -> None:
     outcome = run_ranges(SimOptions(seed=seed, level="ranges"))
     assert (outcome.kind, outcome.sentence) == ("", "")
+
+
+@simulated()
+async def test_a_refusal_after_an_open_bundle_is_not_definite(bed: Bed) -> None:
+    async def run(request: Any) -> Votes:
+        if isinstance(request, Commits):
+            return Votes([None, None])
+        raise DiskFull("no space")
+
+    await bed.shop.put("a", 1)
+    for part in bed.parts():
+        part.gateway.run = run
+    errors = await asyncio.gather(bed.shop.put("a", 2), bed.shop.put("b", 2), return_exceptions=True)
+    assert list(map(type, errors)) == [TimedOut] * 2
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(1, 21))
+def test_the_campaign_passes_with_bundles(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    step, commit_all, bundles = Workload.step, Gateway._commit_all, []
+    monkeypatch.setattr(Workload, "step", lambda *arguments: asyncio.gather(*(step(*arguments) for _ in range(3))))
+    monkeypatch.setattr(Gateway, "_commit_all", lambda *arguments: bundles.append(1) or commit_all(*arguments))
+    outcome = run_ranges(SimOptions(seed=seed, level="ranges"))
+    assert (outcome.kind, outcome.sentence, bool(bundles)) == ("", "", True)

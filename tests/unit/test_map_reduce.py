@@ -2,9 +2,11 @@
 
 import operator
 import pickle
+import runpy
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
+from pathlib import Path
 
 import pytest
 
@@ -37,3 +39,12 @@ def test_each_range_is_counted_once_at_one_snapshot():
 
 def test_connect_can_be_sent_to_other_processes():
     assert pickle.loads(pickle.dumps(quorate.sync.connect)) is quorate.sync.connect
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_the_example_joins_with_map_reduce_and_duckdb(capsys):
+    example = runpy.run_path(
+        str(Path(__file__).parents[2] / "examples/batch/word_count_and_join.py"), run_name="__main__"
+    )
+    assert capsys.readouterr().out.split() == example["__doc__"].partition("Prints:")[2].split()

@@ -202,6 +202,10 @@ class KeyspacePart(Part):
     def counters(self) -> dict[str, int]:
         """Return metrics by name."""
 
+    def placement(self) -> list[str]:
+        """Describe where the data is, for the status page."""
+        return []
+
     @abstractmethod
     async def administer(self, command: bytes, args: list[bytes]) -> Reply:
         """Run an administrative command of this keyspace, such as REPAIR. See `Administration.run`."""

@@ -67,6 +67,8 @@ class KeyspaceInfo(msgspec.Struct, kw_only=True):
     # blocking, background or none; empty on Raft.
     read_repair: str
     counters: dict[str, int]
+    # For ranges: how many each node holds, and those that are busy or moving.
+    placement: list[str] = []
 
 
 class NodeInfo(msgspec.Struct, kw_only=True):
@@ -100,7 +102,9 @@ def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:
     def encoded(value: Any) -> Any:
         return value.encode() if isinstance(value, str) else value
 
-    fields = {name.encode(): encoded(value) for name, value in msgspec.structs.asdict(info).items()}
+    fields = {
+        name.encode(): encoded(value) for name, value in msgspec.structs.asdict(info).items() if name != "placement"
+    }
     return {**fields, b"counters": {name.encode(): value for name, value in sorted(info.counters.items())}}
 
 

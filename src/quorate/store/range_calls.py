@@ -1,6 +1,7 @@
 """Redis commands over ranges: a gateway reads their keys, runs the usual handlers, and commits the changes."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
 from quorate.kernel import LogIndex
@@ -19,8 +20,9 @@ from quorate.storage import MemoryBase
 from quorate.store.command import COMMANDS, Command, keys_of
 from quorate.store.commands.transactions import Watch, transaction_body
 from quorate.store.limits import Limits
-from quorate.store.reply import NIL_ARRAY, Reply, ReplyError, unknown_command
+from quorate.store.reply import NIL_ARRAY, CommandError, Reply, ReplyError, unknown_command
 from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.undo import Undo
 from quorate.store.state.values import KINDS, Entry, Hash, List, Set, SortedSet, Value, decode_entry, encode_entry
 
 Plain: TypeAlias = bytes | list[bytes] | set[bytes] | dict[bytes, bytes] | dict[bytes, float]
@@ -53,6 +55,8 @@ class Call(NamedTuple):
     keys: list[bytes]
     # None for a single command. The version of a watch is the time of its read.
     watches: list[Watch] | None
+    # Whether a command that fails undoes the others.
+    is_atomic: bool = False
 
     @property
     def is_watch(self) -> bool:
@@ -87,7 +91,7 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes) -> Call | ReplyE
         return ReplyError("TOOLARGE", f"a request may have {KEY_COUNT_MAX:,} keys of at most {KEY_BYTES_MAX} bytes")
     if any(key.startswith(RESERVED, len(prefix)) for key in keys):
         return ReplyError("ERR", f"keys that begin with {len(RESERVED)} bytes 0xff are reserved for indexes")
-    return Call(commands, [key[len(prefix) :] for key in keys], watches)
+    return Call(commands, [key[len(prefix) :] for key in keys], watches, body is not None and body.is_atomic)
 
 
 def run_calls(
@@ -111,10 +115,25 @@ def run_calls(
             replies.append(run(call.commands[0]))
         elif any(times[watch.key] > watch.version or watch.key in space.dirty for watch in call.watches):
             replies.append(NIL_ARRAY)
+        elif call.is_atomic:
+            replies.append(_run_atomically(store, call.commands, run))
         else:
             replies.append([run(args) for args in call.commands])
     assert all(key in times for key in space.dirty), "commands write only the keys that they name"
     return replies, {key[len(prefix) :]: _encode(space.table[key]) for key in space.dirty}
+
+
+def _run_atomically(store: KeyValueStore, commands: list[list[bytes]], run: Callable[[list[bytes]], Reply]) -> Reply:
+    replies: list[Reply] = []
+    dirty = dict(store.spaces[0].dirty)
+    with suppress(CommandError), Undo(store):
+        for args in commands:
+            replies.append(reply := run(args))
+            if isinstance(reply, ReplyError):
+                raise CommandError(reply.code, reply.text)
+        return replies
+    store.spaces[0].dirty = dirty
+    return replies[-1]
 
 
 def type_name(value: bytes) -> str:

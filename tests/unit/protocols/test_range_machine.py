@@ -3,6 +3,8 @@
 import pytest
 
 from quorate.protocols.transactions import (
+    CATALOG,
+    EXPIRING,
     SECOND_US,
     STATES,
     Absorb,
@@ -16,12 +18,14 @@ from quorate.protocols.transactions import (
     Query,
     RangeMachine,
     RangeState,
+    Require,
     Resolve,
     Split,
     Thaw,
     Versions,
     Vote,
     decide,
+    expired_keys,
     make_id,
 )
 from quorate.storage import MemoryBase, Table
@@ -107,3 +111,30 @@ def test_a_merge_takes_times_and_outcomes_or_gives_up_beside_a_prepared_part(is_
     assert (left.state.epoch, left.state.right) == (3, 2 if is_busy else 0)
     if not is_busy:
         assert (left.state.time, left.state.floor, left.state.written_at, left.do(Query(ONE)).time) == (50, 5, 11, 11)
+
+
+def test_a_merge_keeps_the_newer_catalog() -> None:
+    left = Range()
+    right = Range(left.split(Split(b"m", 2)))
+    right.do(Require(1))
+    right.do(Freeze(2))
+    left.absorb(Absorb(STATES.encode(right.state), []))
+    assert left.prepare(ONE, b"z").key == CATALOG
+
+
+def test_a_compared_key_is_locked_until_its_last_reader_is_resolved() -> None:
+    one = Range()
+    for reader in (ONE, TWO):
+        one.prepare(reader, compared=Keys([b"a"]))
+    for number, (reader, kind) in enumerate([(ONE, "conflict"), (TWO, "prepared")]):
+        one.do(Resolve(reader, 0))
+        assert one.prepare(make_id(2, number), b"a").kind == kind
+
+
+def test_expiry_arrives_with_a_snapshot_and_leaves_with_its_rows() -> None:
+    source, target = Range().versions, Range().versions
+    source.put(b"a", 1, EXPIRING + (5).to_bytes(8) + b"\0")
+    target.load(source.export(b"", b"z"))
+    assert [list(expired_keys(target.table, now_ms)) for now_ms in (4, 5)] == [[], [[b"a"]]]
+    target.table.put(b"ka", None)
+    assert [list(expired_keys(target.table, 5)) for _ in range(2)] == [[[]], []]

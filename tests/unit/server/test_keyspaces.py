@@ -4,7 +4,7 @@ import pytest
 
 from quorate.kernel import NodeId
 from quorate.kernel.errors import ConfigError
-from quorate.server import Config, Keyspace, Placement, Replication, Site, check, load
+from quorate.server import Config, Index, Keyspace, Placement, Replication, Site, check, load
 from quorate.server.config.feasibility import quorum_size, refusals
 from quorate.server.config.keyspaces import group_of, replica_counts
 
@@ -81,6 +81,9 @@ def test_a_declaration_that_can_be_satisfied_is_accepted(keyspace: Keyspace) -> 
         (Keyspace(Placement("range"), time="interval"), "needs the error of the clocks"),
         (Keyspace(Placement("range"), clock_error_ms=1), "needs time"),
         (leaderless(time="interval", clock_error_ms=1), "interval needs placement"),
+        (Keyspace(database=1, indexes={"i": Index("n")}), "have indexes"),
+        (Keyspace(Placement("range"), indexes={"i": Index("n", "unique")}), "must be local or global"),
+        (Keyspace(Placement("range"), indexes={"i": Index("n.")}), "got 'n.'"),
         (leaderless(history_s=5), "keep old versions"),
         (leaderless(placement=Placement(by="range")), "'range' is only for Raft"),
         (leaderless(placement=Placement(virtual_nodes=0)), "must be from 1 to 1024"),

@@ -1,15 +1,13 @@
-"""The task of `map_reduce`. It only reads a fixed span at a fixed time, so an executor may run it again."""
+"""Batch processing. A task only reads a fixed span at a fixed time, so an executor may run it again."""
 
-from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Any, Final, TypeAlias, TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, TypeAlias, TypeVar
 
-from quorate.client import RangeKeyspace
+from quorate.kernel.errors import UsageError
 
 K = TypeVar("K")
 V = TypeVar("V")
 Mapper: TypeAlias = Callable[[bytes, bytes], Iterable[tuple[K, V]]]
-
-_PAGE_ROW_COUNT: Final = 100
 
 
 def reduce_pairs(reducer: Callable[[V, V], V], groups: Iterable[Iterable[tuple[K, V]]]) -> dict[K, V]:
@@ -26,16 +24,17 @@ def map_span(
 ) -> dict[K, V]:
     """Map and reduce the rows of one scan, on a connection of its own."""
     with connect() as db:
-        pages = db.ranges(name)._pages(**scan)
+        pages = db.ranges(name).pages(**scan)
         return reduce_pairs(reducer, (mapper(key, value) for page in pages for key, value in page))
 
 
-async def pages_of(keyspace: RangeKeyspace, /, **scan: Any) -> AsyncIterator[list[tuple[bytes, bytes]]]:
-    """Yield the rows of a scan in lists, which saves a switch of threads for each row."""
-    page = []
-    async for row in keyspace.scan(**scan):
-        page.append(row)
-        if len(page) == _PAGE_ROW_COUNT:
-            yield page
-            page = []
-    yield page
+def arrow_reader(pages: Iterable[list[tuple[bytes, bytes]]], *, is_text: bool) -> Any:
+    """Return a `pyarrow.RecordBatchReader` with the columns key and value. It fetches pages as they are read."""
+    try:
+        import pyarrow as pa
+    except ImportError as cause:
+        raise UsageError("to_arrow needs pyarrow: pip install 'quorate-db[arrow]'") from cause
+    kind = pa.string() if is_text else pa.binary()
+    schema = pa.schema({"key": kind, "value": kind})
+    batches = (pa.record_batch(list(zip(*page, strict=True)), schema=schema) for page in pages if page)
+    return pa.RecordBatchReader.from_batches(schema, batches)

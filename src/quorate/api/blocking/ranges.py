@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from concurrent.futures import Executor
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar
 
-from quorate.api.blocking.batch import K, Mapper, V, map_span, pages_of, reduce_pairs
+from quorate.api.blocking.batch import K, Mapper, V, arrow_reader, map_span, reduce_pairs
 from quorate.api.blocking.bridge import Twin, blocking, iterated, wrapped
 from quorate.client import Isolation, RangeKeyspace, RangeTransaction
 from quorate.kernel.errors import Conflict
@@ -66,7 +66,21 @@ class SyncRangeKeyspace(Twin[RangeKeyspace]):
     changes = iterated(RangeKeyspace.changes)
     feed = iterated(RangeKeyspace.feed)
     transaction = wrapped(RangeKeyspace.transaction, SyncRangeTransaction)
-    _pages = iterated(pages_of)
+    pages = iterated(RangeKeyspace.pages)
+    partitions = blocking(RangeKeyspace.partitions)
+
+    def to_arrow(
+        self,
+        prefix: bytes | str = b"",
+        *,
+        start: bytes | str = b"",
+        end: bytes | str | None = None,
+        as_of: int | None = None,
+        text: bool = False,
+    ) -> Any:
+        """Return a `scan` as a `pyarrow.RecordBatchReader`. Its columns key and value are binary, or UTF-8 `text`."""
+        at = self.now() if as_of is None else as_of
+        return arrow_reader(self.pages(prefix, start=start, end=end, as_of=at), is_text=text)
 
     def map_reduce(
         self,
@@ -88,9 +102,8 @@ class SyncRangeKeyspace(Twin[RangeKeyspace]):
             prefix: Only these keys.
             as_of: The time of the snapshot. Default: `now`.
         """
-        spans = [{"start": one.start, "end": one.end} for one in self.ranges()]
-        scan = {"prefix": prefix, "as_of": self.now() if as_of is None else as_of}
-        tasks = [executor.submit(map_span, connect, self._inner.name, mapper, reducer, scan | span) for span in spans]
+        scans = self.partitions(prefix, as_of=as_of)
+        tasks = [executor.submit(map_span, connect, self._inner.name, mapper, reducer, scan) for scan in scans]
         try:
             return reduce_pairs(reducer, (task.result().items() for task in tasks))
         finally:

@@ -136,6 +136,19 @@ class RangeKeyspace:
                 if yielded_count == limit:
                     return
 
+    async def pages(
+        self, prefix: Key = b"", *, start: Key = b"", end: Key | None = None, as_of: Moment | None = None
+    ) -> AsyncIterator[list[tuple[bytes, bytes]]]:
+        """Yield the rows of a `scan` in lists of up to about 1 MiB, which is faster."""
+        async for page in self._channel.pages(Scan(*to_span(prefix, start, end), _to_time(as_of), PAGE_ROW_COUNT)):
+            yield [(key, to_value(key, value)) for key, _time, value in page.rows if value]
+
+    async def partitions(self, prefix: Key = b"", *, as_of: Moment | None = None) -> list[dict[str, Any]]:
+        """Return the arguments of one `scan` per range, all at one snapshot. Any process may run and repeat them."""
+        (first, last), at = to_span(prefix, b"", None), _to_time(as_of) or await self.now()
+        spans = [(max(first, one.start), min(last, one.end or last)) for one in await self.ranges()]
+        return [{"start": start, "end": end, "as_of": at} for start, end in spans if start < end]
+
     async def find(
         self,
         index: str,

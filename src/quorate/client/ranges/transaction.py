@@ -165,12 +165,13 @@ class RangeTransaction:
         self._spans.append((first, first))
         async for page in self._channel.pages(Scan(first, last, at, row_count, where=where)):
             self._require_open()
-            values = {key: value for key, _time, value in page.rows}
-            values |= {key: value for key, value in own.items() if reached <= key < page.resume[0]}
+            pairs = [(key, value) for key, _time, value in page.rows if value]
+            if written := {key: value for key, value in own.items() if reached <= key < page.resume[0]}:
+                pairs = [(key, value) for key, value in sorted((dict(pairs) | written).items()) if value]
             reached = page.resume[0]
             self._spans[place] = (first, reached)
             self._scanned_count += len(page.rows)
-            yield [(key, value) for key, value in sorted(values.items()) if value is not None]
+            yield pairs
 
     async def find(
         self,

@@ -122,13 +122,13 @@ class Versions:
     def page(self, scan: Scan) -> Rows:
         """Return the first rows of a scan."""
         rows: list[Row] = []
-        size_bytes = 0
+        size_bytes, is_plain = 0, scan.since is None and scan.where is None
         for count, newest in enumerate(self._candidates(scan)):
             if count == _PAGE_KEY_COUNT or size_bytes > _PAGE_BYTES:
                 return Rows(scan.at, rows, (newest[0], 0))
             if scan.where:  # parsing takes time even if the row is not selected
                 size_bytes += len(newest[2] or b"")
-            for row in self._selected(newest, scan):
+            for row in (newest,) if is_plain and newest[2] and newest[1] <= scan.at else self._selected(newest, scan):
                 rows.append(row)
                 size_bytes += len(row[0]) + len(row[2] or b"")
                 if len(rows) == scan.limit or size_bytes > _PAGE_BYTES:

@@ -1,10 +1,15 @@
 """Directory: what a node has heard about all ranges. It is only a hint: a range refuses requests for another epoch."""
 
 from bisect import bisect_left, bisect_right
+from collections import Counter
+from heapq import nlargest
+from typing import Final
 
 from quorate.kernel import NodeId
 from quorate.protocols.ordering import SnapshotMarker
 from quorate.protocols.transactions import END, Keys, RangeInfo, Tagged
+
+_SUMMARY_RANGE_COUNT: Final = 20
 
 
 class Report(Tagged):
@@ -82,3 +87,16 @@ class Directory:
     def complete(self) -> list[Report] | None:
         """Return all ranges; None if one is not known."""
         return self.cover(Keys(spans=[(b"", END)]))
+
+    def summary(self) -> list[str]:
+        """Return a line per node, and for moving and busy ranges. It has no keys, because HTTP needs no login."""
+        copies = Counter(node for report in self.reports for node in report.voters)
+        leaders = Counter(report.leader for report in self.reports)
+        lines = [f"node {node}: holds {count} ranges, leads {leaders[node]}" for node, count in sorted(copies.items())]
+        ranks = [(one.applied.configuration.learners, one.requests_per_s, at) for at, one in enumerate(self.reports)]
+        for learners, requests_per_s, at in nlargest(_SUMMARY_RANGE_COUNT, ranks):
+            if learners or requests_per_s:
+                notes = [f"{requests_per_s:,} requests/s", *(f"moving to node {node}" for node in learners)]
+                notes += ["has a hot key"] * (self.reports[at].hot_key is not None)
+                lines.append(f"range {at + 1} on nodes {list(self.reports[at].voters)}: {', '.join(notes)}")
+        return lines

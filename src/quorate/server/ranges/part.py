@@ -332,7 +332,8 @@ class RangesPart(KeyspacePart):
                 reports = [
                     one for one in self.shared.directory.reports if one.leader and self.exchange.is_up(one.leader)
                 ]
-                for report, move in plan(reports, members, self._usable(members), self._replica_count(len(members))):
+                count, sites = self._replica_count(len(members)), self.context.config.sites
+                for report, move in plan(reports, members, self._usable(members), count, sites):
                     assert report.leader is not None, "only ranges with a leader are planned"
                     self.exchange.send(report.leader, report.id, move)
 
@@ -368,6 +369,10 @@ class RangesPart(KeyspacePart):
             "ranges_awake": len(self.shared.awake),
             "checkpoints": self.checkpoint_count,
         }
+
+    def placement(self) -> list[str]:
+        """Describe where the ranges are, and those that are hot or moving."""
+        return self.shared.directory.summary()
 
     async def administer(self, command: bytes, args: list[bytes]) -> Reply:
         """Refuse the commands of leaderless keyspaces."""
