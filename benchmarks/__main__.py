@@ -3,7 +3,7 @@
 import importlib
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 from rich.console import Console
@@ -123,12 +123,26 @@ def dns(rounds: int = 5, seconds: float = 1.0) -> None:
 
 
 @app.command()
-def transfers(rounds: int = 5, seconds: float = 1.0) -> None:
-    """Benchmark transactions over two ranges against PostgreSQL, and single keys against the default keyspace."""
+def transfers(
+    rounds: int = 5, seconds: float = 1.0, against: Literal["postgres", "galera", "etcd", "default"] = "postgres"
+) -> None:
+    """Benchmark transactions in ranges, or single keys against the default keyspace. Galera needs asyncmy."""
     from benchmarks.transfers import compare_transfers
     from quorate.runtime import run
 
-    typer.echo("\n".join(run(compare_transfers(rounds, seconds)) or []))
+    typer.echo("\n".join(run(compare_transfers(rounds, seconds, against)) or []))
+
+
+@app.command()
+def ranges(topic: Literal["reshaping", "sql", "compression"], rounds: int = 5, rows: int = 10_000) -> None:
+    """Benchmark writes during splits and moves, SQL against plain SQLite, or compression between nodes."""
+    from benchmarks.ranges import compare_compression, compare_sql, measure_reshaping
+    from quorate.runtime import run
+
+    if topic == "sql":
+        typer.echo("\n".join(compare_sql(rounds, rows)))
+    else:
+        typer.echo("\n".join(run(measure_reshaping() if topic == "reshaping" else compare_compression(rounds)) or []))
 
 
 @app.command()

@@ -1,18 +1,24 @@
 """Transfers between accounts in different ranges, next to PostgreSQL at `serializable` with a synchronous standby.
 
 In both, one Python process reads two balances, computes the new ones, and commits them durably on two of three nodes.
+All Quorate clients share a connection, on which their requests are bundled. etcd is reached through its JSON gateway.
 """
 
 import asyncio
+import base64
 import contextlib
 import importlib
 import random
 import statistics
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias
+from functools import partial
+from typing import Any, TypeAlias
+
+import aiohttp
 
 import quorate
+from benchmarks.galera import galera_transfer
 from quorate.client import RangeTransaction
 from quorate.kernel import NodeId
 from quorate.lab.bench.comparison import start_cluster
@@ -49,6 +55,7 @@ async def _quorate(stack: contextlib.AsyncExitStack) -> dict[str, Operation]:
     assert len(await bank.ranges()) == 2, "the accounts are in two ranges"
     return {
         "transfer": lambda _client, source, target: _transfer(bank, f"{source:04}", f"{target:04}"),
+        "transfer in one range": lambda _client, source, target: _transfer(bank, f"t{source}", f"t{target}"),
         "put in a range": lambda _client, key, value: bank.put(f"k{key}", value),
         "db.put": lambda _client, key, value: db.put(f"k{key}", value),
         "get in a range": lambda _client, key, _value: bank.get(f"k{key}"),
@@ -80,6 +87,31 @@ async def _postgres(stack: contextlib.AsyncExitStack) -> Operation:
     return transfer
 
 
+async def _etcd(stack: contextlib.AsyncExitStack) -> Operation:
+    system = await start_cluster("etcd", stack)
+    url = f"http://{system.door((await system.leader()).node or NodeId(1))}"
+    http = await stack.enter_async_context(aiohttp.ClientSession(url, raise_for_status=True))
+
+    def text(number: int) -> str:
+        return base64.b64encode(b"%d" % number).decode()
+
+    async def post(**body: object) -> Any:
+        async with http.post("/v3/kv/txn", json=body) as response:
+            return await response.json()
+
+    async def transfer(client: int, source: int, target: int) -> None:
+        keys, compared, puts = [text(source), text(target)], [], []
+        read = await post(success=[{"request_range": {"key": key}} for key in keys])
+        for key, response, amount in zip(keys, read["responses"], (-1, 1), strict=True):
+            (old,) = response["response_range"].get("kvs", [{"mod_revision": 0, "value": text(0)}])
+            compared.append({"key": key, "target": "MOD", "mod_revision": old["mod_revision"]})
+            puts.append({"request_put": {"key": key, "value": text(int(base64.b64decode(old["value"])) + amount)}})
+        if not (await post(compare=compared, success=puts)).get("succeeded"):
+            await transfer(client, source, target)
+
+    return transfer
+
+
 async def _rate(operation: Operation, client_count: int, length_s: float) -> float:
     async def client(number: int) -> int:
         count = 0
@@ -92,13 +124,21 @@ async def _rate(operation: Operation, client_count: int, length_s: float) -> flo
     return sum(await asyncio.gather(*map(client, range(client_count)))) / (time.monotonic() - started_at)
 
 
-async def compare_transfers(round_count: int, length_s: float) -> list[str]:
+async def compare_transfers(round_count: int, length_s: float, rival: str) -> list[str]:
     """Measure pairs in alternation; return a line for each, with the median rates and the median of their ratios."""
     lines = []
     async with contextlib.AsyncExitStack() as stack:
-        operations = {**await _quorate(stack), "PostgreSQL": await _postgres(stack)}
-        pairs = [("transfer", "PostgreSQL", count) for count in CLIENT_COUNTS]
-        for *names, count in [*pairs, ("put in a range", "db.put", 64), ("get in a range", "db.get", 64)]:
+        operations = await _quorate(stack)
+        pairs = [("put in a range", "db.put", 64), ("get in a range", "db.get", 64)]
+        if rival != "default":
+            galera = partial(galera_transfer, client_count=max(CLIENT_COUNTS), account_count=2 * _HALF)
+            operations[rival] = await (_postgres if rival == "postgres" else _etcd if rival == "etcd" else galera)(
+                stack
+            )
+            pairs = [
+                ("transfer in one range" if rival == "etcd" else "transfer", rival, count) for count in CLIENT_COUNTS
+            ]
+        for *names, count in pairs:
             rounds = [[await _rate(operations[name], count, length_s) for name in names] for _ in range(round_count)]
             ours, theirs = map(statistics.median, zip(*rounds, strict=True))
             ratio = statistics.median(one / other for one, other in rounds)
