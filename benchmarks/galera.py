@@ -5,8 +5,8 @@ Each node syncs its commits, but a commit is acknowledged when it is on one disk
 
 import asyncio
 import contextlib
-import getpass
 import importlib
+import os
 import shutil
 import subprocess
 import tempfile
@@ -22,21 +22,31 @@ _UPDATE = "UPDATE accounts SET balance = IF(id = %s, %s, %s) WHERE id IN (%s, %s
 
 async def _start(stack: contextlib.AsyncExitStack, driver: Any) -> int:
     """Start the cluster; return the port of one node."""
-    home, children = Path(stack.enter_context(tempfile.TemporaryDirectory())), Children()
+    user = "mysql" if os.geteuid() == 0 else None
+    home, children = Path(stack.enter_context(tempfile.TemporaryDirectory())), Children(user=user, with_families=True)
     stack.callback(children.close)
-    common = ["--no-defaults", f"--user={getpass.getuser()}"]
-    install = [program("mariadb-install-db", package="mariadb-server"), *common, f"--datadir={home / 'empty'}"]
+    install = [program("mariadb-install-db", package="mariadb-server"), "--no-defaults", f"--datadir={home / 'empty'}"]
     await asyncio.to_thread(
         subprocess.run, [*install, "--auth-root-authentication-method=normal"], check=True, capture_output=True
     )
     peers: list[str] = []
     for node in map(NodeId, (1, 2, 3)):
         data, port, peer = shutil.copytree(home / "empty", home / str(node)), free_address().port, free_address()
-        command = [program("mariadbd", package="mariadb-server"), *common, f"--datadir={data}", f"--socket={data}/s"]
+        command = [
+            program("mariadbd", package="mariadb-server"),
+            "--no-defaults",
+            f"--datadir={data}",
+            f"--socket={data}/s",
+        ]
         command += ["--bind-address=127.0.0.1", f"--port={port}", "--binlog-format=ROW", "--wsrep-on"]
-        command += ["--wsrep-provider=/usr/lib/galera/libgalera_smm.so", "--wsrep-sst-method=skip"]
+        command += [
+            "--wsrep-provider=/usr/lib/galera/libgalera_smm.so",
+            f"--wsrep-sst-receive-address={free_address()}",
+        ]
         command += [f"--wsrep-cluster-address=gcomm://{','.join(peers)}", f"--wsrep-node-address={peer}"]
         command += [f"--wsrep-provider-options=gmcast.listen_addr=tcp://{peer};ist.recv_addr={free_address()}"]
+        for path in (home, data, *data.rglob("*")) if user else ():
+            shutil.chown(path, "mysql")
         children.start(node, [*command, "--wsrep-slave-threads=4"], log=home / f"{node}.log")
         peers.append(str(peer))
         async with asyncio.timeout(60):

@@ -12,7 +12,7 @@ import pytest
 
 from quorate import transactional
 from quorate.client import Connection, RangeKeyspace, RangeTransaction, RemoteExecutor
-from quorate.kernel import NodeId, seconds
+from quorate.kernel import NodeId, marks, seconds
 from quorate.kernel.errors import (
     DiskFull,
     HistoryCollected,
@@ -136,8 +136,13 @@ async def test_each_request_of_a_bundle_has_its_own_outcome(bed: Bed) -> None:
     assert await asyncio.gather(*(bed.shop.get("a", as_of=at) for at in (first, second, first))) == [b"1", b"2", b"1"]
     for part in bed.parts():  # one range does not answer
         part.replicas[part.shared.directory.find(b"c").id].ask = lambda *_arguments: None
+    healthy, stuck = (asyncio.create_task(bed.shop.get(key)) for key in "ac")
+    assert await asyncio.wait_for(healthy, 1) == b"2"
+    with pytest.raises(Unreachable):
+        await stuck
     writes = [bed.fill(["a"], "3"), bed.fill(["b", "c"], "3")]
-    assert list(map(type, await asyncio.gather(*writes, return_exceptions=True))) == [type(None), TimedOut]
+    with marks.expect("ranges: bundled commits"):
+        assert list(map(type, await asyncio.gather(*writes, return_exceptions=True))) == [type(None), TimedOut]
 
 
 @simulated()

@@ -59,9 +59,10 @@ class Bundler:
 
     async def _read(self, gets: list[Get]) -> list[Outcome]:
         keys = sorted({key for get in gets for key in get.keys})
-        page = await self._send(Get(keys, gets[0].at, is_latest=gets[0].is_latest, is_atomic=False))
+        page = await self._send(Get(keys, gets[0].at, is_latest=gets[0].is_latest, is_bundle=True))
         rows = dict(zip(keys, page.rows, strict=True))
-        return [Rows(page.at, [rows[key] for key in get.keys]) for get in gets]
+        at = 0 if gets[0].is_latest else page.at  # the latest values have no common time
+        return [Rows(at, [rows[key] for key in get.keys]) for get in gets]
 
     async def _commit(self, commits: list[Commit]) -> list[Outcome]:
         return [vote or True for vote in (await self._send(Commits(commits))).votes]

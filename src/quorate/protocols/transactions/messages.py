@@ -91,8 +91,8 @@ class Get(Tagged):
     staleness_us: Time = 0
     # Choose a time after all commits of these keys that were acknowledged before.
     is_latest: bool = False
-    # If not set, `is_latest` may choose another time for each range.
-    is_atomic: bool = True
+    # It combines unrelated reads, so `is_latest` may choose another time for each range.
+    is_bundle: bool = False
 
 
 class Scan(Tagged):

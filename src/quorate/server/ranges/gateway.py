@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.kernel import NodeId, marks
-from quorate.kernel.errors import Conflict, DiskFull, HistoryCollected, TimedOut, TooLarge, Unreachable
+from quorate.kernel.errors import Conflict, DiskFull, HistoryCollected, Refused, TimedOut, TooLarge, Unreachable
 from quorate.protocols.transactions import (
     DONE,
     END,
@@ -59,7 +59,7 @@ class Gateway:
         """Run a valid request."""
         match request:
             case Get():
-                return await self.get(request)
+                return await (self._get_bundle if request.is_bundle else self.get)(request)
             case Commit():
                 return await self.commit(request)
             case Commits():
@@ -134,7 +134,7 @@ class Gateway:
         keys = Keys(get.keys)
         at = 0 if get.is_latest and not self.clock.error_us else get.at or self._recent(keys, get.staleness_us)
         pages = await self._read(keys, lambda to: Get(keys.within(to.start, to.end).points, at))
-        if not at and len(pages) > 1 and get.is_atomic:
+        if not at and len(pages) > 1 and not get.is_bundle:
             return await self._get_across(keys, max(page.at for page in pages))
         rows = [row for page in pages for row in page.rows]
         if sum([len(row[2] or b"") for row in rows]) > READ_BYTES_MAX:
@@ -142,6 +142,14 @@ class Gateway:
         if self.clock.error_us:  # the gateway of the writer may still be waiting
             await self._outlast(max(row[1] for row in rows))
         return Rows(pages[0].at, rows)
+
+    async def _get_bundle(self, get: Get) -> Rows:
+        """Give up early, so that one unavailable range does not hold back unrelated reads."""
+        try:
+            async with asyncio.timeout(self._shared.election_timeout / 1e9):
+                return await self.get(get)
+        except TimeoutError:
+            raise Refused("a range did not answer in time; send each read alone") from None
 
     async def _get_across(self, keys: Keys, at: int) -> Rows:
         """Read keys of several ranges at a time that includes their acknowledged commits.
@@ -232,6 +240,7 @@ class Gateway:
 
     async def _commit_all(self, commits: list[Commit]) -> Votes:
         """Like `commit`, with one request per range and round for all transactions, and without retries."""
+        marks.hit("ranges: bundled commits")
         coordinators = [Coordinator(commit.id, commit.keys, commit) for commit in commits]
         for commit, coordinator in zip(commits, coordinators, strict=True):
             self._check_space(commit, coordinator.keys)

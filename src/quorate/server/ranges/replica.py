@@ -7,6 +7,7 @@ successor starts above the ceiling. So a deposed leader still answers correctly,
 
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -147,8 +148,8 @@ class RangeReplica:
             respond(self.claims.take(question, self._shared.now()))
         elif isinstance(question, Changes):
             collect = _collector(len(question.changes), respond)
-            for change in question.changes:
-                self._accept(change, collect)
+            for place, change in enumerate(question.changes):
+                self._accept(change, partial(collect, place))
         else:
             self._accept(question, respond)
 
@@ -337,14 +338,14 @@ class RangeReplica:
         self.serve_reads()
 
 
-def _collector(count: int, respond: Respond) -> Respond:
-    """Return a function that takes the results of changes, which arrive in order, and responds after the last one."""
-    votes: list[Vote | None] = []
+def _collector(count: int, respond: Respond) -> Callable[[int, Result], None]:
+    """Return a function that takes the result of each change by its position, and responds when it has all."""
+    votes: dict[int, Vote | None] = {}
 
-    def collect(result: Result) -> None:
-        votes.append(result if isinstance(result, Vote) else None)
+    def collect(place: int, result: Result) -> None:
+        votes[place] = result if isinstance(result, Vote) else None
         if len(votes) == count:
-            respond(Votes(votes))
+            respond(Votes([votes[at] for at in range(count)]))
 
     return collect
 
