@@ -38,6 +38,7 @@ def test_costs_are_as_predicted():
         ),
         pytest.param(2, [Called(m.Refuse()), Received(1, m.Prepare())], ["aborted"], [m.Decision("aborted")], id="no"),
         pytest.param(2, [Received(1, m.Prepare()), Called(m.Refuse())], ["prepared"], [m.Yes()], id="yes is final"),
+        pytest.param(2, [Received(1, m.Ask())], ["aborted"], [m.Decision("aborted")], id="asked before its vote"),
         pytest.param(1, [Received(2, m.Yes())], [], [], id="votes for an earlier life"),
         pytest.param(2, [Received(9, m.Decision("committed"))], [], [], id="stranger"),
     ],
@@ -47,6 +48,13 @@ def test_a_node_writes_and_sends_exactly_this(node, events, written, sent):
     effects = [effect for event in events for effect in machine.step(event, now=0)]
     assert [effect.records[0].phase for effect in effects if isinstance(effect, Persist)] == written
     assert [effect.message for effect in effects if isinstance(effect, Send)] == sent
+
+
+def test_a_coordinator_that_has_proposed_commit_is_in_doubt():
+    machine = protocols()["2pc-replicated"](CommitConfig(node=1, nodes=(1, 2)), [], Random(0))
+    for event in (Called(m.Begin()), Received(2, m.Yes()), TimerFired(TIMEOUT), Received(2, m.Ask())):
+        machine.step(event, now=0)
+    assert machine.outcome is None
 
 
 @pytest.mark.parametrize("nodes", [(1,), (2, 3), (1, 2, 2), (1, 1, 2)])

@@ -13,7 +13,7 @@ from quorate.lab.campaigns.cluster import ADMIN_PASSWORD, PEER_PORT
 from quorate.lab.compare import CompareOptions, compare_designs, run_plan
 from quorate.lab.compare.card import run_here
 from quorate.protocols import leaderless as ll
-from quorate.protocols.multi_leader import MultiLeader
+from quorate.protocols.multi_leader import Changes, Have, MultiLeader
 from quorate.protocols.multi_leader.core import MESSAGE_BYTES, WINDOW_BYTES
 from quorate.server import Keyspace, Replication, load
 from quorate.sim import ProgramFailed, World, make_env
@@ -103,6 +103,7 @@ def test_edge_nodes_do_not_vote_and_continue_where_they_were_after_a_year():
         assert bed.ask(2, "GET k", "EXISTS k4") == [None, 1]
         links = bed.cluster.servers[2].node.links
         assert links.received_bytes + links.sent_bytes < 20_000
+        assert len(bed.ask(1, "CLUSTER NODES")[0].splitlines()) == 1
         bed.ask(1, "QUORATE.MEMBERS REMOVE 2")
         world.run_for(seconds(0.5))
         assert bed.part(1).counters()["peers"] == 0
@@ -157,6 +158,32 @@ def leader(node, records=(), rule="lww"):
     return MultiLeader(config, records, Random(node), rule=ll.rule_named(rule))
 
 
+def put(value):
+    return Called(ll.Batch((ll.Request(1, b"k", ll.Put(value)),), 10**18))
+
+
+def sent(machine, event):
+    return [effect.message for effect in machine.step(event, now=0) if isinstance(effect, Send)]
+
+
+def test_a_merged_cell_returns_to_its_source_and_one_gap_causes_one_rewind():
+    first, second = leader(1, rule="siblings"), leader(2, rule="siblings")
+    sent(first, put(b"a"))
+    sent(second, put(b"b"))
+    own, other = first.stamper.actor, second.stamper.actor
+    sent(first, Received(2, Changes(other, own, "siblings", 0, 0, 1, tuple(second.cells.items()))))
+    gap = Received(2, Have(own, other, 0, 0, is_gap=True))
+    assert [dict(changes.cells) for changes in sent(first, gap) + sent(first, gap)] == [first.cells]
+
+
+def test_a_section_for_an_earlier_disk_does_not_move_the_cursor():
+    """It leaves out what that disk had written."""
+    [have] = sent(
+        leader(1), Received(2, Changes(feed=7, reader=8, rule="lww", attempt=0, after=0, through=5, cells=()))
+    )
+    assert (have.through, have.is_gap) == (0, True)
+
+
 def exchange(*leaders):
     """Start two leaders and deliver messages in rounds; return the bytes of the cells in each round."""
     events, sizes = [(one, Started()) for one in leaders], []
@@ -169,7 +196,7 @@ def exchange(*leaders):
 
 def test_a_restored_backup_is_sent_once_within_the_window_and_only_under_the_same_rule():
     writer = leader(1)
-    writer.step(Called(ll.Batch((ll.Request(1, b"k", ll.Put(bytes(10_000))),), 10**18)), now=0)
+    sent(writer, put(bytes(10_000)))
     backup = [ll.Stored(b"%d" % number, writer.cells[b"k"]) for number in range(300)]
     first, second = leader(1, backup), leader(2)
     sizes = exchange(first, second)

@@ -49,6 +49,8 @@ def _members(connection: Connection) -> list[_Member]:
     for peer in info.peers:
         is_leader = peer.node == info.leader
         address = (info.leader_address if is_leader else None) or peer.address
+        if not address and not is_leader:
+            continue  # an edge node, or a member without a Redis port
         members.append(_member(peer.node, address, is_leader=is_leader, is_me=False, is_reachable=peer.reachable))
     return sorted(members, key=lambda member: (not member.is_leader, member.name))
 
