@@ -53,7 +53,7 @@ class KeyspaceInfo(msgspec.Struct, kw_only=True):
     """A declared keyspace, as seen by a node."""
 
     name: str
-    # raft, ranges or leaderless.
+    # raft, ranges, leaderless or multi-leader.
     by: str
     # Database number on the Redis port; None: selected by name only.
     database: int | None
@@ -69,6 +69,11 @@ class KeyspaceInfo(msgspec.Struct, kw_only=True):
     counters: dict[str, int]
     # For ranges: how many each node holds, and those that are busy or moving.
     placement: list[str] = []
+
+    @property
+    def is_leaderless(self) -> bool:
+        """Whether the keyspace works without the leader of the cluster."""
+        return self.by in {"leaderless", "multi-leader"}
 
 
 class NodeInfo(msgspec.Struct, kw_only=True):

@@ -136,7 +136,7 @@ def _keyspace_problem(info: NodeInfo, name: str) -> str | None:
     keyspace = next((one for one in info.keyspaces if one.name == name), None)
     if keyspace is None:
         return f"there is no keyspace {name!r}"
-    if not keyspace.conflicts:
+    if not keyspace.is_leaderless:
         return _problem(info)
     return None if keyspace.counters.get("topology_version") else "this node does not yet know which nodes hold it"
 

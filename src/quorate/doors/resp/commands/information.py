@@ -151,7 +151,7 @@ def _keyspace(connection: Connection) -> Fields:
         if count:
             fields[f"db{db}"] = f"keys={count},expires={counters.get(f'expires_db{db}', 0)},avg_ttl=0"
     for keyspace in connection.server.backend.info().keyspaces:
-        if keyspace.conflicts and keyspace.database is not None and not keyspace.prefix:
+        if keyspace.is_leaderless and keyspace.database is not None and not keyspace.prefix:
             # Keys stored on this node.
             fields[f"db{keyspace.database}"] = f"keys={keyspace.counters.get('keys', 0)},expires=0,avg_ttl=0"
     return fields
