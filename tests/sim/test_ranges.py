@@ -27,10 +27,8 @@ from quorate.kernel.errors import (
 from quorate.lab.campaigns.cluster import PEER_PORT, REDIS_PORT, SimCluster
 from quorate.lab.campaigns.options import SimOptions
 from quorate.lab.campaigns.ranges import run_ranges
-from quorate.lab.campaigns.ranges.workload import Workload
 from quorate.protocols.transactions import END, Check, Commit, Commits, Get, Keys, Scan, Votes, make_id
 from quorate.server import Keyspace, Move, Placement, Storage
-from quorate.server.ranges.gateway import Gateway
 from quorate.sim import World, make_env
 
 
@@ -430,13 +428,3 @@ async def test_a_refusal_after_an_open_bundle_is_not_definite(bed: Bed) -> None:
         part.gateway.run = run
     errors = await asyncio.gather(bed.shop.put("a", 2), bed.shop.put("b", 2), return_exceptions=True)
     assert list(map(type, errors)) == [TimedOut] * 2
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("seed", range(1, 21))
-def test_the_campaign_passes_with_bundles(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    step, commit_all, bundles = Workload.step, Gateway._commit_all, []
-    monkeypatch.setattr(Workload, "step", lambda *arguments: asyncio.gather(*(step(*arguments) for _ in range(3))))
-    monkeypatch.setattr(Gateway, "_commit_all", lambda *arguments: bundles.append(1) or commit_all(*arguments))
-    outcome = run_ranges(SimOptions(seed=seed, level="ranges"))
-    assert (outcome.kind, outcome.sentence, bool(bundles)) == ("", "", True)

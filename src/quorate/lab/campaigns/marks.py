@@ -68,6 +68,7 @@ _LEADERLESS: Final = (
 
 _RANGES: Final = (
     "ranges: asleep",
+    "ranges: bundled commits",
     "ranges: commit wait",
     "ranges: installed a snapshot",
     "ranges: merged",
