@@ -53,7 +53,7 @@ ENTRANTS: Final = {
         "synchronous standbys, failover by the adapter", "acknowledged commits survive", _DURABLE, (_POSTGRES,)
     ),
     "patroni": Entrant(
-        "synchronous_mode_strict, ttl 6 s, loop_wait 1 s, etcd on each node", "acknowledged commits survive", _DURABLE,
+        "synchronous_mode_strict, ttl 6 s, no watchdog, etcd on each node", "acknowledged commits survive", _DURABLE,
         (("patroni", "--version"), _POSTGRES),
     ),
     "galera": Entrant(
