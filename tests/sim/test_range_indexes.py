@@ -54,6 +54,7 @@ async def test_find_handles_all_values_and_lists_those_that_do_not_parse(bed: Be
     await bed.fill(["\0" * 479 + "y", "\0" * 479 + "z"], doc(-7))
     before = await shop.now()
     await bed.fill(["a", "\0" * 479 + "y"], None)
+    await asyncio.sleep(1)  # so that followers, which answer reads of the past, have applied the deletion
     for index in BOTH:
         assert [await keys(shop.find(index, one)) for one in (2, "2", LONG + "b", None)] == ["b", "d", "f", "hijkl"]
         assert sorted(await keys(shop.find(index, -7, as_of=before))) == ["y", "z"]
