@@ -5,7 +5,8 @@ import pytest
 from quorate.kernel import Received, Send, TimerFired, milliseconds, seconds
 from quorate.lab.compare import RunPlan, compare_reads, deploy, parse_design
 from quorate.protocols.ordering import COMMAND, Entry, TransferLeadership
-from quorate.protocols.views.messages import Ack, Forward, Lease, VersionQuery
+from quorate.protocols.raft import RequestVote
+from quorate.protocols.views.messages import Ack, Forward, Lease, ShowView, VersionQuery
 from quorate.sim import World
 
 
@@ -32,6 +33,12 @@ class Scene:
 
     def isolate(self, node):
         self.cut(*(link for other in self.hosts if other != node for link in ((node, other), (other, node))))
+
+    def remove(self, node, by=1):
+        """Make the leader suspect a node now, long before its lease ends."""
+        self.hosts[by].machine._heard = set(self.hosts) - {node, by}
+        self.hosts[by].take(TimerFired("review"))
+        assert node not in self.view(by)
 
     def begin(self, node, value):
         found = []
@@ -109,6 +116,20 @@ def test_a_view_leaves_the_primary_only_from_its_disk(scene):
     assert (group.view(1), group.view(3)) == ((1,), (1, 2))
 
 
+def test_voters_outside_the_view_keep_the_newest_one_and_insist_on_nothing_else(scene):
+    group = scene("primary-backup")
+    backup, witness = group.hosts[2].machine, group.hosts[3]
+    delayed = ShowView(backup.term, backup.configuration, 1)
+    group.remove(2)
+    group.write(1, 2)
+    group.wait(10)
+    witness.take(Received(1, delayed))
+    assert group.view(3) == (1,)
+    term, index = backup.view.position
+    assert index < backup.log.last_index
+    assert [backup._is_up_to_date(RequestVote(term + 1, last, term)) for last in (index - 1, index)] == [False, True]
+
+
 def test_a_backup_that_answers_but_cannot_write_is_removed(scene):
     group = scene("primary-backup")
     group.hosts[2].host.disk.stalled_until = group.world.now + seconds(5)
@@ -180,14 +201,37 @@ def test_no_write_is_committed_while_a_removed_node_has_a_lease(scene, is_head_l
     group = scene("craq", 5)
     head, second, *_, tail = group.view()
     group.isolate(tail)
-    machine = group.hosts[second if is_head_lost else head].machine
+    leader = second if is_head_lost else head
     if is_head_lost:
         group.hosts[head].call(TransferLeadership(second, 1 << 60))
         group.wait(20)
-    machine._heard.discard(tail)
-    group.hosts[machine.node].take(TimerFired("review"))  # a false suspicion, long before the lease ends
-    assert tail not in machine.view.replicas
-    assert (group.write(machine.node, 2), group.read(tail)) == ("ok", "error")
+    group.remove(tail, by=leader)
+    assert (group.write(leader, 2), group.read(tail)) == ("ok", "error")
+
+
+def test_a_new_view_commits_the_entries_before_it_and_only_the_new_tail_commits_later_ones(scene):
+    group = scene("chain", 5)
+    head, second, third, new_tail, tail = group.view()
+    group.hosts[head].machine._on_heartbeat_timeout = lambda _role: None  # they would spread the commit index
+    group.cut((second, third))
+    before = group.begin(head, 2)
+    group.wait(5)
+    group.remove(tail)
+    after = group.begin(head, 3)
+    group.wait(20)
+    group.hosts[new_tail].take(TimerFired("renew"))
+    group.wait(5)
+    assert (before, after) == (["ok"], [])
+    assert group.hosts[new_tail].machine._tail_index() == group.hosts[head].machine.commit_index
+
+
+def test_a_head_without_a_majority_grants_no_lease(scene):
+    group = scene("craq", 5)
+    head, second, *others = group.view()
+    group.hosts[head].machine._check_quorum = lambda _role: None  # safety must not depend on its timer
+    group.cut(*(link for node in (head, second) for other in others for link in ((node, other), (other, node))))
+    group.wait(1_500)
+    assert (group.write(others[0], 2), group.read(second)) == ("ok", "error")
 
 
 def test_a_delayed_lease_counts_from_its_request(scene):

@@ -102,7 +102,7 @@ class QuorateSystem(StartedSystem):
         """Return the leader's view, in order; empty without a leader or in a design without views."""
         leader = (await self.leader()).node
         info = await self._ask(leader, lambda client: client.info("quorate")) if leader is not None else None
-        return [NodeId(int(node)) for node in (info or {}).get("quorate_in_sync", "").split()]
+        return [NodeId(int(node)) for node in str((info or {}).get("quorate_in_sync", "")).split()]
 
     def _node_of_client(self, process: int) -> NodeId:
         nodes = sorted(self._addresses)
