@@ -71,6 +71,20 @@ def test_every_machine_of_a_pair_can_be_replaced(world):
     world.run(main(), timeout=seconds(100))
 
 
+def test_an_idle_primary_removes_its_backup_without_an_election(world):
+    """The view is written by a timer. That write once waited for a turn that nothing requested."""
+    cluster = SimCluster(world, node_count=3, design="primary-backup")
+    cluster.start()
+    world.run_for(seconds(3))
+    machine = cluster.servers[cluster.leader()].node.first.machine
+    term, (primary, backup) = machine.term, machine.view.replicas
+    cluster.host_of(backup).crash()
+    while machine.view.replicas != (primary,) and world.now < seconds(5):
+        world.run_for(seconds(0.01))
+    world.run_for(seconds(0.03))
+    assert (machine.term, machine.view.replicas, machine.commit_index) == (term, (primary,), machine.view.index)
+
+
 def test_lost_writes_leave_no_trace_even_if_a_checkpoint_was_requested(world):
     cluster = SimCluster(world, node_count=3, design="primary-backup:mode=async")
     cluster.start()

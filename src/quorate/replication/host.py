@@ -66,6 +66,8 @@ class Host(Shell[Any]):  # Any: the machine of one protocol
         self.machine = machine
         self.group = group
         self.malformed_count = 0
+        # Called when a timer has caused a write. The log is flushed at the end of a turn, which must be requested.
+        self.ask_for_turn: Callable[[], None] = lambda: None
         self._messages = messages
         self._records = msgspec.msgpack.Encoder()
         self._log = log
@@ -154,4 +156,7 @@ class Host(Shell[Any]):  # Any: the machine of one protocol
 
     def _fire(self, timer: str) -> None:
         self._timers.pop(timer, None)
+        count = self.outbox.persist_count
         self.take(TimerFired(timer))
+        if count < self.outbox.persist_count:
+            self.ask_for_turn()

@@ -112,6 +112,7 @@ class Replica(Part):
             on_output=self._on_output,
             on_persist=self._on_persist,
         )
+        self.host.ask_for_turn = context.turn.ask
         self.group.attach(self.host)
         self._leases = Leases(context.env.clock, self.group, self.state)
         self.snapshots = Snapshots(
