@@ -153,10 +153,7 @@ class Acceptor(BasicReplicator):
         """Commit the entries of this node's votes up to a slot."""
         entries, epoch = [], self.delivered_epoch
         for slot in range(self.commit_index + 1, index + 1):
-            chosen = self.votes.pop(slot)[1]
-            entry = in_primary_order(chosen, epoch)
-            if entry.kind != chosen.kind:
-                marks.hit("multipaxos: a chosen command is out of order")
+            entry = in_primary_order(self.votes.pop(slot)[1], epoch)
             entries.append(entry)
             epoch = entry.epoch
         if entries:

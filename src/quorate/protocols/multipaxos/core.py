@@ -18,7 +18,7 @@ from typing import ClassVar, Final
 
 import msgspec
 
-from quorate.kernel import CancelTimer, Duration, LogIndex, Message, NodeId, Record, Send, SetTimer, marks
+from quorate.kernel import CancelTimer, Duration, LogIndex, Message, NodeId, Record, Send, SetTimer
 from quorate.kernel.errors import ConfigError
 from quorate.protocols.multipaxos.acceptor import ELECTION, SILENCE, Acceptor
 from quorate.protocols.multipaxos.messages import (
@@ -249,11 +249,8 @@ class MultiPaxos(Acceptor):
         safe = self._safe_entries([*self.votes.values(), *(vote for votes in role.promises.values() for vote in votes)])
         first_index = max([self.commit_index, *safe]) + 1
         safe[first_index] = Entry(LogIndex(first_index), role.ballot, EMPTY, b"")
-        entries = []
-        for slot in range(self.commit_index + 1, first_index + 1):
-            if slot not in safe:
-                marks.hit("multipaxos: filled a gap")
-            entries.append(safe.get(slot) or Entry(LogIndex(slot), 0, EMPTY, b""))
+        slots = range(self.commit_index + 1, first_index + 1)
+        entries = [safe.get(slot) or Entry(LogIndex(slot), 0, EMPTY, b"") for slot in slots]  # gaps are filled
         self.role, self._leader = Leader(first_index, {peer: Progress() for peer in self.peers}), self.node
         self._emit(CancelTimer(ELECTION))
         self._emit(SetTimer(SILENCE, self.settings.election_timeout))
