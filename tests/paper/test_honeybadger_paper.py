@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from quorate.kernel import Called, Persist, Received, Send, Started
+from quorate.protocols.byzantine import Request
 from quorate.protocols.crypto import Signer, SimulatedKeys, merkle, threshold
 from quorate.protocols.honeybadger import Agreement, Aux, Broadcast, Coin, Conf, Estimate
 from quorate.protocols.honeybadger.messages import Decryption, Echo, Parts, Ready, Stripe, Value
@@ -86,6 +87,22 @@ def test_a_subset_has_n_minus_f_proposals_and_is_fixed_before_any_is_decrypted(s
             assert None not in [one.decision for one in subset._agreements.values()]
     [proposals] = {tuple(subset.proposals) for subset in nodes.values()}
     assert len([one for one in proposals if one.startswith(b"proposal")]) == len(proposals) >= 3
+
+
+@pytest.mark.parametrize("wrong", ["nothing", "label", "signature", "encoding"])
+def test_an_invalid_proposal_is_skipped(wrong):
+    """With the label of node 1, the liar could have a ciphertext of that node decrypted early."""
+    settings = {node: Settings(node=node, configuration=Configuration(NODES)) for node in NODES}
+    machines = {node: Design("honeybadger").make(settings[node], [], Random(0)) for node in NODES}
+    subset = machines[4]._instance(1).subset
+    request = Signer(4, (), SimulatedKeys(3 if wrong == "signature" else 4)).sign(Request(1, (b"x",)))
+    subset._labels[4] = subset._labels[1 if wrong == "label" else 4]
+    machines[4]._sample = lambda: 5 if wrong == "encoding" else (request,)
+    events = [(node, Started()) for node in NODES]
+    for node, event in events:
+        sends = [one for one in machines[node].step(event, now=0) if type(one) is Send]
+        events += [(one.to, Received(node, one.message)) for one in sends]
+    assert {machines[node].blocks[1].block for node in HONEST} == {(request,) if wrong == "nothing" else ()}
 
 
 def test_a_node_repeats_the_same_parts_after_a_restart():

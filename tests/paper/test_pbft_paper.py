@@ -8,7 +8,16 @@ from msgspec.structs import replace
 from quorate.kernel import Called, Deliver, Persist, Received, Send, SetTimer, Started, TimerFired
 from quorate.protocols.byzantine import Checkpoint, Commit, Decided, Request, Status
 from quorate.protocols.crypto import Certificate, Signed, Signer, SimulatedKeys, digest_of
-from quorate.protocols.ordering import Configuration, Design, Propose, Read, ReadReady, Settings
+from quorate.protocols.ordering import (
+    Configuration,
+    Design,
+    Propose,
+    Read,
+    ReadReady,
+    Settings,
+    SnapshotMarker,
+    SnapshotReceived,
+)
 from quorate.protocols.pbft import NewView, Prepare, PrePrepare, ViewChange
 
 
@@ -100,6 +109,8 @@ INVALID = {
     "old view change": new_view(change(1, view=1)),
     "forged view change": new_view(forged(change(1))),
     "weak certificate": new_view(change(1, certified(vote(), (1, 2)))),
+    "certificate of the new view": new_view(change(1, certified(vote(view=2)))),
+    "certificate above the window": new_view(change(1, certified(vote(sequence=33)))),
     "invented checkpoint": new_view(change(1, stable=Certificate(LATER))),
     "short status": Status(0, 0, 0, (), 0),
 }
@@ -141,6 +152,17 @@ def test_a_new_view_keeps_the_newest_prepared_blocks_after_the_newest_checkpoint
     start = new_view(change(1, certified(vote(B, 1, 18))), change(2, certified(vote(A, 0, 18)), stable=stable))
     assert node.hear(start) == [vote((), 2, 17), vote(B, 2, 18)]
     assert node.hear(new_view(), *(proposal(A, 2, at) for at in (16, 17, 18, 19))) == [vote(A, 2, 19)]
+
+
+def test_a_node_skips_to_a_stable_checkpoint_only_with_its_state(node):
+    """§4.3."""
+    node.hear(signed(1, LATER), signed(2, LATER), forged(signed(3, LATER)))
+    assert node.machine.stable == GENESIS
+    node.hear(certified(LATER), decided(A, 17))
+    assert node.machine.executed.sequence == 0
+    node.step(Called(SnapshotReceived(1, SnapshotMarker(16, 0, node.machine.configuration), 0)))
+    node.hear()
+    assert [entry.index for entry in node.machine.committed] == [17]
 
 
 def test_a_request_is_executed_once(node):

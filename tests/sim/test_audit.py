@@ -17,6 +17,7 @@ from quorate.protocols.crypto import Signed
 from quorate.protocols.ordering import Propose
 from quorate.replication import STAMP, Kind
 from quorate.server import Config, Keyspace, Signing, Storage
+from quorate.server.audit.state import AuditState
 from quorate.server.config.loader import check, load
 from quorate.sim import World, make_env
 
@@ -54,6 +55,9 @@ def test_records_survive_crashes_and_a_node_catches_up_from_archives():
             assert await logs[2 + number % 3].append(b"%d" % number) == number
             await asyncio.sleep(0.03)
         assert all(server.node.audit.machine.base.statement.sequence > 8 for server in cluster.live().values())
+        part = cluster.servers[2].node.audit
+        reopened = AuditState(part.base, part.state._signer)
+        assert reopened._unsealed == part.state.saved.unsealed is not None
         for node in (2, 3, 4):
             cluster.host_of(node).power_cut()
         for node in (1, 2, 3):

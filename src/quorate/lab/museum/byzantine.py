@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any
 
-from quorate.kernel import Message, NodeId, Record
+from quorate.kernel import Message, NodeId
 from quorate.lab.museum.bug import exhibit
 from quorate.protocols.byzantine import Request, Status
 from quorate.protocols.crypto import Certificate, Signed, Signer, threshold, tolerated_by
@@ -11,7 +11,6 @@ from quorate.protocols.honeybadger.agreement import Agreement, Round
 from quorate.protocols.honeybadger.messages import Conf
 from quorate.protocols.honeybadger.subset import Subset
 from quorate.protocols.pbft import PBFT, Prepare
-from quorate.protocols.pbft.messages import Prepared
 
 _FEW_CLIENTS = {"node_count": 4, "operations_per_second": 10}
 _ONLY_A_LIAR = {**_FEW_CLIENTS, "liar_count": 1, "has_random_faults": False, "aims": {}}
@@ -24,7 +23,7 @@ _pbft = partial(exhibit, layer="pbft", level="core", design="pbft", caught_by=("
     name="view-change-without-certificates",
     story="A ViewChange does not report prepared blocks, so the next primary replaces a decided one. No node lies.",
     source="dedis/cothority#2079: a fork of ByzCoin; Castro & Liskov 1999, §4.4",
-    first_seed=15,
+    first_seed=4,
 )
 class _NoCertificates(PBFT):
     def _certificates(self) -> tuple[Certificate[Prepare], ...]:
@@ -32,22 +31,11 @@ class _NoCertificates(PBFT):
 
 
 @_pbft(
-    name="certificate-not-persisted",
-    story="A node commits without writing its certificate. After restarts, no ViewChange reports a decided block.",
-    source="Castro & Liskov 1999 keep the log in memory and count a restart as one of the f faults",
-    is_slow=True,
-)
-class _CertificateInMemory(PBFT):
-    def _persist(self, *records: Record) -> None:
-        if not isinstance(records[0], Prepared):
-            super()._persist(*records)
-
-
-@_pbft(
     name="view-change-sent-once",
     story="A lost ViewChange is not repeated. Its sender has left the old view, and the new one never gets a quorum.",
     source="hyperledger-archives/fabric#1917",
     caught_by=("no progress",),
+    first_seed=5,
     is_slow=True,
 )
 class _SentOnce(PBFT):
@@ -61,6 +49,7 @@ class _SentOnce(PBFT):
     story="A request is executed whenever it is in a block, but a new primary may propose it a second time.",
     source="Castro & Liskov 1999, §4.1: timestamps give exactly-once semantics",
     caught_by=("not linearizable",),
+    first_seed=22,
     is_slow=True,
 )
 class _Replayed(PBFT):
@@ -70,10 +59,11 @@ class _Replayed(PBFT):
 
 @_pbft(
     name="signature-not-verified",
-    story="A vote counts for the member that it names. One liar then forms two quorums by itself.",
+    story="A statement counts for the member that it names. One liar then votes and writes for all members.",
     source="Castro & Liskov 1999, §4.2: a message is accepted only if its signature is correct",
     conditions=_ONLY_A_LIAR,
     caught_by=("invariant", "no progress", "not linearizable"),
+    first_seed=6,
     is_slow=True,
 )
 class _Credulous(Signer):
@@ -86,6 +76,7 @@ class _Credulous(Signer):
     story="A quorum is 2f+1 nodes, whatever their number. Of five nodes, two such quorums may share only the liar.",
     source="Saltini & Hyland-Wood 2019, Correctness Analysis of IBFT",
     conditions={**_ONLY_A_LIAR, "node_count": 5},
+    first_seed=3,
     is_slow=True,
 )
 class _SmallQuorum(Signer):

@@ -106,7 +106,7 @@ class AuditPart(Part):
             self._send_blocks(output)
             return
         if isinstance(output, Committed):
-            self.state.authors += [one.author if isinstance(one, AuthoredEntry) else 0 for one in output.entries]
+            self.state.authors |= {one.index: one.author for one in output.entries if isinstance(one, AuthoredEntry)}
             self._log_bytes += sum(len(entry.payload) for entry in output.entries)
         self.group.on_output(output)
 

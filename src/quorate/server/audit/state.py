@@ -4,7 +4,6 @@ Any entry may come from a Byzantine member. Such a member can append records und
 """
 
 import struct
-from collections import deque
 from collections.abc import Mapping, Sequence
 from itertools import chain, islice
 from typing import Final
@@ -64,8 +63,8 @@ class AuditState:
         self.saved = msgspec.msgpack.decode(base.meta, type=Summary) if base.meta else Summary()
         self.applied_index = self.saved.index
         self.time_ms = self.element_count = 0
-        # The authors of the committed entries that are not applied yet.
-        self.authors: deque[int] = deque()
+        # The authors of the committed entries that are not applied yet. An entry without an author has no commands.
+        self.authors: dict[LogIndex, NodeId] = {}
         self.tree = merkle.Tree(self.saved.record_count, lambda start, end: self._stored(b"h", end, start))
         self._base = base
         self._signer = signer
@@ -78,7 +77,7 @@ class AuditState:
     def apply(self, index: LogIndex, time_ms: int, commands: Sequence[Change]) -> list[Reply]:
         """Begin an entry; return the replies to its first commands."""
         self.applied_index, self.time_ms = index, min(time_ms, 2**62)
-        self._author, self._has_voted = self.authors.popleft(), False
+        self._author, self._has_voted = self.authors.pop(index, 0), False
         return self.proceed(commands)
 
     def proceed(self, commands: Sequence[Change]) -> list[Reply]:
