@@ -102,8 +102,9 @@ class Reads:
         self._request_barrier(batch)
 
     def _request_barrier(self, batch: ReadBatch) -> None:
-        self._by_token.pop(batch.token, None)
+        # Earlier barriers stay valid: on a slow link, each answer arrives after the next request.
         self._token += 1
+        batch.tokens.append(self._token)
         batch.token = self._token
         batch.asked_at = self._clock.now()
         self._by_token[batch.token] = batch
@@ -112,10 +113,15 @@ class Reads:
     def on_ready(self, token: int, index: int) -> bool:
         """Record a confirmed barrier; return whether a batch waited for it."""
         batch = self._by_token.pop(token, None)
-        if batch is None or batch.token != token:
+        if batch is None:
             return False
         batch.index = index
+        self._forget_barriers(batch)
         return True
+
+    def _forget_barriers(self, batch: ReadBatch) -> None:
+        for token in batch.tokens:
+            self._by_token.pop(token, None)
 
     def on_failed(self, token: int) -> None:
         """Handle a barrier that no leader confirmed: it is requested again at the next tick or change of leader."""
@@ -166,7 +172,7 @@ class Reads:
         """Fail the reads whose deadline has passed."""
         while self._batches and now > self._batches[0].deadline:
             batch = self._batches.popleft()
-            self._by_token.pop(batch.token, None)
+            self._forget_barriers(batch)
             self._fail(batch.callers[batch.served_count :], "no majority confirmed the read in time")
 
     def stop(self) -> None:

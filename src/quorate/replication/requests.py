@@ -125,7 +125,9 @@ class ReadBatch:
     commands: list[Any]
     callers: list[Caller]
     deadline: Instant
+    # The newest barrier, 0 if it has failed; and all that were requested.
     token: int = 0
+    tokens: list[int] = field(default_factory=list)
     asked_at: Instant = Instant(0)
     # Index of the read barrier; None until it is confirmed.
     index: int | None = None

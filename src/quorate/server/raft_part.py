@@ -139,7 +139,7 @@ class Replica(Part):
             group=self.group_id,
             config=GroupConfig(
                 request_timeout=config.request_timeout,
-                # Only a forwarded barrier can be lost. Repeating a slow one would discard its answer.
+                # Only a forwarded barrier can be lost.
                 read_retry_after=GroupConfig().read_retry_after
                 if self._promises.is_forwarding
                 else config.request_timeout,

@@ -61,6 +61,7 @@ class AuditPart(Part):
             on_output=self._on_output,
             on_persist=self._journal.note,
         )
+        self.host.ask_for_turn = context.turn.ask
         self.group.attach(self.host)
         read = partial(self._route, Sequencers())
         self.lanes = Lanes(partial(self._route, Sequencers()), read, read)

@@ -126,6 +126,7 @@ class LeaderlessReplica(KeyspacePart):
             on_output=self._on_output,
             on_persist=self._on_persist,
         )
+        self.host.ask_for_turn = context.turn.ask
         self.jobs.cells = self.machine.leaderless.cells
         self.jobs.refusal = None
         self.host.start()
