@@ -4,6 +4,8 @@ from quorate.api import SyncDatabase, SyncEvent, SyncJob, SyncRun, SyncTransacti
 from quorate.api import connect_sync as connect
 from quorate.api import join_sync as join
 from quorate.api import open_sync as open  # noqa: A004  (quorate.sync.open reads like the builtin that it resembles)
+from quorate.api import restore_backup_sync as restore_backup
+from quorate.api import save_backup_sync as save_backup
 
 __all__ = [
     "SyncDatabase",
@@ -15,4 +17,6 @@ __all__ = [
     "current_step",
     "join",
     "open",
+    "restore_backup",
+    "save_backup",
 ]

@@ -42,7 +42,7 @@ def test_a_strict_read_of_two_ranges_never_shows_only_the_later_commit(
 
     async def main() -> list[bytes | None]:
         await cluster.near.put("a", 0)
-        read = asyncio.create_task(reader.get_many("ac"))
+        read = asyncio.create_task(reader.get_many(["a", "c"]))
         await asyncio.sleep(0.003)
         await cluster.near.put("a", 1)
         await cluster.far.put("c", 1)
@@ -63,7 +63,7 @@ def test_what_one_reader_saw_during_a_commit_wait_is_seen_by_the_next(world: Wor
     async def main() -> None:
         write = asyncio.create_task(cluster.near.put("a", 1))
         await asyncio.sleep(0.002)
-        assert [row async for row in reader.scan("a")] if is_scan else (await reader.get_many("ab"))[0]
+        assert [row async for row in reader.scan("a")] if is_scan else (await reader.get_many(["a", "b"]))[0]
         assert await cluster.far.get("a") == b"1"
         await write
 
@@ -77,7 +77,7 @@ def test_bundled_commits_wait_too_so_that_a_leader_can_read_alone(world: World) 
     async def main() -> None:
         await cluster.near.put("a", 0)
         await asyncio.gather(cluster.near.put("a", 1), cluster.near.put("b", 1))
-        assert await cluster.far.get_many("ab") == [b"1", b"1"]
+        assert await cluster.far.get_many(["a", "b"]) == [b"1", b"1"]
         world.partitions.isolate(cluster.leaders[0], cluster.leaders)
         assert await cluster.near.get("a") == b"1"
 

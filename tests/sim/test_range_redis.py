@@ -22,7 +22,7 @@ async def test_keys_expire_for_commands_at_once_and_are_deleted_without_any(bed:
     assert [await ask(line) for line in script] == list(script.values())
     await asyncio.sleep(0.04)
     assert await asyncio.gather(ask("MULTI"), ask("DEL s:c"), ask("EXEC")) == [b"OK", b"QUEUED", None]
-    assert await bed.shop.get_many("ae") == [b"2", None]
+    assert await bed.shop.get_many(["a", "e"]) == [b"2", None]
     since = await bed.shop.now()
     await bed.restart()
     await asyncio.sleep(4)

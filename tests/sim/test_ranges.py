@@ -14,6 +14,7 @@ from quorate import transactional
 from quorate.client import Connection, RangeKeyspace, RangeTransaction, RemoteExecutor
 from quorate.kernel import NodeId, marks, seconds
 from quorate.kernel.errors import (
+    Conflict,
     DiskFull,
     HistoryCollected,
     QuorateError,
@@ -107,7 +108,7 @@ async def transfer(tx: RangeTransaction, source: str, target: str) -> None:
 async def test_contended_transfers_all_commit_once_and_survive_a_power_cut(bed: Bed) -> None:
     await asyncio.gather(*(transfer(bed.shop, "a", target) for target in "bc" * 15))
     await bed.restart()
-    assert await bed.shop.get_many("abc") == [b"-30", b"15", b"15"]
+    assert await bed.shop.get_many(["a", "b", "c"]) == [b"-30", b"15", b"15"]
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 21))])
@@ -313,7 +314,7 @@ async def test_ranges_move_to_a_new_node_and_off_a_removed_one_under_load(bed: B
         bed.cluster.host_of(victim).crash()
     assert await administer("REMOVE", str(victim)) == sorted([*{1, 2, 3, 4} - {victim}] * 8)
     assert victim not in bed.cluster.servers[leader].node.members.peers()
-    assert await bed.shop.get_many("ah") == [b"-42", b"6"]
+    assert await bed.shop.get_many(["a", "h"]) == [b"-42", b"6"]
 
 
 @simulated(split_at=tuple(f"{number:03}" for number in range(60)))
@@ -333,7 +334,7 @@ async def test_a_keyspace_that_is_not_declared_for_a_while_keeps_its_data(bed: B
     for keyspaces in ({}, declared):
         bed.cluster._keyspaces = keyspaces
         await bed.restart()
-    assert await bed.shop.get_many("ab") == [b"-1", b"1"]
+    assert await bed.shop.get_many(["a", "b"]) == [b"-1", b"1"]
 
 
 @simulated()
@@ -372,6 +373,28 @@ async def test_redis_commands_take_keys_of_any_ranges(bed: Bed) -> None:
 
 
 @simulated()
+async def test_a_ttl_counts_from_the_put_and_a_put_without_one_removes_it(bed: Bed) -> None:
+    for key, ttl in [("a", 6), ("c", 1), ("c", None)]:
+        await bed.shop.put(key, 1, ttl=ttl)
+    async with bed.shop.transaction() as tx:
+        await asyncio.sleep(3)
+        tx.put("b", 1, ttl=3)
+    for expected in (b"1", None):
+        await asyncio.sleep(2.5)
+        assert await bed.shop.get_many(["a", "b", "c"]) == [expected, expected, b"1"]
+
+
+@simulated()
+async def test_a_write_that_bypasses_its_transaction_gets_a_hint(bed: Bed) -> None:
+    async def body(tx: RangeTransaction) -> None:
+        await add(tx, "z", 1)
+        await bed.shop.put("z", 5)
+
+    with pytest.raises(Conflict, match="write only through that transaction"):
+        await bed.shop.run(body, retry_for=1)
+
+
+@simulated()
 async def test_invalid_input_is_refused_and_changes_nothing(bed: Bed) -> None:
     shop, ask = bed.shop, bed.shop._channel.ask
     cases: list[tuple[Awaitable[Any], type[QuorateError], str]] = [
@@ -380,6 +403,10 @@ async def test_invalid_input_is_refused_and_changes_nothing(bed: Bed) -> None:
         (shop.put("k" * 481, 1), TooLarge, "480 bytes"),
         (shop.get("a", as_of=datetime(2999, 1, 1, tzinfo=UTC)), Refused, "in the future"),
         (shop.get("a", as_of=-5), UsageError, "time zone"),
+        (shop.get("a", as_of=1_800_000_000), UsageError, "looks like seconds"),
+        (shop.get_many("p:1"), UsageError, "must be a list"),
+        (shop.run(lambda tx: tx.get_many("p:1")), UsageError, "must be a list"),
+        (shop.put("a", 1, ttl=0), UsageError, "ttl must"),
         (shop.get("a", staleness=-1), UsageError, "staleness"),
         (shop.run(print, isolation="high"), UsageError, "must be one of"),  # type: ignore[arg-type]
         (shop.transaction().get("a"), UsageError, "inside its"),
@@ -404,7 +431,7 @@ async def test_a_client_cannot_share_votes_between_commits_or_drag_the_clock(bed
     await bed.shop.put("b", 1)
     await channel.ask(Commit(first.id, 0, Keys(), {b"a": b"\0second", b"b": b"\0second"}))
     assert await channel.ask(first) == vote
-    assert await bed.shop.get_many("ab") == [b"second"] * 2
+    assert await bed.shop.get_many(["a", "b"]) == [b"second"] * 2
     for _ in range(20):
         channel.seen = await bed.shop.now() + 4_000_000
     assert await bed.shop.now() - began < 11_000_000

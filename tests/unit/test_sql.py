@@ -91,7 +91,7 @@ def test_random_statements_agree_with_sqlite(shop, seed, monkeypatch):
         text = re.sub("[@~#]", lambda mark: rng.choice(choices[mark[0]]), template)
         assert outcome(ours, text, values) == outcome(plain, text, values), (text, values)
         assert ours.in_transaction == plain.in_transaction
-    assert list(dict(shop.scan())) == [b"sql:schema"]
+    assert not list(shop.scan())
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ def test_create_index_and_drop_exceed_the_limit_of_a_transaction_with_autocommit
     assert ":i:" in auto.execute("EXPLAIN QUERY PLAN SELECT n FROM t ORDER BY n").fetchone()[3]
     assert [n for (n,) in auto.execute("SELECT n FROM t ORDER BY n")] == sorted([*range(17), 10, 20, 30])
     auto.execute("DROP TABLE t")
-    assert list(dict(shop.scan())) == [b"sql:schema"]
+    assert not list(shop.scan())
 
 
 def test_a_table_works_during_an_interrupted_build_and_reindex_finishes_it(auto):
@@ -191,9 +191,9 @@ def test_another_thread_cannot_use_a_connection(auto):
                 pool.submit(call).result()
 
 
-@pytest.mark.parametrize("parameters", [{"a": object()}, {"b": 1}])
-def test_wrong_parameters_are_programming_errors(auto, parameters):
-    with pytest.raises(sql.ProgrammingError):
+@pytest.mark.parametrize(("parameters", "text"), [({"a": object()}, "type"), ({"b": 1}, "named parameter 'a'")])
+def test_wrong_parameters_are_programming_errors(auto, parameters, text):
+    with pytest.raises(sql.ProgrammingError, match=text):
         auto.execute("SELECT :a", parameters)
 
 
@@ -205,6 +205,9 @@ def test_cursors_and_scripts(auto):
     cursor = auto.execute(second, {"j": "[0]"})
     assert (cursor.fetchone(), cursor.fetchmany(), cursor.fetchall()) == ((1,), [(2,)], [(3,)])
     assert auto.executemany("DELETE FROM t WHERE mail = ?", [["a"], ["x" * 999], ["b"]]).rowcount == 2
+    for target in (auto, cursor):
+        with pytest.raises(sql.NotSupportedError, match="row_factory"):
+            target.row_factory = dict
     auto.close()
     with pytest.raises(sql.InterfaceError):
         auto.commit()

@@ -7,7 +7,7 @@ from quorate.api.asynchronous import Member, connect, join, open_
 from quorate.api.backup import restore_snapshot, save_snapshot
 from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
 from quorate.api.blocking.queues import SyncJob
-from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
+from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction, restore_backup_sync, save_backup_sync
 from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
 from quorate.api.blocking.streams import SyncEvent
 from quorate.api.blocking.workflows import SyncRun, current_step
@@ -38,10 +38,12 @@ __all__ = [
     "open_sync",
     "read_text",
     "restore_backup",
+    "restore_backup_sync",
     "restore_snapshot",
     "run_local_cluster",
     "run_node",
     "save_backup",
+    "save_backup_sync",
     "save_snapshot",
     "serve_real",
     "write_local_configs",

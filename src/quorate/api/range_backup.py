@@ -18,7 +18,7 @@ from typing import BinaryIO, Final, NamedTuple, TypeAlias
 
 import google_crc32c
 
-from quorate.client import RangeKeyspace, RangeTransaction
+from quorate.client import Moment, RangeKeyspace, RangeTransaction, format_time, to_time
 from quorate.kernel import Codec
 from quorate.kernel.errors import (
     Corrupt,
@@ -58,20 +58,20 @@ _END: Final = _ROWS.encode([])
 
 
 async def save_backup(
-    keyspace: RangeKeyspace, file: Path, *, as_of: int | None = None, after: Path | None = None
+    keyspace: RangeKeyspace, file: str | Path, *, as_of: Moment | None = None, after: str | Path | None = None
 ) -> int:
     """Save a keyspace, or its writes after an earlier backup; return the time of the data. An error leaves no file."""
-    header = Header(keyspace.name, 0, await keyspace.now() if as_of is None else as_of)
+    header = Header(keyspace.name, 0, to_time(as_of) or await keyspace.now())
     if after is not None:
-        earlier = _verify(after)
+        earlier = _verify(Path(after))
         if earlier.keyspace != keyspace.name or earlier.until > header.until:
             raise UsageError(
-                f"{after} must be a backup of {keyspace.name} before {header.until}, "
-                f"but it has {earlier.keyspace} as of {earlier.until}"
+                f"{after} must be a backup of {keyspace.name} before {format_time(header.until)}, "
+                f"but it has {earlier.keyspace} as of {format_time(earlier.until)}"
             )
         header = header._replace(since=earlier.until)
     try:
-        with _created(file) as target:
+        with _created(Path(file)) as target:
             target.write(MAGIC)
             crc = 0
             async for payload in _export(keyspace, header):
@@ -79,7 +79,7 @@ async def save_backup(
                 target.write(_FRAME.pack(len(payload), crc) + payload)
     except HistoryCollected as cause:
         raise HistoryCollected(
-            f"nothing was saved, because the history at {header.since or header.until} is no longer kept; "
+            f"nothing was saved: the history at {format_time(header.since or header.until)} is no longer kept; "
             "save a full backup of the present, or raise history_s"
         ) from cause
     return header.until
@@ -152,7 +152,7 @@ def _verify(file: Path) -> Header:
     return header
 
 
-async def restore_backup(keyspace: RangeKeyspace, files: Sequence[Path], *, until: int | None = None) -> int:
+async def restore_backup(keyspace: RangeKeyspace, files: Sequence[str | Path], *, until: Moment | None = None) -> int:
     """Fill an empty keyspace from a full backup and its increments, in any order; return the time of the data.
 
     Raises:
@@ -160,22 +160,27 @@ async def restore_backup(keyspace: RangeKeyspace, files: Sequence[Path], *, unti
         UsageError: The files do not form a chain that includes `until`, or the keyspace has keys; nothing was written.
         Stopped: A part may have been written. Repeat the call.
     """
-    chain = sorted((_verify(file), file) for file in files)
+    if isinstance(files, str | Path):
+        raise UsageError(f"files must be a list, got {files!r}; nothing was written")
+    chain = sorted((_verify(file), file) for file in map(Path, files))
     if not chain or chain[0][0].since:
         raise UsageError("one of the files must be a full backup; nothing was written")
     for (earlier, previous), (later, file) in pairwise(chain):
         if (earlier.keyspace, earlier.until) != (later.keyspace, later.since):
             raise UsageError(f"{file} was not saved with --after {previous}; give one chain. Nothing was written")
     first, last = chain[0][0], chain[-1][0]
-    until = last.until if until is None else until
+    until = to_time(until) or last.until
     if not first.until <= until <= last.until:
-        raise UsageError(f"until must be from {first.until} to {last.until}, got {until}; nothing was written")
+        raise UsageError(
+            f"until must be from {format_time(first.until)} to {format_time(last.until)}, "
+            f"got {format_time(until)}; nothing was written"
+        )
     plan = f"{first.keyspace} {first.until} {until} ".encode()
     attempt = plan + b"%d" % await keyspace.now()
 
     async def begin(tx: RangeTransaction) -> None:
-        if not (await tx.get(MARKER) or b"").startswith(plan) and await _has_keys(tx):
-            raise UsageError(f"the keyspace {keyspace.name} is not empty; nothing was written")
+        if not (await tx.get(MARKER) or b"").startswith(plan) and (found := await _describe_first_key(tx)):
+            raise UsageError(f"the keyspace {keyspace.name} is not empty ({found}); nothing was written")
         tx.put(MARKER, attempt)
 
     await keyspace.run(begin, isolation="serializable")
@@ -189,11 +194,11 @@ async def restore_backup(keyspace: RangeKeyspace, files: Sequence[Path], *, unti
     return until
 
 
-async def _has_keys(tx: RangeTransaction) -> bool:
+async def _describe_first_key(tx: RangeTransaction) -> str:
     try:
-        return bool([row async for row in tx.scan(limit=1)])
-    except WrongType:
-        return True
+        return "".join([f"it has the key {key!r}" async for key, _value in tx.scan(limit=1)])
+    except WrongType as cause:
+        return str(cause)
 
 
 async def _write(keyspace: RangeKeyspace, attempt: bytes, rows: list[Row]) -> None:

@@ -41,7 +41,7 @@ def save(
 @for_clients
 def restore(
     access: Access,
-    keyspace: Annotated[str, typer.Argument(help="The name of an empty keyspace in ranges.")],
+    keyspace: Annotated[str, typer.Argument(help="The name of a declared, empty keyspace in ranges.")],
     files: Annotated[list[Path], typer.Argument(help="A full backup and its increments, in any order.")],
     until: Annotated[str | None, typer.Option(help=f"Leave out the writes after {_TIME}.")] = None,
 ) -> None:
@@ -66,4 +66,6 @@ def _parse_time(text: str | None) -> int | None:
 
 
 def _report(what: str, time: int) -> None:
-    typer.echo(f"{what} as of {time} ({(_EPOCH + timedelta(microseconds=time)).isoformat()})")
+    from quorate.client import format_time
+
+    typer.echo(f"{what} as of {format_time(time)}")

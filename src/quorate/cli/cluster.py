@@ -81,10 +81,11 @@ def status(access: Access) -> None:
 
 
 _KEYSPACE_COUNTERS = ("keys", "reads", "writes", "failed", "hints", "topology_version")
+_RANGE_COUNTERS = ("ranges", "ranges_held", "ranges_led", "commits", "aborts")
 
 
 def _show_keyspaces(console: Console, infos: list[dict[str, Any]]) -> None:
-    """Print a line for each declared keyspace, and the counters of each node for the leaderless ones."""
+    """Print a line for each declared keyspace, and its counters on each node."""
     declared = {one["name"]: one for info in infos for one in info["keyspaces"]}
     if not declared:
         return
@@ -92,15 +93,18 @@ def _show_keyspaces(console: Console, infos: list[dict[str, Any]]) -> None:
     for name, one in sorted(declared.items()):
         conflicts = f", conflicts: {one['conflicts']}" if one["conflicts"] else ""
         console.print(f"{name}: {one['design']}{conflicts}, {one['consistency']}", highlight=False, soft_wrap=True)
-    table = Table("keyspace", "node", *_KEYSPACE_COUNTERS[:-1], "topology", box=None, pad_edge=False)
-    for name in sorted(declared):
-        for info in infos:
-            counters: dict[str, int] = next((one["counters"] for one in info["keyspaces"] if one["name"] == name), {})
-            if counters:
-                numbers = (str(counters.get(counter, "")) for counter in _KEYSPACE_COUNTERS)
-                table.add_row(name, str(info["node"]), *numbers)
-    if table.row_count:
-        console.print(table)
+    for columns in (_KEYSPACE_COUNTERS, _RANGE_COUNTERS):
+        titles = (column.removesuffix("_version").removeprefix("ranges_") for column in columns)
+        table = Table("keyspace", "node", *titles, box=None, pad_edge=False)
+        for name in sorted(declared):
+            for info in infos:
+                counters: dict[str, int] = next(
+                    (one["counters"] for one in info["keyspaces"] if one["name"] == name), {}
+                )
+                if counters.keys() & columns:
+                    table.add_row(name, str(info["node"]), *(str(counters.get(column, "")) for column in columns))
+        if table.row_count:
+            console.print(table)
 
 
 @members.callback()

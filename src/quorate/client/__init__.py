@@ -6,7 +6,7 @@ from quorate.client.keyspace import Keyspace, KeyspaceSession, Level, Siblings
 from quorate.client.local import LocalExecutor
 from quorate.client.locks import Held, Lock
 from quorate.client.ranges.indexes import Catalog, Indexer, entry_of, entry_span
-from quorate.client.ranges.keyspace import RangeKeyspace, transactional
+from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, to_time, transactional
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.watch import Watch
@@ -29,6 +29,7 @@ __all__ = [
     "Level",
     "LocalExecutor",
     "Lock",
+    "Moment",
     "RangeKeyspace",
     "RangeTransaction",
     "RemoteExecutor",
@@ -40,5 +41,7 @@ __all__ = [
     "back_off",
     "entry_of",
     "entry_span",
+    "format_time",
+    "to_time",
     "transactional",
 ]

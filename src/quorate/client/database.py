@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar
 
 from quorate.client.executor import Consistency, Executor
-from quorate.client.keyspace import Keyspace, to_bytes
+from quorate.client.keyspace import Keyspace, to_bytes, to_ttl_ms
 from quorate.client.locks import Held, Lock
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.watch import Watch
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 SCAN_PAGE_COUNT = 256
-TTL_S_MAX = 10_000_000_000
 TRANSACTION_BYTES_MAX = 2_000_000
 """Maximum size of a transaction. It is sent as one argument, which nodes accept up to 2 MiB."""
 
@@ -114,9 +113,7 @@ class Database:
         if if_version is not None:
             args += [b"VERSION", str(if_version).encode()]
         if ttl is not None:
-            if not isinstance(ttl, int | float) or not 0 < ttl < TTL_S_MAX:
-                raise UsageError(f"ttl must be a number of seconds above 0 and below {TTL_S_MAX:,}, got {ttl!r}")
-            args += [b"TTL", str(max(1, round(ttl * 1000))).encode()]
+            args += [b"TTL", str(to_ttl_ms(ttl)).encode()]
         if while_held is not None:
             _check_held(while_held)
             args = transaction(0, [], [Command(0, args)], [while_held.hold]).args

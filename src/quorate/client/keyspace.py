@@ -17,6 +17,8 @@ NOTE_BYTES_MAX: Final = 4_096
 KEYS_MAX: Final = 100_000
 """Maximum number of keys that a session tracks. Above it, requests for new keys are refused."""
 
+TTL_S_MAX: Final = 10_000_000_000
+
 
 class Siblings(NamedTuple):
     """The concurrent values of a key, and a token that covers them."""
@@ -43,6 +45,13 @@ def to_bytes(data: Key | int) -> bytes:
     if isinstance(data, int) and not isinstance(data, bool):
         return str(data).encode()
     raise UsageError(f"keys and values must be bytes, str or int, not {type(data).__name__}")
+
+
+def to_ttl_ms(ttl: float) -> int:
+    """Convert a time to live from seconds. Raise UsageError."""
+    if not isinstance(ttl, int | float) or not 0 < ttl < TTL_S_MAX:
+        raise UsageError(f"ttl must be a number of seconds above 0 and below {TTL_S_MAX:,}, got {ttl!r}")
+    return max(1, round(ttl * 1000))
 
 
 class Keyspace:

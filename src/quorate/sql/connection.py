@@ -35,8 +35,16 @@ _ERRORS: Final[dict[type[Exception], type[errors.Error]]] = {
     apsw.MismatchError: errors.IntegrityError,
     apsw.Error: errors.ProgrammingError,
     TypeError: errors.ProgrammingError,  # a parameter that SQLite cannot store
-    KeyError: errors.ProgrammingError,  # a missing named parameter
 }
+
+
+def _refused(name: str) -> property:
+    """Return an attribute of `sqlite3` that cannot be set here."""
+
+    def refuse(_self: object, _value: object) -> None:
+        raise errors.unsupported(name)
+
+    return property(fset=refuse)
 
 
 class Connection:
@@ -48,6 +56,10 @@ class Connection:
             statement begins a transaction.
         isolation: Weaker levels are not offered, because they would not keep indexes correct.
     """
+
+    row_factory = _refused("row_factory")
+    text_factory = _refused("text_factory")
+    isolation_level = _refused("isolation_level")
 
     def __init__(
         self,
@@ -123,6 +135,8 @@ class Connection:
             raise errors.InterfaceError("the connection is closed")
         try:
             yield
+        except KeyError as cause:
+            raise errors.ProgrammingError(f"no value was given for the named parameter {cause}") from cause
         except tuple(_ERRORS) as cause:
             raise next(ours for kind, ours in _ERRORS.items() if isinstance(cause, kind))(str(cause)) from cause
 
@@ -217,6 +231,7 @@ class Cursor:
     """Runs statements, and holds all rows of the last one."""
 
     lastrowid = None
+    row_factory = _refused("row_factory")
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection

@@ -153,9 +153,9 @@ class Schema(NamedTuple):
         """Decode a schema."""
         return msgpack.decode(stored, type=Schema) if stored else Schema([], {})
 
-    def to_stored(self) -> bytes:
-        """Encode the schema."""
-        return msgpack.encode(self)
+    def to_stored(self) -> bytes | None:
+        """Encode the schema. An empty one has no key."""
+        return msgpack.encode(self) if self.statements or self.pending else None
 
     def to_model(self) -> apsw.Connection:
         """Return an empty database with this schema."""

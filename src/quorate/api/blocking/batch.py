@@ -36,5 +36,14 @@ def arrow_reader(pages: Iterable[list[tuple[bytes, bytes]]], *, is_text: bool) -
         raise UsageError("to_arrow needs pyarrow: pip install 'quorate-db[arrow]'") from cause
     kind = pa.string() if is_text else pa.binary()
     schema = pa.schema({"key": kind, "value": kind})
-    batches = (pa.record_batch(list(zip(*page, strict=True)), schema=schema) for page in pages if page)
-    return pa.RecordBatchReader.from_batches(schema, batches)
+
+    def to_batch(page: list[tuple[bytes, bytes]]) -> Any:
+        try:
+            return pa.record_batch(list(zip(*page, strict=True)), schema=schema)
+        except pa.ArrowInvalid as cause:
+            for row in page:
+                if any(part.decode(errors="ignore").encode() != part for part in row):
+                    raise UsageError(f"{row[0]!r} or its value is not UTF-8; give a prefix, or text=False") from cause
+            raise
+
+    return pa.RecordBatchReader.from_batches(schema, (to_batch(page) for page in pages if page))

@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import inspect
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError
@@ -69,6 +70,18 @@ class Twin(Generic[T]):
     def __init__(self, loop: Loop, inner: T) -> None:
         self._loop = loop
         self._inner = inner
+
+
+def finished(result: T) -> T:
+    """Return the result of the body of a transaction. Raise UsageError if its code would run after the commit."""
+    if inspect.iscoroutine(result):
+        result.close()
+    elif not (inspect.isgenerator(result) or inspect.isasyncgen(result)):
+        return result
+    raise UsageError(
+        f"the function returned {result!r}, which would run after the commit; nothing was written. "
+        "Use a function without `async` and `yield`, and return a list instead of a generator"
+    )
 
 
 def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:

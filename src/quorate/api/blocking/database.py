@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 
 from quorate.api.asynchronous import connect, join, open_
-from quorate.api.blocking.bridge import Loop, blocking, iterated, spawning, wrapped
+from quorate.api.blocking.bridge import Loop, blocking, finished, iterated, spawning, wrapped
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.ranges import SyncRangeKeyspace
 from quorate.api.blocking.registry import SyncRegistration, SyncService, blocking_proxy
@@ -98,13 +98,13 @@ class SyncDatabase(SyncStateServices):
         for number in range(attempt_count_max - 1):
             try:
                 with self.transaction() as attempt:
-                    result = body(attempt)
+                    result = finished(body(attempt))
             except Conflict:
                 self._loop.run(back_off(self._inner.executor, number))
                 continue
             return result
         with self.transaction() as attempt:
-            return body(attempt)
+            return finished(body(attempt))
 
     def service(self, name: str, *, zone: str = "") -> SyncService:
         """Return a registered service. Calls prefer the instances in `zone`."""

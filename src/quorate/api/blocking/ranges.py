@@ -6,11 +6,15 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from quorate.api.blocking.batch import K, Mapper, V, arrow_reader, map_span, reduce_pairs
-from quorate.api.blocking.bridge import Twin, blocking, iterated, wrapped
+from quorate.api.blocking.bridge import Twin, blocking, finished, iterated, wrapped
+from quorate.api.range_backup import restore_backup, save_backup
 from quorate.client import Isolation, RangeKeyspace, RangeTransaction
 from quorate.kernel.errors import Conflict
 
 T = TypeVar("T")
+
+save_backup_sync = blocking(save_backup)
+restore_backup_sync = blocking(restore_backup)
 
 
 class SyncRangeTransaction(Twin[RangeTransaction]):
@@ -29,9 +33,9 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
 
         return self._loop.run(collect())
 
-    def put(self, key: bytes | str, value: bytes | str | int) -> None:
-        """Set a key when the transaction commits."""
-        self._inner.put(key, value)
+    def put(self, key: bytes | str, value: bytes | str | int, *, ttl: float | None = None) -> None:
+        """Set a key when the transaction commits; see `RangeTransaction.put`."""
+        self._inner.put(key, value, ttl=ttl)
 
     def delete(self, key: bytes | str) -> None:
         """Remove a key when the transaction commits."""
@@ -118,6 +122,6 @@ class SyncRangeKeyspace(Twin[RangeKeyspace]):
         while True:
             try:
                 with SyncRangeTransaction(self._loop, attempts.current) as tx:
-                    return body(tx)
+                    return finished(body(tx))
             except Conflict as cause:
                 self._loop.run(attempts.retry(cause))

@@ -1,13 +1,13 @@
 """Channel: sends the requests of one keyspace to any node, and repeats them. All of them are idempotent."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from quorate.client.executor import Executor
-from quorate.client.keyspace import Key, to_bytes
+from quorate.client.keyspace import Key, to_bytes, to_ttl_ms
 from quorate.client.ranges.bundles import Bundler
 from quorate.client.ranges.indexes import Indexer
 from quorate.kernel import seconds
@@ -15,6 +15,7 @@ from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, TooLa
 from quorate.protocols.transactions import (
     COMMAND,
     END,
+    EXPIRING,
     KEY_BYTES_MAX,
     REQUESTS,
     RESERVED,
@@ -111,6 +112,13 @@ class Channel:
         """Return an id, after `prepare`. It does not depend on the wall clock of this process."""
         return make_id(self.time, self.executor.rng.getrandbits(64))
 
+    def to_stored(self, value: Key | int, ttl: float | None) -> bytes:
+        """Return a string as it is stored, after `prepare`. The expiry uses the time of the keyspace."""
+        if ttl is None:
+            return STRING + to_bytes(value)
+        now_ms = self.time // 1_000 + (self.executor.env.clock.now() - self._heard_at) // 1_000_000
+        return EXPIRING + (now_ms + to_ttl_ms(ttl)).to_bytes(8) + STRING + to_bytes(value)
+
     async def pages(self, scan: Scan) -> AsyncIterator[Rows]:
         """Yield the pages of a scan, all at the time of the first one."""
         while scan.start < scan.end:
@@ -125,6 +133,13 @@ def to_key(key: Key) -> bytes:
     if data >= RESERVED:
         raise UsageError(f"keys that begin with {len(RESERVED)} bytes 0xff are reserved for indexes")
     return data
+
+
+def to_keys(keys: Iterable[Key]) -> list[bytes]:
+    """Return several keys as bytes; see `to_key`."""
+    if isinstance(keys, str | bytes):
+        raise UsageError(f"keys must be a list, got {keys!r}; use get for one key, or scan for a prefix")
+    return [to_key(key) for key in keys]
 
 
 def _to_bound(key: Key) -> bytes:

@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
 
 from quorate.client.executor import Executor
-from quorate.client.keyspace import Key, to_bytes
-from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_span, to_value
+from quorate.client.keyspace import Key
+from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
 from quorate.client.ranges.feed import Committed, earliest
 from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.transaction import Isolation, RangeTransaction
@@ -17,7 +17,6 @@ from quorate.kernel.errors import Conflict, TimedOut, UsageError
 from quorate.protocols.transactions import (
     RESERVED,
     SECOND_US,
-    STRING,
     Commit,
     Describe,
     Get,
@@ -36,6 +35,7 @@ Moment: TypeAlias = int | datetime
 
 RETRY_FOR_S: Final = 10.0
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_WRONG_UNIT: Final = range(10**9, 10**13)
 
 
 class Version(NamedTuple):
@@ -58,8 +58,13 @@ class Attempts:
     async def retry(self, cause: Conflict) -> None:
         """Prepare the next attempt. Raise the conflict if it is not that of the transaction, or the time is over."""
         executor = self._channel.executor
-        if cause is not self.current.conflict or executor.env.clock.now() >= self._deadline:
+        if cause is not self.current.conflict:
             raise cause
+        if executor.env.clock.now() >= self._deadline:
+            raise Conflict(
+                f"{cause} (attempt {self.current.attempt}). Inside a transaction, write only through that "
+                "transaction: a write through the keyspace conflicts with it"
+            ) from None
         await asyncio.sleep(executor.rng.random() * min(2 ** (self.current.attempt - 1), 64) / 1_000)
         self.current = RangeTransaction(self._channel, self._isolation, self.current)
 
@@ -89,7 +94,7 @@ class RangeKeyspace:
         self, keys: Iterable[Key], *, as_of: Moment | None = None, staleness: float = 0.0
     ) -> list[bytes | None]:
         """Return the values of several keys from one snapshot; see `get`."""
-        names, at = [to_key(key) for key in keys], _to_time(as_of)
+        names, at = to_keys(keys), to_time(as_of)
         staleness_us = int(_checked_span(staleness, "staleness") * SECOND_US)
         if at and staleness_us:
             raise UsageError("give as_of or staleness, not both")
@@ -99,9 +104,11 @@ class RangeKeyspace:
         found = {key: to_value(key, value) for key, _time, value in page.rows if value is not None}
         return [found.get(name) for name in names]
 
-    async def put(self, key: Key, value: Key | int) -> int:
-        """Set a key; return the commit time."""
-        return await self._write(to_key(key), STRING + to_bytes(value))
+    async def put(self, key: Key, value: Key | int, *, ttl: float | None = None) -> int:
+        """Set a key; return the commit time. It expires after `ttl` seconds; without `ttl`, never."""
+        if ttl is not None:
+            await self._channel.prepare()
+        return await self._write(to_key(key), self._channel.to_stored(value, ttl))
 
     async def delete(self, key: Key) -> int:
         """Remove a key, if it exists; return the commit time."""
@@ -129,7 +136,7 @@ class RangeKeyspace:
     ) -> AsyncIterator[tuple[bytes, bytes]]:
         """Yield keys and values in order, all as of one time (default: `now`); `end` is not included."""
         yielded_count = 0
-        async for page in self._channel.pages(Scan(*to_span(prefix, start, end), _to_time(as_of), page_size(limit))):
+        async for page in self._channel.pages(Scan(*to_span(prefix, start, end), to_time(as_of), page_size(limit))):
             for key, _time, value in page.rows:
                 yield key, to_value(key, value or b"")
                 yielded_count += 1
@@ -140,12 +147,12 @@ class RangeKeyspace:
         self, prefix: Key = b"", *, start: Key = b"", end: Key | None = None, as_of: Moment | None = None
     ) -> AsyncIterator[list[tuple[bytes, bytes]]]:
         """Yield the rows of a `scan` in lists of up to about 1 MiB, which is faster."""
-        async for page in self._channel.pages(Scan(*to_span(prefix, start, end), _to_time(as_of), PAGE_ROW_COUNT)):
+        async for page in self._channel.pages(Scan(*to_span(prefix, start, end), to_time(as_of), PAGE_ROW_COUNT)):
             yield [(key, to_value(key, value)) for key, _time, value in page.rows if value]
 
     async def partitions(self, prefix: Key = b"", *, as_of: Moment | None = None) -> list[dict[str, Any]]:
         """Return the arguments of one `scan` per range, all at one snapshot. Any process may run and repeat them."""
-        (first, last), at = to_span(prefix, b"", None), _to_time(as_of) or await self.now()
+        (first, last), at = to_span(prefix, b"", None), to_time(as_of) or await self.now()
         spans = [(max(first, one.start), min(last, one.end or last)) for one in await self.ranges()]
         return [{"start": start, "end": end, "as_of": at} for start, end in spans if start < end]
 
@@ -172,19 +179,19 @@ class RangeKeyspace:
             as_of: The time of the snapshot. Default: `now`.
         """
         async with self.transaction(isolation="snapshot") as tx:
-            tx.read_time = _to_time(as_of)
+            tx.read_time = to_time(as_of)
             return await tx.find(index, value, low=low, high=high, prefix=prefix, limit=limit)
 
     async def changes(
         self, since: Moment, until: Moment, prefix: Key = b"", *, start: Key = b"", end: Key | None = None
     ) -> AsyncIterator[Version]:
         """Yield all writes with since < time <= until, ordered by key and then by time. No more can appear later."""
-        async for key, time, stored in self.stored_rows(_to_time(since), until, to_span(prefix, start, end)):
+        async for key, time, stored in self.stored_rows(to_time(since), until, to_span(prefix, start, end)):
             yield Version(key, time, stored and range_calls.to_plain(stored))
 
     async def stored_rows(self, since: int | None, until: Moment, span: Span = (b"", RESERVED)) -> AsyncIterator[Row]:
         """Like `changes`, or `scan` if `since` is None, but values include their type and expiry, for backups."""
-        async for page in self._channel.pages(Scan(*span, _to_time(until), PAGE_ROW_COUNT, since)):
+        async for page in self._channel.pages(Scan(*span, to_time(until), PAGE_ROW_COUNT, since)):
             for row in page.rows:
                 yield row
 
@@ -196,7 +203,7 @@ class RangeKeyspace:
             prefix: Only the writes to these keys. Each poll visits all of them on the nodes.
             poll: Seconds between polls, once the feed has caught up.
         """
-        reached, pause = _to_time(since), _checked_span(poll, "poll")
+        reached, pause = to_time(since), _checked_span(poll, "poll")
         while True:
             now = max(reached, await self.now())
             commits, reached = await earliest(self.stored_rows(reached, now, to_span(prefix, b"", None)), now)
@@ -254,12 +261,15 @@ def transactional(function: Callable[Concatenate[Any, P], T]) -> Callable[Concat
     """
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise UsageError(f"{function.__name__} is a generator, which would run after the commit; return a list")
+    is_async = inspect.iscoroutinefunction(function)
 
     @functools.wraps(function)
     def call(target: Any, /, *args: P.args, **options: P.kwargs) -> T:
         if not hasattr(target, "run"):
+            if is_async and hasattr(target, "__enter__"):
+                raise UsageError(f"{function.__name__} is asynchronous, but its transaction is not; remove `async`")
             return function(target, *args, **options)
-        if inspect.iscoroutinefunction(function) != inspect.iscoroutinefunction(target.run):
+        if is_async != inspect.iscoroutinefunction(target.run):
             raise UsageError(f"{function.__name__} and its keyspace must both be asynchronous, or both synchronous")
         result: T = target.run(lambda tx: function(tx, *args, **options))
         return result
@@ -267,13 +277,24 @@ def transactional(function: Callable[Concatenate[Any, P], T]) -> Callable[Concat
     return call
 
 
-def _to_time(moment: Moment | None) -> int:
+def to_time(moment: Moment | None) -> int:
+    """Return microseconds since 1970, or 0 for None. Raise UsageError."""
     if moment is None:
         return 0
     time = (moment - _EPOCH) // timedelta(microseconds=1) if isinstance(moment, datetime) and moment.tzinfo else moment
     if not isinstance(time, int) or not 0 < time < 1 << 62:
         raise UsageError(f"a time must be microseconds since 1970 or a datetime with a time zone, got {moment!r}")
+    if time in _WRONG_UNIT:
+        raise UsageError(f"a time must be microseconds since 1970, got {time}, which looks like seconds or ms")
     return time
+
+
+def format_time(time: int) -> str:
+    """Return a commit time together with its date."""
+    try:
+        return f"{time} ({(_EPOCH + timedelta(microseconds=time)).isoformat()})"
+    except OverflowError:
+        return str(time)
 
 
 def _checked_span(span: float, what: str) -> float:

@@ -10,8 +10,8 @@ from itertools import count
 from types import TracebackType
 from typing import Final, Literal, NoReturn, Self, TypeAlias, get_args
 
-from quorate.client.keyspace import Key, to_bytes
-from quorate.client.ranges.channel import Channel, page_size, to_key, to_span, to_value
+from quorate.client.keyspace import Key
+from quorate.client.ranges.channel import Channel, page_size, to_key, to_keys, to_span, to_value
 from quorate.client.ranges.indexes import Catalog, Term, entry_of, entry_span, to_terms
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Refused, TimedOut, TooLarge, UsageError
@@ -121,7 +121,7 @@ class RangeTransaction:
     async def get_many(self, keys: Iterable[Key], *, lock: bool = False) -> list[bytes | None]:
         """Return the values of several keys with one request; see `get`."""
         self._require_open()
-        names = [to_key(key) for key in keys]
+        names = to_keys(keys)
         found = {name: self._writes[name] for name in names if name in self._writes}
         if missing := set(names).difference(found):
             if lock:
@@ -231,10 +231,10 @@ class RangeTransaction:
                 self.read_time = self._channel.time
         return self.read_time
 
-    def put(self, key: Key, value: Key | int) -> None:
-        """Set a key when the transaction commits."""
+    def put(self, key: Key, value: Key | int, *, ttl: float | None = None) -> None:
+        """Set a key when the transaction commits. It expires `ttl` seconds after this call; without `ttl`, never."""
         self._require_open()
-        self._writes[to_key(key)] = STRING + to_bytes(value)
+        self._writes[to_key(key)] = self._channel.to_stored(value, ttl)
 
     def put_stored(self, key: bytes, stored: bytes | None) -> None:
         """Write a value from `RangeKeyspace.stored_rows`, with its type and expiry."""

@@ -103,7 +103,7 @@ class _Probe(NamedTuple):
         await asyncio.sleep(0.02 if think_ms else 0.09)  # until the previous transaction is resolved
         began = self.cluster.world.now
         async with self.cluster.far.transaction(isolation=self.isolation) as tx:
-            await tx.get_many("ab")
+            await tx.get_many(["a", "b"])
             await asyncio.sleep(think_ms / 1_000)
             if self.is_update:
                 tx.put("a", 1)

@@ -172,6 +172,8 @@ def _ranges(keyspace: Keyspace, nodes: tuple[NodeId, ...]) -> Iterator[Refusal]:
     for name, index in keyspace.indexes.items():
         if index.kind not in ("local", "global"):
             yield Refusal(f"indexes.{name}.kind", f"must be local or global, got {index.kind!r}")
+        if index.field.split(".")[0] == "$" or "[" in index.field:
+            yield Refusal(f"indexes.{name}.field", f"must be a name or a.path without $. or [], got {index.field!r}")
         if not all(index.field.split(".")) or len(index.field.encode()) > NAME_MAX:
             yield Refusal(
                 f"indexes.{name}.field", f"must be a name or a.path of at most {NAME_MAX} bytes, got {index.field!r}"

@@ -71,6 +71,8 @@ def to_keyspaces(tables: Mapping[str, Any], *, name: str = "keyspaces") -> dict[
     Raises:
         ConfigError: an unknown key, with the nearest known one, or a value of the wrong type.
     """
+    if not isinstance(tables, Mapping):
+        raise ConfigError(f'{name} must be a dict, got {tables!r}; for a file, pass tomllib.load(file)["keyspaces"]')
     tree = {"keyspaces": dict(tables)}
     _refuse_unknown(tree, Config, name, "")
     try:
