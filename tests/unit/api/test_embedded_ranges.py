@@ -7,7 +7,7 @@ from rich.console import Console
 
 import quorate.sync
 from quorate.cli.cluster import _show_keyspaces
-from quorate.kernel.errors import ConfigError, UsageError
+from quorate.kernel.errors import ConfigError, Conflict, UsageError
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -48,6 +48,14 @@ def test_functions_that_would_run_after_the_commit_are_refused(db):
         with target.transaction() as tx, pytest.raises(UsageError, match="asynchronous"):
             quorate.transactional(coroutine)(tx)
         assert target.get("a") is None
+
+
+def test_a_transaction_that_only_reads_releases_its_locks_and_is_checked_if_strict(db):
+    shop = db.ranges("shop")
+    shop.run(lambda tx: tx.get("a", lock=True))
+    shop.run(lambda tx: (tx.get("a"), shop.put("a", 1)), retry_for=0)
+    with pytest.raises(Conflict):
+        shop.run(lambda tx: (tx.get("a"), shop.put("a", 2)), isolation="strict-serializable", retry_for=0)
 
 
 def test_to_arrow_names_a_key_that_is_not_text(db):

@@ -47,13 +47,15 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
         return self._inner.commit_time
 
     def __enter__(self) -> Self:
-        self._loop.run(self._inner.__aenter__())
+        if not self._inner.maybe_begin_locally():
+            self._loop.run(self._inner.__aenter__())
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._loop.run(self._inner.__aexit__(kind, error, trace))
+        if not self._inner.maybe_end_locally():
+            self._loop.run(self._inner.__aexit__(kind, error, trace))
 
 
 class SyncRangeKeyspace(Twin[RangeKeyspace]):

@@ -88,9 +88,13 @@ class Channel:
         self.seen, self._heard_at = max(self.seen, self.time), self.executor.env.clock.now()
         return response
 
+    def is_prepared(self) -> bool:
+        """Return whether the settings and the time of the cluster are recent."""
+        return bool(self.isolation) and self.executor.env.clock.now() - self._heard_at <= _TIME_VALID_FOR
+
     async def prepare(self) -> None:
         """Fetch the settings and the time of the cluster, unless they are recent."""
-        if not self.isolation or self.executor.env.clock.now() - self._heard_at > _TIME_VALID_FOR:
+        if not self.is_prepared():
             description = await self.ask(Describe())
             self.isolation, self.has_commit_wait = description.isolation, description.has_commit_wait
             self.indexes = description.indexes

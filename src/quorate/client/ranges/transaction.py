@@ -78,12 +78,30 @@ class RangeTransaction:
         keys = self._guarded if self.attempt == 1 else {*self._compared().points, *self._writes}
         return keys if len(keys) <= KEY_COUNT_MAX else set()
 
+    def _fill_defaults(self) -> None:
+        self.isolation = self.isolation or self._channel.isolation
+        self._owner = self._owner or self._channel.new_id()
+
+    def maybe_begin_locally(self) -> bool:
+        """Begin if that needs no request, and therefore no event loop; return whether it did."""
+        if self._stage != "new" or self._contended or not self._channel.is_prepared():
+            return False
+        self._fill_defaults()
+        self._stage = "open"
+        return True
+
+    def maybe_end_locally(self) -> bool:
+        """End if there is nothing to write, check or release; return whether it did."""
+        if self._writes or self._claimed or self.isolation == "strict-serializable":
+            return False
+        self._stage = "ended"
+        return True
+
     async def __aenter__(self) -> Self:
         if self._stage != "new":
             raise UsageError("a transaction can be used only once; create a new one")
         await self._channel.prepare()
-        self.isolation = self.isolation or self._channel.isolation
-        self._owner = self._owner or self._channel.new_id()
+        self._fill_defaults()
         await self._lock(self._contended)
         self._stage = "open"
         return self
