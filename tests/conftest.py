@@ -11,6 +11,7 @@ import sys
 from collections.abc import Generator
 from pathlib import Path
 
+import hypothesis
 import pytest
 
 from quorate.lab.processes.programs import NotInstalled
@@ -42,6 +43,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure() -> None:
     """Append the bundled programs to the PATH, which the processes that tests start inherit."""
     gc.set_threshold(20_000, 10, 50)  # with the default, the collector keeps scanning the large heap of the test suite
+    hypothesis.settings.load_profile("ci")  # the same examples in every run, and no limits on real time
     directory = Path(sys.prefix, "servers")
     directory.mkdir(exist_ok=True)
     for name, (package, place) in BUNDLED.items():

@@ -154,14 +154,19 @@ class Laws(Generic[S, A]):
         return None
 
     def _run(self, law: Callable[..., None], *more: "SearchStrategy[Any]") -> None:
-        from hypothesis import given, settings
+        from hypothesis import HealthCheck, given, settings
         from hypothesis import strategies as st
 
         replica = st.integers(0, self._replica_count - 1)
         # Twice as many changes as merges.
         argument = st.one_of(self._arguments, self._arguments, st.none())
         steps = st.lists(st.tuples(replica, argument, replica), max_size=12)
-        run = settings(max_examples=self._example_count, deadline=None, derandomize=True)
+        run = settings(
+            max_examples=self._example_count,
+            deadline=None,
+            derandomize=True,
+            suppress_health_check=[HealthCheck.too_slow],
+        )
         run(given(steps, *more)(law))()
 
 
