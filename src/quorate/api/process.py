@@ -205,6 +205,7 @@ node = {node}
 cluster = "local"
 data = "{directory / f"node-{node}"}"
 admin_password = "{password}"
+http_password = "{password}"
 
 [listen]
 peer = "{peers[node - 1]}"
@@ -337,6 +338,7 @@ def _print_addresses(configs: list[Config], directory: Path, console: Console) -
     console.print(f"  redis-cli -p {port}", highlight=False)
     console.print(f"  python: async with quorate.connect({url!r}) as db: …", highlight=False, soft_wrap=True)
     console.print(f"  health: http://{configs[0].listen.http}/health", highlight=False)
+    console.print(f"  console: http://{configs[0].listen.http}/", highlight=False)
     console.print(f"  quorate status --at {','.join(addresses)}", highlight=False, soft_wrap=True)
     if configs[0].listen.dns:
         host, _, port = configs[0].listen.dns.rpartition(":")

@@ -21,16 +21,16 @@ members = typer.Typer(help="Show the members of a cluster, add one, remove one."
 def serve(
     config: Annotated[Path, typer.Option(help="The node's TOML file (see docs/configuration.md).")],
     verbose: Annotated[bool, typer.Option("--verbose", help="Write debug messages to standard error.")] = False,
+    log_json: Annotated[bool, typer.Option("--log-json", help="Write each log line as a JSON object.")] = False,
 ) -> None:
     """Run one node until SIGINT or SIGTERM."""
     from quorate.api import load_config, run_node
+    from quorate.server import EventLog
 
-    logging.basicConfig(
-        level=logging.DEBUG if verbose else logging.INFO,
-        format="%(asctime)s %(levelname)s %(name)s: %(message)s",
-        stream=sys.stderr,
-    )
-    raise typer.Exit(run_node(load_config(config)))
+    loaded = load_config(config)
+    handler = EventLog(sys.stderr, loaded.node, as_json=log_json)
+    logging.basicConfig(level=logging.DEBUG if verbose else logging.INFO, handlers=[handler])
+    raise typer.Exit(run_node(loaded))
 
 
 def up(

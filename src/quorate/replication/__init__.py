@@ -16,9 +16,11 @@ from quorate.replication.links import Links, LinksConfig
 from quorate.replication.requests import STAMP, Caller, Gathering, GroupConfig, StateMachine, Vocabulary
 from quorate.replication.snapshots import PIECES, Sink, Snapshots, Source
 from quorate.replication.tentative import TentativeEntries
+from quorate.replication.timings import BUCKETS_NS, Histogram, SlowBatch, Timings
 from quorate.replication.turn import Turn
 
 __all__ = [
+    "BUCKETS_NS",
     "FRAME_BYTES_MAX",
     "LEADERLESS_MESSAGES",
     "PIECES",
@@ -31,6 +33,7 @@ __all__ = [
     "Gathering",
     "Group",
     "GroupConfig",
+    "Histogram",
     "Host",
     "Kind",
     "LeaderlessNode",
@@ -39,10 +42,12 @@ __all__ = [
     "Links",
     "LinksConfig",
     "Sink",
+    "SlowBatch",
     "Snapshots",
     "Source",
     "StateMachine",
     "TentativeEntries",
+    "Timings",
     "Turn",
     "Vocabulary",
     "frame",

@@ -61,6 +61,7 @@ from quorate.replication.requests import (
     Waiting,
     packed,
 )
+from quorate.replication.timings import Timings
 from quorate.replication.turn import Turn
 
 log = logging.getLogger("quorate.group")
@@ -82,11 +83,10 @@ class Group:
         *,
         group: GroupId,
         config: GroupConfig | None = None,
+        timings: Timings | None = None,
     ) -> None:
-        self.env = env
-        self.group = group
+        self.env, self.group, self.state = env, group, state
         self.config = config or GroupConfig()
-        self.state = state
         self.counters = Counters()
         self.role = "follower"
         self.leader: NodeId | None = None
@@ -102,9 +102,8 @@ class Group:
         self.on_send_snapshot: Callable[[SendSnapshot], None] = lambda _output: None
         self.on_reconfigured: Callable[[Configuration], None] = lambda _configuration: None
         self.on_admin_result: Callable[[int, str | None], bool] = lambda _token, _reason: False
-        self._turn = turn
-        self._links = links
-        self._vocabulary = vocabulary
+        self._turn, self._links, self._vocabulary = turn, links, vocabulary
+        self._timings = timings or Timings(env.clock)
         self._host: MachineHost | None = None
         self._origin = env.rng.getrandbits(63)
         self._token = 0
@@ -131,6 +130,7 @@ class Group:
             self.config,
             ask=self._ask_for_barrier,
             ticker=self._ticker,
+            timings=self._timings,
             on_failed=self._stop_unreadable,
         )
         # After a refusal, nothing is proposed until the next tick or role change, to avoid a busy loop.
@@ -221,6 +221,17 @@ class Group:
         else:
             self.reads.add(command, caller)
 
+    def request_counters(self) -> dict[str, int]:
+        """Return the numbers of answered, failed and pending requests, for metrics."""
+        failed_count = self.callers.failed_count + self.counters.overloaded_count
+        return {
+            "requests": self.counters.write_count + self.reads.served_count + failed_count,
+            "requests_failed": failed_count,
+            "requests_pending": sum(
+                one.accepted_count - one.answered_count for one in (self._write_lane, self.reads.lane)
+            ),
+        }
+
     def _pending_writers(self) -> Iterator[Caller]:
         for waiting in self._waiting.values():
             yield from waiting.callers
@@ -270,7 +281,9 @@ class Group:
             self._turn.ask()
         self._token += 1
         token = self._token
-        self._waiting[token] = Waiting(commands[:count], callers[:count], deadline, self._leadership, self.epoch)
+        self._waiting[token] = Waiting(
+            commands[:count], callers[:count], deadline, self._leadership, self.epoch, self.env.clock.now()
+        )
         self._inflight_count += 1
         self.counters.batch_count += 1
         if self.is_leader:
@@ -308,6 +321,12 @@ class Group:
         """Fail a batch with its recorded failure, or else with the given error."""
         waiting = self._pop_waiting(token)
         if waiting is not None:
+            self._record(
+                waiting.commands,
+                waiting.deadline,
+                waiting.proposed_at,
+                failed=self.env.clock.now() - waiting.proposed_at,
+            )
             self._fail(waiting.callers, *(waiting.failure or (code, text)))
 
     def _fail_in_turn(self, token: int, code: str, text: str) -> None:
@@ -421,7 +440,8 @@ class Group:
         """Apply entries for at most one turn's time, and serve the reads that waited for them."""
         if self._is_paused or self._budget.spent_by:
             return
-        until = self.env.clock.now() + TURN_TIME
+        began_at, has_work = self.env.clock.now(), bool(self.applying)
+        until = began_at + TURN_TIME
         while self.applying:
             try:
                 applied = self.applying.step()
@@ -436,6 +456,8 @@ class Group:
             if self.env.clock.now() > until or self.state.element_count > TURN_ELEMENT_COUNT:
                 self._budget.spent_by = "entries"
                 break
+        if has_work:
+            self._timings.record("apply", self.env.clock.now() - began_at)
         if self.applying or self._commands or self._budget.spent_by:
             self._turn.ask()
         self.serve_reads()
@@ -447,6 +469,7 @@ class Group:
             return None
         if next(iter(self._waiting)) != token:
             self._lose(before_token=token)
+        waiting.committed_at = self.env.clock.now()
         return waiting.commands
 
     def _on_applied(self, applied: Applied) -> None:
@@ -458,12 +481,23 @@ class Group:
         if waiting is not None:
             self._answer(waiting.callers, applied.replies)
             self.counters.write_count += len(applied.replies)
+            replication_ns = waiting.committed_at - waiting.proposed_at
+            apply_ns = self.env.clock.now() - waiting.committed_at
+            self._timings.record("replication", replication_ns)
+            self._record(
+                waiting.commands, waiting.deadline, waiting.proposed_at, replication=replication_ns, apply=apply_ns
+            )
         if entry.epoch != self.applied_epoch:
             self.applied_epoch = entry.epoch
             if self._waiting:
                 self._lose(before_epoch=entry.epoch)
         if self._failed_count:
             self._end_failed()
+
+    def _record(self, commands: list[Any], deadline: Instant, queued_until: Instant, **stages_ns: int) -> None:
+        """Record the duration of a batch, from the arrival of its first command."""
+        stages_ns = {"queue": queued_until - (deadline - self.config.request_timeout), **stages_ns}
+        self._timings.record_batch("write", len(commands), map(self._vocabulary.name, commands), stages_ns)
 
     def _stop_unreadable(self, cause: StorageError) -> None:
         """Stop the group, because the state cannot be read from disk."""
@@ -485,6 +519,7 @@ class Group:
         self.callers.mark(self._write_lane.answer(callers, replies))
 
     def _fail(self, callers: list[Caller], code: str, text: str) -> None:
+        self.callers.failed_count += len(callers)
         self._answer(callers, [self._vocabulary.error(code, text)] * len(callers))
 
     # -- reading --------
@@ -525,6 +560,7 @@ class Group:
             self.counters.timed_out_count += len(self._waiting[token].callers)
             self._end(token, "TIMEDOUT", "no majority answered in time; the request may still be executed")
         if self._commands and not self._waiting and self._oldest_deadline is not None and now > self._oldest_deadline:
+            self._record(self._commands, self._oldest_deadline, now, failed=0)
             callers, self._commands, self._callers = self._callers, [], []
             self.counters.timed_out_count += len(callers)
             self._fail(callers, "UNREACHABLE", "no leader was reachable in time; the request was not executed")

@@ -20,6 +20,7 @@ from quorate.replication.requests import (
     Ticker,
     Vocabulary,
 )
+from quorate.replication.timings import Timings
 from quorate.replication.turn import Turn
 
 
@@ -36,6 +37,7 @@ class Reads:
         config: bounds of the group.
         ask: requests a barrier from the machine; the arguments are its token and its reads.
         ticker: advances log time, which a read of an expired key waits for.
+        timings: records the duration of each batch.
         on_failed: called when the state cannot be read from disk.
     """
 
@@ -51,6 +53,7 @@ class Reads:
         *,
         ask: Callable[[int, list[Any]], None],
         ticker: Ticker,
+        timings: Timings,
         on_failed: Callable[[StorageError], None],
     ) -> None:
         self.lane = Lane(self._pending)
@@ -64,6 +67,7 @@ class Reads:
         self._config = config
         self._ask = ask
         self._ticker = ticker
+        self._timings = timings
         self._on_failed = on_failed
         self._gathering = Gathering(turn_max=config.gather_turn_max)
         # The reads of this turn, and the callers that wait for them.
@@ -115,7 +119,7 @@ class Reads:
         batch = self._by_token.pop(token, None)
         if batch is None:
             return False
-        batch.index = index
+        batch.index, batch.confirmed_at = index, self._clock.now()
         self._forget_barriers(batch)
         return True
 
@@ -145,7 +149,13 @@ class Reads:
                 return
             if not self._serve(batch, 0 if 0 < batch.tick <= self._ticker.applied else wall_ms):
                 return
-            self._batches.popleft()
+            self._record(self._batches.popleft(), "serve")
+
+    def _record(self, batch: ReadBatch, last_stage: str) -> None:
+        now, began_at = self._clock.now(), batch.deadline - self._config.request_timeout
+        confirmed_at = now if batch.index is None else batch.confirmed_at
+        stages_ns = {"quorum": confirmed_at - began_at, last_stage: now - confirmed_at}
+        self._timings.record_batch("read", len(batch.commands), map(self._vocabulary.name, batch.commands), stages_ns)
 
     def _serve(self, batch: ReadBatch, wall_ms: int) -> bool:
         start = batch.served_count
@@ -173,6 +183,7 @@ class Reads:
         while self._batches and now > self._batches[0].deadline:
             batch = self._batches.popleft()
             self._forget_barriers(batch)
+            self._record(batch, "failed")
             self._fail(batch.callers[batch.served_count :], "no majority confirmed the read in time")
 
     def stop(self) -> None:
@@ -186,5 +197,6 @@ class Reads:
 
     def _fail(self, callers: list[Caller], text: str) -> None:
         self._callers.pending_count -= len(callers)
+        self._callers.failed_count += len(callers)
         error = self._vocabulary.error("UNREACHABLE", text)
         self._callers.mark(self.lane.answer(callers, [error] * len(callers)))

@@ -114,6 +114,9 @@ class Waiting:
     # The leadership and epoch in which it was proposed.
     leadership: int
     epoch: int
+    # When it was proposed, and when this node began to apply it.
+    proposed_at: Instant
+    committed_at: Instant = Instant(0)
     # Error code and message if the batch has definitely failed; sent after all earlier batches have ended.
     failure: tuple[str, str] | None = None
 
@@ -131,6 +134,7 @@ class ReadBatch:
     asked_at: Instant = Instant(0)
     # Index of the read barrier; None until it is confirmed.
     index: int | None = None
+    confirmed_at: Instant = Instant(0)
     # Number of the TICK that advances log time for an expired key; 0: none. Once it is applied, only log time decides
     # about expiry, because this node's clock may be ahead of the leader's.
     tick: int = 0
@@ -166,6 +170,8 @@ class Vocabulary:
     tick: Callable[[], Any]
     # All keys that a command reads or writes; empty if they are not known.
     keys: Callable[[Any], Sequence[Hashable]] = lambda _command: ()
+    # The name of a command for the slow log; never data of a client.
+    name: Callable[[Any], str] = lambda _command: "?"
 
     def holds_for_all(self, predicate: Callable[[Any], bool], batch: bytes) -> bool:
         """Return whether a predicate holds for all commands of an encoded batch; False for an invalid batch."""
@@ -309,7 +315,7 @@ class Callers:
     """
 
     def __init__(self, ask: Callable[[], None]) -> None:
-        self.pending_count = 0
+        self.pending_count = self.failed_count = 0
         self._ask = ask
         self._dirty: dict[Caller, None] = {}
 

@@ -16,6 +16,7 @@ class Turn:
     def __init__(self, clock: Clock) -> None:
         # Longest time between the first request of a turn and its end, during which the loop was busy.
         self.longest = Duration(0)
+        self.on_ended: Callable[[Duration], None] = lambda _span: None
         self._clock = clock
         self._asked_at = Instant(0)
         self._stages: list[Callable[[], None]] = []
@@ -37,4 +38,6 @@ class Turn:
         asked_at = self._asked_at
         for stage in self._stages:
             stage()
-        self.longest = max(self.longest, Duration(self._clock.now() - asked_at))
+        span = Duration(self._clock.now() - asked_at)
+        self.longest = max(self.longest, span)
+        self.on_ended(span)

@@ -24,6 +24,7 @@ from quorate.server.config import (
     parse_address,
     to_keyspaces,
 )
+from quorate.server.event_log import EventLog
 from quorate.server.journals import replayable, written_by
 from quorate.server.leaderless.backup_shares import (
     Joined,
@@ -49,6 +50,7 @@ from quorate.server.status import design_of
 __all__ = [
     "AUDIT_GROUP",
     "Config",
+    "EventLog",
     "Index",
     "Joined",
     "Keyspace",

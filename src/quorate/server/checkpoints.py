@@ -52,8 +52,11 @@ class Checkpoints:
         return wal.segment_count > _SEGMENT_COUNT_KEPT and part.group_id in wal.holding_back()
 
     async def _take(self, part: Part) -> None:
+        clock = part.context.env.clock
+        began_at = clock.now()
         try:
             await part.checkpoint()
+            part.context.timings.record("checkpoint", clock.now() - began_at)
             if self._holds_back(part):
                 part.rewrite_log()
         except DiskFull as cause:

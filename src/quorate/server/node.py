@@ -18,7 +18,7 @@ import msgspec
 from quorate.env import Address, Env
 from quorate.kernel import Codec, GroupId, NodeId, milliseconds
 from quorate.kernel.errors import ForeignData, QuorateError
-from quorate.replication import Kind, Links, LinksConfig, Turn
+from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
 from quorate.server.administration import Administration
 from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
@@ -66,6 +66,10 @@ class Node:
         self.env = env
         self.config = config
         self.turn = Turn(env.clock)
+        self.started_ms = env.clock.wall_ns() // 1_000_000
+        self.timings = Timings(env.clock)
+        self.timings.declare(("write", "read", "replication", "apply", "sync", "turn", "checkpoint"))
+        self.turn.on_ended = partial(self.timings.record, "turn")
         # Nodes with different designs refuse each other, like nodes of different clusters.
         cluster = config.cluster if config.design.name == "raft" else f"{config.cluster} ({config.design_label})"
         links = LinksConfig(compress=config.compress)
@@ -160,11 +164,13 @@ class Node:
         self.links.check_directory = self.members.check_directory
         wal.on_stable = self._on_stable
         wal.on_failed = self.fail
+        wal.on_synced = partial(self.timings.record, "sync")
         wal.on_full = lambda _cause: self._look_at_space()
         return PartContext(
             env=self.env,
             config=self.config,
             turn=self.turn,
+            timings=self.timings,
             links=self.links,
             wal=wal,
             space=DiskSpace(self.env, self.links, wal, self.members.peers),
@@ -257,10 +263,12 @@ class Node:
             part.on_frame(kind, sender, payload)
 
     def _on_lost(self, peer: NodeId) -> None:
+        log.info("node %d: lost the link to node %d", self.env.node, peer)
         for part in self.parts.values():
             part.peer_lost(peer)
 
     def _on_found(self, peer: NodeId) -> None:
+        log.info("node %d: connected to node %d", self.env.node, peer)
         for part in self.parts.values():
             part.peer_found(peer)
 

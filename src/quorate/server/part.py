@@ -7,18 +7,21 @@ only its `PartContext`, not the node.
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from quorate.env import Env
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import QuorateError, TimedOut
-from quorate.replication import Host, Kind, Links, Turn
+from quorate.replication import Host, Kind, Links, Timings, Turn
 from quorate.server.config import Config, Keyspace, group_of
 from quorate.server.space import DiskSpace
 from quorate.storage import Base, WriteAheadLog
 from quorate.store import Caller, Command, Reply, leaderless
+
+if TYPE_CHECKING:
+    from quorate.server.ranges.directory import Report
 
 Send = Callable[[Command, Caller], None]
 
@@ -61,6 +64,7 @@ class PartContext:
     env: Env
     config: Config
     turn: Turn
+    timings: Timings
     links: Links
     wal: WriteAheadLog
     space: DiskSpace
@@ -201,6 +205,10 @@ class KeyspacePart(Part):
     @abstractmethod
     def counters(self) -> dict[str, int]:
         """Return metrics by name."""
+
+    def ranges(self) -> Sequence["Report"]:
+        """Return the ranges that this node knows, if the keyspace has any."""
+        return ()
 
     def placement(self) -> list[str]:
         """Describe where the data is, for the status page."""

@@ -56,6 +56,7 @@ from quorate.store import (
     Reply,
     ReplyError,
     all_keys,
+    known_name,
     needs_space,
 )
 
@@ -74,6 +75,7 @@ _VOCABULARY: Final = Vocabulary(
     needs_log=NEEDS_LOG,
     tick=lambda: Command(0, [b"QUORATE.TICK"]),
     keys=all_keys,
+    name=lambda command: known_name(command.args[0]),
 )
 
 
@@ -88,6 +90,7 @@ class Replica(Part):
         self._lock = asyncio.Lock()
         # The last leader written to the program's log, and its term.
         self._seen_leadership: tuple[NodeId, int] | None = None
+        self.leader_change_count = 0
         self._log_bytes = 0  # payload bytes committed since the last checkpoint
         self._checkpointed_index = self.state.applied_index
         # Administrative requests to the machine in flight, by token. Smaller tokens belong to `Group`.
@@ -137,6 +140,7 @@ class Replica(Part):
             self.state,
             _VOCABULARY,
             group=self.group_id,
+            timings=context.timings,
             config=GroupConfig(
                 request_timeout=config.request_timeout,
                 # Only a forwarded barrier can be lost.
@@ -244,6 +248,7 @@ class Replica(Part):
         self.host.call(PeerLost(peer))
 
     def _on_output(self, output: Output) -> None:
+        had_leader = self.group.leader is not None
         self._tentative.on_output(output)
         if isinstance(output, Committed):
             self._log_bytes += sum(len(entry.payload) for entry in output.entries)
@@ -251,10 +256,16 @@ class Replica(Part):
             log.warning("group %d: %d acknowledged batches of writes may be lost", self.group_id, output.entry_count)
         elif isinstance(output, Reconfigured) and output.configuration.view is not None and self.group.is_leader:
             log.info("group %d: nodes %s are in sync", self.group_id, list(output.configuration.view.replicas))
+        elif isinstance(output, Reconfigured) and not output.configuration.outgoing:
+            voters, learners = list(output.configuration.voters), list(output.configuration.learners)
+            log.info("group %d: the voters are %s, the learners %s", self.group_id, voters, learners)
+        elif isinstance(output, RoleChanged) and output.leader is None and had_leader:
+            log.info("group %d: no leader is known in term %d", self.group_id, output.epoch)
         elif isinstance(output, RoleChanged) and output.leader is not None:
             leadership = (output.leader, output.epoch)
             if leadership != self._seen_leadership:
                 self._seen_leadership = leadership
+                self.leader_change_count += 1
                 log.info("group %d: node %d leads in term %d", self.group_id, *leadership)
 
     def _on_persist(self, records: tuple[Record, ...], ordinal: int) -> None:
@@ -369,6 +380,7 @@ class Replica(Part):
                 self._checkpointed_index = self.state.applied_index
                 self.group.applied_epoch = marker.epoch
                 self.group.configuration = marker.configuration
+                log.info("group %d: installed a snapshot at index %d", self.group_id, marker.index)
                 marks.hit("replica: the state was replaced by a snapshot")
             finally:
                 self.group.replaced()

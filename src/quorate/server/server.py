@@ -7,13 +7,13 @@ from collections.abc import Callable
 
 from quorate.client import LocalExecutor
 from quorate.doors.dns import DNSServer
-from quorate.doors.http import HttpServer
+from quorate.doors.http import HttpConfig, HttpServer, Overview
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
 from quorate.server.config import parse_address
+from quorate.server.monitor import overview_of, report_of
 from quorate.server.node import Node
 from quorate.services import Catalog
-from quorate.store import queue_counts
 
 log = logging.getLogger("quorate.server")
 
@@ -67,7 +67,9 @@ class Server:
                     client_bytes_max=limits.client_bytes_max,
                     all_clients_bytes_max=limits.all_clients_bytes_max,
                 ),
+                self.node.timings,
             )
+            self._resp.report = lambda: report_of(self.overview(has_names=True), config)
             self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self._redis_tls)
         catalog = Catalog(LocalExecutor(self.node, env))
         if listen.http or listen.dns:
@@ -76,7 +78,8 @@ class Server:
             self._dns = DNSServer(env, catalog)
             self.dns_address = await self._dns.start(parse_address(listen.dns, "listen.dns"))
         if listen.http:
-            self._http = HttpServer(env, self.node.info, numbers=self._numbers, queues=self._queues, catalog=catalog)
+            http = HttpConfig(password=config.http_password)
+            self._http = HttpServer(env, self.node.info, http, self._numbers, overview=self.overview, catalog=catalog)
             self.http_address = await self._http.start(parse_address(listen.http, "listen.http"))
 
     def _changes_missed(self) -> None:
@@ -87,8 +90,9 @@ class Server:
                 if connection.session is not None and connection.session.prefixes:
                     connection.abort()
 
-    def _queues(self) -> list[tuple[str, dict[str, int]]]:
-        return [queue for replica in self.node.replicas.values() for queue in queue_counts(replica.state.spaces[0])]
+    def overview(self, has_names: bool) -> Overview:  # noqa: FBT001  (a callback of the HTTP port)
+        """Return the state of this node, with or without the names of users' data."""
+        return overview_of(self.node, self._numbers(), has_names=has_names)
 
     def _numbers(self) -> dict[str, int | float]:
         node, resp = self.node, self._resp
@@ -100,6 +104,8 @@ class Server:
         }
         if resp is not None:
             found |= resp.numbers()
+        if self._http is not None:
+            found["failed_logins"] = found.get("failed_logins", 0) + self._http.failed_login_count
         if self._dns is not None:
             found["dns_queries"] = self._dns.query_count
         return found

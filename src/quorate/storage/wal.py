@@ -83,6 +83,7 @@ class WriteAheadLog:
         self.on_stable: Callable[[int], None] = lambda _ordinal: None
         self.on_full: Callable[[DiskFull], None] = lambda _cause: None
         self.on_failed: Callable[[StorageError], None] = lambda _cause: None
+        self.on_synced: Callable[[int], None] = lambda _span_ns: None
         # The content of the log when it was opened.
         self.recovery = Log(disk, (node, cluster))
         # Ordinals of the last appended frame and of the last stable one.
@@ -343,6 +344,7 @@ class WriteAheadLog:
         self.flush()
 
     def _note_sync_time(self, span_s: float) -> None:
+        self.on_synced(round(span_s * 1e9))
         self._sync_s += (span_s - self._sync_s) / 8
 
     def _become_stable(self, ordinal: int) -> None:

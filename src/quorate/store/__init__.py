@@ -14,11 +14,11 @@ from quorate.store.backend import (
     keyspace_reply,
 )
 from quorate.store.caller import Answer, Caller
-from quorate.store.command import BATCHES, COMMANDS, Batch, Command, CommandSpec, all_keys, find, keys_of
+from quorate.store.command import BATCHES, COMMANDS, Batch, Command, CommandSpec, all_keys, find, keys_of, known_name
 from quorate.store.commands.arguments import ScanOptions
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
-from quorate.store.commands.tenures import GRANTED_PREFIX, all_tenures
+from quorate.store.commands.tenures import GRANTED_PREFIX, all_tenures, tenure_counts
 from quorate.store.commands.transactions import Hold, Watch, named_keys, needs_space, transaction, transaction_parts
 from quorate.store.glob import Glob
 from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
@@ -100,6 +100,7 @@ __all__ = [
     "key_counters",
     "keys_of",
     "keyspace_reply",
+    "known_name",
     "leaderless",
     "named_keys",
     "needs_space",
@@ -110,6 +111,7 @@ __all__ = [
     "range_calls",
     "slot_of",
     "stream_read",
+    "tenure_counts",
     "transaction",
     "transaction_parts",
     "unknown_command",

@@ -162,6 +162,11 @@ def find(name: bytes) -> StoreCommand | None:
     return COMMANDS.get(name) or COMMANDS.get(name.upper())
 
 
+def known_name(name: bytes) -> str:
+    """Return the name of a command for logs; "?" for any other word, which may be data."""
+    return name.decode() if find(name) else "?"
+
+
 def keys_of(spec: CommandSpec, args: Sequence[bytes]) -> list[bytes]:
     """Return the keys that a call accesses, in argument order; empty if the call is malformed."""
     keys: list[bytes] = []

@@ -127,9 +127,7 @@ def test_failed_jobs_can_be_listed_retried_and_discarded(fleet: Fleet) -> None:
         assert (await queue.counts(), await db.get("effect")) == ((0, 1, 0, 0, 1, 0, 1), None)
         await db.put("quorate:queues:{broken}", "?")
         server = fleet.cluster.live()[fleet.cluster.leader() or NodeId(1)]
-        assert rb'quorate_queue_jobs{queue="a\"b",state="failed"} 1' in render_metrics(
-            server.node.info(), {}, server._queues()
-        )
+        assert rb'quorate_queue_jobs{queue="a\"b",state="failed"} 1' in render_metrics(server.overview(has_names=True))
 
     fleet.run(main)
 

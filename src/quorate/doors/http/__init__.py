@@ -1,6 +1,19 @@
 """The HTTP port: health, readiness, status and metrics of a node, for load balancers, operators and Prometheus."""
 
+from quorate.doors.http.metrics import render_metrics
+from quorate.doors.http.overview import GroupRow, LogEvent, Overview, RangeRow
 from quorate.doors.http.request import HttpRequest, Refusal, RequestReader
 from quorate.doors.http.server import HttpConfig, HttpServer
 
-__all__ = ["HttpConfig", "HttpRequest", "HttpServer", "Refusal", "RequestReader"]
+__all__ = [
+    "GroupRow",
+    "HttpConfig",
+    "HttpRequest",
+    "HttpServer",
+    "LogEvent",
+    "Overview",
+    "RangeRow",
+    "Refusal",
+    "RequestReader",
+    "render_metrics",
+]

@@ -3,67 +3,93 @@
 Source: Prometheus exposition formats, text format 0.0.4.
 """
 
-import re
-from collections.abc import Mapping, Sequence
-from typing import Final, TypeAlias
+from itertools import accumulate
+from typing import Final
 
-from quorate.store import NodeInfo
-
-QueueCounts: TypeAlias = Sequence[tuple[str, Mapping[str, int]]]
+from quorate.doors.http.metric_names import HELP
+from quorate.doors.http.overview import Overview
+from quorate.kernel import SECOND
+from quorate.replication import BUCKETS_NS, Histogram
 
 _JOB_STATES: Final = ("ready", "delayed", "blocked", "running", "failed")
 _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
-_ROLES: Final = ("leader", "follower", "candidate", "learner")
-_FORBIDDEN: Final = re.compile(r"[^a-zA-Z0-9_]")
+_ROLES: Final = ("leader", "follower", "candidate", "learner", "witness")
+_BOUNDS: Final = (*(str(bound / SECOND) for bound in BUCKETS_NS), "+Inf")
+_PER_DATABASE: Final = {"keys": "database_keys", "expires": "database_expiring_keys"}
 
 
-def render_metrics(info: NodeInfo, numbers: Mapping[str, int | float], queues: QueueCounts = ()) -> bytes:
-    """Return the body of `/metrics`.
+class _Page:
+    """Collects the lines of each metric, which the format requires to be adjacent."""
 
-    Args:
-        info: the status of the node and its peers.
-        numbers: further metrics by name. Names that end in `_total` are counters, others are gauges.
-        queues: names of queues with their counts.
+    def __init__(self) -> None:
+        self.families: dict[str, list[str]] = {}
 
-    Complexity: O(peers + numbers + queues).
-    """
-    lines: list[str] = []
+    def put(self, name: str, value: float, suffix: str = "", /, **labels: object) -> None:
+        if f"{name}_total" in HELP:
+            name += "_total"
+        if name not in self.families:
+            kind = "histogram" if suffix else "counter" if name.endswith("_total") else "gauge"
+            self.families[name] = [f"# HELP quorate_{name} {HELP.get(name, name)}", f"# TYPE quorate_{name} {kind}"]
+        pairs = ",".join(f'{label}="{str(text).translate(_ESCAPES)}"' for label, text in labels.items() if text != "")
+        self.families[name].append(f"quorate_{name}{suffix}{pairs and '{' + pairs + '}'} {value}")
 
-    def put(name: str, meaning: str, samples: Sequence[tuple[str, int | float]]) -> None:
-        kind = "counter" if name.endswith("_total") else "gauge"
-        lines.append(f"# HELP {name} {meaning}")
-        lines.append(f"# TYPE {name} {kind}")
-        lines.extend(f"{name}{labels} {value}" for labels, value in samples)
+    def put_histogram(self, name: str, histogram: Histogram, **labels: str) -> None:
+        for bound, count in zip(_BOUNDS, accumulate(histogram.counts), strict=True):
+            self.put(name, count, "_bucket", **labels, le=bound)
+        self.put(name, histogram.sum_ns / SECOND, "_sum", **labels)
+        self.put(name, sum(histogram.counts), "_count", **labels)
 
-    put("quorate_node_id", "Id of this node.", [("", info.node)])
-    put(
-        "quorate_role",
-        "1 for the current role of this node.",
-        [(f'{{role="{r}"}}', int(r == info.role)) for r in _ROLES],
-    )
-    put("quorate_leader_id", "Id of the leader, 0 if unknown.", [("", info.leader or 0)])
-    put("quorate_term", "Current Raft term.", [("", info.term)])
-    put("quorate_commit_index", "Highest log index known to be committed.", [("", info.commit_index)])
-    put("quorate_applied_index", "Highest log index applied on this node.", [("", info.applied_index)])
-    if info.peers:
-        reachable = [(f'{{peer="{peer.node}"}}', int(peer.reachable)) for peer in info.peers]
-        put("quorate_peer_reachable", "1 if the peer responded recently.", reachable)
-        matched = [(f'{{peer="{peer.node}"}}', int(peer.match_index)) for peer in info.peers]
-        put("quorate_peer_match_index", "Highest log index known to be on the peer's disk.", matched)
-    for name in sorted({name for keyspace in info.keyspaces for name in keyspace.counters}):
-        clean = "quorate_keyspace_" + _FORBIDDEN.sub("_", name)
-        samples = [
-            (f'{{keyspace="{keyspace.name}"}}', keyspace.counters[name])
-            for keyspace in info.keyspaces
-            if name in keyspace.counters
-        ]
-        put(clean, f"Per leaderless keyspace on this node: {name.replace('_', ' ')}.", samples)
-    if named := [(f'queue="{name.translate(_ESCAPES)}"', counts) for name, counts in queues]:
-        jobs = [(f'{{{label},state="{state}"}}', counts[state]) for label, counts in named for state in _JOB_STATES]
-        put("quorate_queue_jobs", "Jobs of a queue by state.", jobs)
-        put("quorate_queue_done_total", "Finished jobs.", [(f"{{{label}}}", counts["done"]) for label, counts in named])
-        put("quorate_queue_workers", "Workers.", [(f"{{{label}}}", counts["workers"]) for label, counts in named])
-    for name, value in sorted({**info.counters, **numbers}.items()):
-        clean = "quorate_" + _FORBIDDEN.sub("_", name).removeprefix("quorate_")
-        put(clean, f"Of this node: {clean.removeprefix('quorate_').replace('_', ' ')}.", [("", value)])
-    return ("\n".join(lines) + "\n").encode()
+
+def render_metrics(overview: Overview) -> bytes:
+    """Return the body of `/metrics`."""
+    page = _Page()
+    _put_node(page, overview)
+    _put_data(page, overview)
+    for kind, keyspace, histogram in overview.histograms:
+        if kind in ("write", "read", "transaction"):
+            page.put_histogram("request_duration_seconds", histogram, kind=kind, keyspace=keyspace)
+        else:
+            page.put_histogram(f"{kind}_duration_seconds", histogram, keyspace=keyspace)
+    return "".join(f"{line}\n" for _name, lines in sorted(page.families.items()) for line in lines).encode()
+
+
+def _put_node(page: _Page, overview: Overview) -> None:
+    info = overview.node
+    page.put("node_id", info.node)
+    page.put("leader_id", info.leader or 0)
+    page.put("term", info.term)
+    page.put("commit_index", info.commit_index)
+    page.put("applied_index", info.applied_index)
+    for role in _ROLES:
+        page.put("role", int(role == info.role), role=role)
+    for peer in info.peers:
+        page.put("peer_reachable", int(peer.reachable), peer=peer.node)
+        page.put("peer_match_index", peer.match_index, peer=peer.node)
+    for name, value in (info.counters | overview.numbers).items():
+        counted, _, database = name.partition("_db")
+        if database.isdigit():
+            page.put(_PER_DATABASE[counted], value, database=database)
+        elif name.endswith("_ms"):
+            page.put(name.removesuffix("_ms") + "_seconds", value / 1_000)
+        else:
+            page.put(name, value)
+
+
+def _put_data(page: _Page, overview: Overview) -> None:
+    for group in overview.groups:
+        page.put("group_has_leader", int(group.leader is not None), group=group.id)
+        page.put("group_unapplied_entries", group.unapplied_count, group=group.id)
+    for keyspace in overview.node.keyspaces:
+        for name, value in keyspace.counters.items():
+            page.put(f"keyspace_{name}", value, keyspace=keyspace.name)
+    for row in overview.ranges:
+        if row.leader == overview.node.node:
+            page.put("range_size_bytes", row.size_bytes, keyspace=row.keyspace, range=row.id)
+            page.put("range_requests_per_second", row.requests_per_s, keyspace=row.keyspace, range=row.id)
+    workflows = {f"workflow.{name}": counts for name, counts in overview.workflows.items()}
+    for queue, counts in (overview.queues | workflows).items():
+        for state in _JOB_STATES:
+            page.put("queue_jobs", counts[state], queue=queue, state=state)
+        page.put("queue_workers", counts["workers"], queue=queue)
+        if overview.has_names:  # a sum falls when a queue is deleted, so it is not a counter
+            page.put("queue_done", counts["done"], queue=queue)

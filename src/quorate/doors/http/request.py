@@ -26,6 +26,8 @@ class HttpRequest:
     body: bytes = b""
     # The length that the head announces.
     body_bytes: int = 0
+    # The value of the Authorization header.
+    authorization: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,4 +91,5 @@ def _read_head(head: bytes) -> HttpRequest | Refusal:
         return Refusal(405, "only GET and HEAD are supported")
     if b"transfer-encoding" in headers or headers.get(b"content-length", b"0") != b"0":
         return Refusal(400, "requests with a body are not supported")
-    return HttpRequest(found[1].decode(), found[2].decode("ascii").partition("?")[0])
+    path = found[2].decode("ascii").partition("?")[0]
+    return HttpRequest(found[1].decode(), path, authorization=headers.get(b"authorization", b""))

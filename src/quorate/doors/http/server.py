@@ -1,16 +1,19 @@
-"""Serves `/health`, `/ready`, `/status`, `/metrics` and the service registry, one request per connection."""
+"""Serves health, status, metrics, the console and the service registry, one request per connection."""
 
 import asyncio
+import hmac
 import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
+from pathlib import Path
 from typing import Final, cast
 
 import msgspec
 
 from quorate.doors.http.discovery import PATHS, discover
-from quorate.doors.http.metrics import QueueCounts, render_metrics
+from quorate.doors.http.metrics import render_metrics
+from quorate.doors.http.overview import Overview
 from quorate.doors.http.request import HttpRequest, Refusal, RequestReader
 from quorate.env import Address, Env, Listener, Timer
 from quorate.kernel import SECOND, Duration
@@ -20,6 +23,15 @@ from quorate.store import NodeInfo
 _TEXT: Final = "text/plain; charset=utf-8"
 _JSON: Final = "application/json"
 _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
+_POLICY: Final = "default-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+_CONSOLE: Final = {
+    path: (f"text/{kind}; charset=utf-8", Path(__file__).with_name(name).read_bytes())
+    for path, name, kind in (
+        ("/", "console.html", "html"),
+        ("/console.css", "console.css", "css"),
+        ("/console.js", "console.js", "javascript"),
+    )
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +44,8 @@ class HttpConfig:
     timeout: Duration = Duration(5 * SECOND)
     # A node further behind than this many entries is alive but not ready.
     ready_lag_count_max: int = 10_000
+    # The bearer token with which a client sees the names of users' data; "" if no client does.
+    password: str = ""
 
 
 class HttpServer:
@@ -42,7 +56,7 @@ class HttpServer:
         info: returns the status of the node.
         config: limits.
         numbers: returns further metrics by name for `/metrics` and `/status`, for example those of the Redis port.
-        queues: returns the counts of queues for `/metrics`.
+        overview: returns what `/metrics` and the console show; its argument is whether to include names.
         catalog: the service registry.
     """
 
@@ -52,19 +66,20 @@ class HttpServer:
         info: Callable[[], NodeInfo],
         config: HttpConfig | None = None,
         numbers: Callable[[], Mapping[str, int | float]] = dict,
-        queues: Callable[[], QueueCounts] = list,
+        overview: Callable[[bool], Overview] | None = None,
         catalog: Catalog | None = None,
     ) -> None:
         self.env = env
         self.config = config or HttpConfig()
         self._info = info
         self._numbers = numbers
-        self._queues = queues
+        self._overview = overview or (lambda _has_names: Overview(info(), dict(numbers())))
         self._catalog = catalog
         self._listeners: list[Listener] = []
         self.connections: dict[_Connection, None] = {}
         self.request_count = 0
         self.refused_count = 0
+        self.failed_login_count = 0
 
     async def start(self, address: Address, tls: ssl.SSLContext | None = None) -> Address:
         """Listen; return the address in use.
@@ -91,6 +106,10 @@ class HttpServer:
         if self._catalog is not None and request.path.startswith(PATHS):
             status, content = discover(self._catalog, request)
             return status, _JSON, msgspec.json.encode(content) + b"\n"
+        if request.path in _CONSOLE:
+            return 200, *_CONSOLE[request.path]
+        if request.path in ("/metrics", "/overview"):
+            return self._observe(request)
         info = self._info()
         match request.path:
             case "/health":
@@ -108,10 +127,23 @@ class HttpServer:
             case "/status":
                 body = {"node": msgspec.to_builtins(info), "numbers": dict(self._numbers())}
                 return 200, _JSON, msgspec.json.format(msgspec.json.encode(body)) + b"\n"
-            case "/metrics":
-                return 200, _METRICS, render_metrics(info, self._numbers(), self._queues())
             case _:
-                return 404, _TEXT, b"not found; available: /health, /ready[/KEYSPACE], /status, /metrics, /services\n"
+                return (
+                    404,
+                    _TEXT,
+                    b"not found; available: /, /health, /ready[/KEYSPACE], /status, /metrics, /services\n",
+                )
+
+    def _observe(self, request: HttpRequest) -> tuple[int, str, bytes]:
+        scheme, _, token = request.authorization.partition(b" ")
+        has_token = scheme.lower() == b"bearer"  # other schemes are meant for a proxy
+        if has_token and not (self.config.password and hmac.compare_digest(token, self.config.password.encode())):
+            self.failed_login_count += 1
+            return 401, _TEXT, b"the password is wrong, or this node has no http_password\n"
+        overview = self._overview(has_token)
+        if request.path == "/metrics":
+            return 200, _METRICS, render_metrics(overview)
+        return 200, _JSON, msgspec.json.encode(overview)
 
     @staticmethod
     def _health(reason: str | None, fine: str = "ok") -> tuple[int, str, bytes]:
@@ -195,9 +227,11 @@ class _Connection(asyncio.Protocol):
         assert self._transport is not None, "a response needs a connection"
         self._is_answered = True
         allow = "Allow: GET, HEAD\r\n" if status == 405 else ""
+        challenge = "WWW-Authenticate: Bearer\r\n" if status == 401 else ""
         head = (
             f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Type: {content_type}\r\n"
-            f"Content-Length: {len(body)}\r\nCache-Control: no-store\r\n{allow}Connection: close\r\n\r\n"
+            f"Content-Length: {len(body)}\r\nCache-Control: no-store\r\n{allow}{challenge}"
+            f"Content-Security-Policy: {_POLICY}\r\nX-Content-Type-Options: nosniff\r\nConnection: close\r\n\r\n"
         )
         self._transport.write(head.encode("ascii") + (body if has_body else b""))
         self._transport.close()

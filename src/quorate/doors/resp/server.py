@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+from collections.abc import Callable
 from typing import Final
 
 from quorate.doors.resp import commands
@@ -17,6 +18,7 @@ from quorate.doors.resp.watches import Watches
 from quorate.env import Address, Env, Listener, Timer
 from quorate.kernel import SECOND, Duration, seconds
 from quorate.kernel.errors import UsageError
+from quorate.replication import Timings
 from quorate.store import Backend, ReplyError
 
 _HOUSEKEEPING_INTERVAL: Final = SECOND
@@ -42,14 +44,19 @@ class RespServer:
         address = await server.start(Address("127.0.0.1", 0))
     """
 
-    def __init__(self, env: Env, backend: Backend, config: RespConfig | None = None) -> None:
+    def __init__(
+        self, env: Env, backend: Backend, config: RespConfig | None = None, timings: Timings | None = None
+    ) -> None:
         self.env = env
         self.clock = env.clock
         self.backend = backend
         self.config = config or RespConfig()
         self.pubsub = PubSub()
         self.watches = Watches(backend)
-        self.settings = Settings(self.config, Notifications(backend, self.pubsub))
+        self.timings = timings or Timings(env.clock)
+        # Returns the reply to QUORATE.REPORT; None if the backend is not a node.
+        self.report: Callable[[], bytes] | None = None
+        self.settings = Settings(self.config, Notifications(backend, self.pubsub), self.timings)
         self.tracking = Tracking(self)
         self.memory = ClientMemory(self.config)
         self.blocking = Blocking(backend, self.clock)

@@ -1,10 +1,12 @@
 """Parameters of CONFIG GET and CONFIG SET. Few have an effect; many are accepted only because clients set them."""
 
+import re
 from typing import Final
 
 from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.notifications import LETTERS, Notifications
 from quorate.kernel import SECOND, Duration
+from quorate.replication import Timings
 from quorate.store import Limits, ReplyError
 
 _EVENTS: Final = "notify-keyspace-events"
@@ -40,7 +42,6 @@ _WITHOUT_EFFECT: Final = {
     "set-max-intset-entries": "512",
     "set-max-listpack-entries": "128",
     "set-max-listpack-value": "64",
-    "slowlog-max-len": "128",
     "stream-node-max-bytes": "4096",
     "stream-node-max-entries": "100",
     "tcp-keepalive": "300",
@@ -55,19 +56,24 @@ _FIXED: Final = {
     "appendfsync": "always",
     "appendonly": "yes",
     "cluster-enabled": "no",
-    "latency-monitor-threshold": "0",
     "maxmemory": "0",
     "maxmemory-policy": "noeviction",
     "replica-read-only": "yes",
     "save": "",
-    "slowlog-log-slower-than": "-1",
+}
+# The attribute of `Timings` that each one sets, and its lowest and highest value.
+_TIMINGS: Final = {
+    "latency-monitor-threshold": ("spike_ms", 0, 10**9),
+    "slowlog-log-slower-than": ("slow_us", -1, 10**12),
+    "slowlog-max-len": ("slow_count_max", 0, 10_000),
 }
 
 
 class Settings:
     """The parameters of one node. They are not replicated and are lost on restart."""
 
-    def __init__(self, config: RespConfig, notifications: Notifications) -> None:
+    def __init__(self, config: RespConfig, notifications: Notifications, timings: Timings) -> None:
+        self._timings = timings
         self._notifications = notifications
         self.database_count = Limits().database_count
         # How long a connection without subscriptions may be idle; 0: forever. Set by CONFIG SET timeout.
@@ -81,6 +87,7 @@ class Settings:
     def get(self) -> dict[str, str]:
         """Return all parameters with their values, sorted by name."""
         values = {**self._values, **self._fixed, "timeout": str(self.idle_timeout // SECOND)}
+        values |= {name: str(getattr(self._timings, field)) for name, (field, *_) in _TIMINGS.items()}
         return dict(sorted(values.items()))
 
     def set(self, changes: dict[str, str]) -> ReplyError | None:
@@ -92,6 +99,10 @@ class Settings:
             elif name == _EVENTS:
                 if value.strip(LETTERS):
                     return _failed(name, f"Invalid event class character. Use '{LETTERS}'.")
+            elif name in _TIMINGS:
+                _field, low, high = _TIMINGS[name]
+                if not re.fullmatch(r"-?[0-9]{1,18}", value) or not low <= int(value) <= high:
+                    return _failed(name, f"argument must be between {low} and {high} inclusive")
             elif name in self._fixed:
                 if value != self._fixed[name]:
                     return _failed(name, "can't set immutable config")
@@ -102,6 +113,8 @@ class Settings:
                 self.idle_timeout = Duration(int(value) * SECOND)
             elif name == _EVENTS:
                 self._values[name] = self._notifications.configure(value)
+            elif name in _TIMINGS:
+                setattr(self._timings, _TIMINGS[name][0], int(value))
             elif name in self._values:
                 self._values[name] = value
         return None

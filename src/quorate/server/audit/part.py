@@ -49,7 +49,16 @@ class AuditPart(Part):
             read_retry_after=config.request_timeout,
             pending_count_max=config.limits.pending_count_max,
         )
-        self.group = Group(env, context.turn, context.links, self.state, _VOCABULARY, group=AUDIT_GROUP, config=limits)
+        self.group = Group(
+            env,
+            context.turn,
+            context.links,
+            self.state,
+            _VOCABULARY,
+            group=AUDIT_GROUP,
+            timings=context.timings,
+            config=limits,
+        )
         self.group.on_failed = context.fail
         self.host = Host(
             env,

@@ -115,6 +115,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Password of the user `admin`, the same on all nodes. Only this user may change members, leadership and settings
     # through the Redis port (AUTH admin PASSWORD). "" refuses these commands to all clients.
     admin_password: str = ""
+    # With this password, the HTTP port also shows log events and the names of queues, workflows and locks; "" never
+    # shows them. The port is not encrypted, so do not reuse another password.
+    http_password: str = ""
     # Answer reads under the leader's lease, without a round trip; safe only while clock drift stays within its bound.
     lease_reads: bool = False
     # Accept Lua scripts. A malicious one can block the cluster: set false on all nodes unless you trust the clients.

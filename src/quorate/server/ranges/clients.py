@@ -7,7 +7,7 @@ import asyncio
 import hashlib
 import logging
 from collections import deque
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from itertools import count, pairwise
 from typing import Final
 
@@ -38,7 +38,7 @@ from quorate.protocols.transactions import (
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.key_listing import KeyListing
-from quorate.store import ARGUMENT_BYTES_MAX, DEFECT, Caller, CommandError, Reply, ReplyError, range_calls
+from quorate.store import ARGUMENT_BYTES_MAX, DEFECT, Caller, CommandError, Reply, ReplyError, known_name, range_calls
 
 log = logging.getLogger("quorate.ranges")
 
@@ -86,6 +86,10 @@ class Clients:
         self._answered.append(caller)
         self._shared.context.turn.ask()
 
+    def _record(self, began_at: int, request_count: int, names: Iterable[bytes]) -> None:
+        timings, stages_ns = self._shared.context.timings, {"transaction": self._shared.now() - began_at}
+        timings.record_batch("transaction", request_count, map(known_name, names), stages_ns, self._name)
+
     def flush(self) -> None:
         """Send the replies of this turn."""
         answered, self._answered = self._answered, []
@@ -102,7 +106,7 @@ class Clients:
     # -- Python clients --------
 
     async def _run_request(self, body: bytes, caller: Caller) -> None:
-        clock = self._gateway.clock
+        clock, began_at = self._gateway.clock, self._shared.now()
         try:
             seen, request = REQUESTS.decode(body)
             await self._reach(seen, _validate(request))
@@ -114,6 +118,7 @@ class Clients:
             self._answer(caller, _to_reply(cause))
         else:
             self._answer(caller, RESPONSES.encode((clock.now(), response)))
+        self._record(began_at, 1, [COMMAND])
 
     async def _reach(self, seen: int, time: int) -> None:
         """Advance the clock to what a client has seen and to the time of its request, or wait for that."""
@@ -136,7 +141,7 @@ class Clients:
     async def _run_queue(self, connection: Hashable) -> None:
         queue = self._queues[connection]
         while queue:
-            batch = [queue.popleft()]
+            batch, began_at = [queue.popleft()], self._shared.now()
             key_count = len(batch[0][0].keys)
             while queue and (key_count := key_count + len(queue[0][0].keys)) <= _BATCH_KEY_COUNT:
                 # These need the commit of the earlier commands.
@@ -145,6 +150,7 @@ class Clients:
                 batch.append(queue.popleft())
             for (_call, caller), reply in zip(batch, await self._replies([call for call, _ in batch]), strict=True):
                 self._answer(caller, reply)
+            self._record(began_at, len(batch), (args[0] for call, _ in batch for args in call.commands))
         del self._queues[connection]
 
     async def expire(self, keys: list[bytes]) -> None:

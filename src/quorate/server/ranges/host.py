@@ -26,6 +26,7 @@ class Shared:
     """What the ranges of one keyspace share on a node."""
 
     context: PartContext
+    name: str
     keyspace: Keyspace
     copies: Copies
     exchange: Exchange

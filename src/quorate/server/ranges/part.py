@@ -47,9 +47,10 @@ class RangesPart(KeyspacePart):
 
     def __init__(self, context: PartContext, name: str, keyspace: Keyspace, base: Base) -> None:
         super().__init__(context, name, keyspace, base)
+        context.timings.declare(("transaction", "replication", "apply"), name)
         self.copies = Copies(base, context.wal, self.group_id, keyspace.indexed_fields("local"))
         self.exchange = Exchange(context, self.group_id, self._deliver, round(keyspace.clock_error_ms * 1_000))
-        self.shared = Shared(context, keyspace, self.copies, self.exchange, self._spawn)
+        self.shared = Shared(context, name, keyspace, self.copies, self.exchange, self._spawn)
         self.replicas: dict[int, RangeReplica] = {}
         self.upkeeps: dict[int, Upkeep] = {}
         self.gateway = Gateway(self.shared, self.replicas)
@@ -369,6 +370,10 @@ class RangesPart(KeyspacePart):
             "ranges_awake": len(self.shared.awake),
             "checkpoints": self.checkpoint_count,
         }
+
+    def ranges(self) -> list[Report]:
+        """Return the ranges that this node knows."""
+        return self.shared.directory.reports
 
     def placement(self) -> list[str]:
         """Describe where the ranges are, and those that are hot or moving."""

@@ -84,6 +84,7 @@ class RangeReplica:
         # The entries of this leadership in flight, by index; and the last of them that writes a key.
         self._proposed: dict[int, list[tuple[int, Change, Respond]]] = {}
         self._writing: dict[bytes, int] = {}
+        self._proposed_at = shared.now()
         # Waiting reads: epoch, deadline, remaining steps, receiver.
         self._reads: list[tuple[int, int, Iterator[Rows | Vote | None], Respond]] = []
         self._needs_entry = self._is_lingering = False
@@ -200,6 +201,7 @@ class RangeReplica:
     def _propose_batch(self) -> None:
         index, size_bytes = self.raft.log.last_index + 1, 0
         taken = self._proposed[index] = []
+        self._proposed_at = self._shared.now()
         encoded = []
         while self._queued and size_bytes < _BATCH_BYTES:
             epoch, change, _respond = queued = self._queued.popleft()
@@ -321,7 +323,10 @@ class RangeReplica:
             self._redirect_all()  # `RoleChanged` follows, but these may already be the entries of another leader
         copy = self.copy
         before = (self.state.epoch, copy.applied.epoch, copy.applied.configuration)
+        timings, began_at = self._shared.context.timings, self._shared.now()
         for entry in entries:
+            if entry.index in self._proposed:
+                timings.record("replication", began_at - self._proposed_at, self._shared.name)
             votes = self._shared.copies.apply(copy)
             self.applied_bytes += len(entry.payload)
             self._clock.observe(self.state.time)
@@ -329,6 +334,7 @@ class RangeReplica:
                 if self.claims and isinstance(change, Prepare) and vote is not None and vote.time:
                     self.claims.release(change.part.owner, change.part.keys.points)
                 respond(vote or self.report())
+        timings.record("apply", self._shared.now() - began_at, self._shared.name)
         if not self._proposed:
             self._writing.clear()
         if self.is_leader and before != (self.state.epoch, copy.applied.epoch, copy.applied.configuration):

@@ -14,6 +14,7 @@ Source: Gray & Cheriton 1989 (leases); Burrows 2006, section 2.4 (sequencers).
 """
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -32,6 +33,7 @@ WAITING_COUNT_MAX: Final = 1_000
 NAME_BYTES_MAX: Final = 400
 HOLDER_BYTES_MAX: Final = 64
 CLEANUP_BYTES_MAX: Final = 2_048
+_REPORTED_COUNT_MAX: Final = 100
 # Only cheap commands that cannot end another tenure.
 _CLEANUP_COMMANDS: Final = (b"DEL", b"HDEL", b"SREM", b"ZREM", b"QUORATE.QLEAVE")
 
@@ -116,6 +118,15 @@ def fenced(name: bytes, epoch: int) -> CommandError:
     return CommandError(
         "FENCED", f"the lock {printable(name)!r} with token {epoch} is no longer held; nothing was done"
     )
+
+
+def tenure_counts(space: Space) -> Iterator[tuple[str, dict[str, int]]]:
+    """Yield the names of the first tenures, with their numbers of places, holders and waiting clients."""
+    for key in list(islice(keys_in_order(_table(space), _PREFIX, prefix_end(_PREFIX)), _REPORTED_COUNT_MAX)):
+        name = key.removeprefix(_PREFIX)
+        tenure = _find(space, name)
+        counts = {"places": tenure.slot_count, "holders": len(tenure.holders), "waiting": len(tenure.waiting)}
+        yield name.decode(errors="backslashreplace"), counts
 
 
 def all_tenures(table: Space) -> Iterator[tuple[bytes, Holder]]:

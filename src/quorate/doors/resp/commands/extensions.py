@@ -132,6 +132,14 @@ def _status(connection: Connection, _args: list[bytes]) -> DoorReply:
 _declare_admin = partial(door_command, flags="admin noscript", in_multi=InMulti.REFUSE)
 
 
+@_declare_admin("QUORATE.REPORT", 1, "Returns the events, metrics and configuration of this node as JSON.")
+def _report(connection: Connection, _args: list[bytes]) -> DoorReply:
+    report = connection.server.report
+    if report is None:
+        return ReplyError("ERR", "this store is not a member of a cluster")
+    return refuse_unless_admin(connection) or report()
+
+
 def _admin(connection: Connection, name: bytes, args: list[bytes]) -> DoorReply | NoReply:
     """Send an administrative command to the node. All except MEMBERS need the user admin."""
     if name != b"MEMBERS" and (refusal := refuse_unless_admin(connection)):

@@ -1,4 +1,4 @@
-"""Commands for operators: DEBUG, SLOWLOG, LATENCY, WAIT, SHUTDOWN and others, many of them refused."""
+"""Commands for operators: DEBUG, WAIT, SHUTDOWN and others, many of them refused."""
 
 from typing import Final
 
@@ -36,16 +36,6 @@ def _debug(_connection: Connection, args: list[bytes]) -> DoorReply:
     text = args[1][:64].decode("utf-8", "replace")
     return ReplyError("ERR", f"DEBUG {text} is not supported")
 
-
-slowlog = Container("SLOWLOG", "Reports that slow commands are not recorded.", "admin loading stale")
-slowlog("GET", -2, "Returns nothing: slow commands are not recorded (slowlog-log-slower-than is -1).")(always([]))
-slowlog("LEN", 2, "Returns 0: slow commands are not recorded.")(always(0))
-slowlog("RESET", 2, "Accepted without effect: slow commands are not recorded.")(always(OK))
-
-latency = Container("LATENCY", "Reports that latencies are not recorded.", "admin noscript loading stale")
-latency("LATEST", 2, "Returns nothing: latencies are not recorded; see the metrics on the HTTP port.")(always([]))
-latency("HISTORY", 3, "Returns nothing: latencies are not recorded; see the metrics on the HTTP port.")(always([]))
-latency("RESET", -2, "Returns 0: latencies are not recorded.")(always(0))
 
 function = Container("FUNCTION", "Reports that there are no functions: use EVAL.", "noscript")
 function("FLUSH", -2, "Accepted without effect: there are no functions.")(always(OK))

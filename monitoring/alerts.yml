@@ -1,0 +1,108 @@
+# Prometheus rules. Scrape each cluster as one job whose name starts with "quorate".
+# The objective is 99.9 % of requests; burn rates follow the SRE Workbook, chapter 5.
+groups:
+  - name: quorate
+    rules:
+      - record: job:quorate_failures:ratio_rate5m
+        expr: sum by (job) (rate(quorate_requests_failed_total[5m])) / sum by (job) (rate(quorate_requests_total[5m]))
+      - record: job:quorate_failures:ratio_rate30m
+        expr: sum by (job) (rate(quorate_requests_failed_total[30m])) / sum by (job) (rate(quorate_requests_total[30m]))
+      - record: job:quorate_failures:ratio_rate1h
+        expr: sum by (job) (rate(quorate_requests_failed_total[1h])) / sum by (job) (rate(quorate_requests_total[1h]))
+      - record: job:quorate_failures:ratio_rate6h
+        expr: sum by (job) (rate(quorate_requests_failed_total[6h])) / sum by (job) (rate(quorate_requests_total[6h]))
+      - record: job:quorate_failures:ratio_rate3d
+        expr: sum by (job) (rate(quorate_requests_failed_total[3d])) / sum by (job) (rate(quorate_requests_total[3d]))
+      - alert: QuorateNoLeader
+        expr: max by (job, group) (quorate_group_has_leader) == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: No node knows a leader of a group.
+          runbook: docs/runbook.md#quoratenoleader
+      - alert: QuorateMajorityDown
+        expr: avg by (job) (up{job=~"quorate.*"}) <= 0.5
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: At least half of the nodes cannot be scraped.
+          runbook: docs/runbook.md#quoratemajoritydown
+      - alert: QuorateFastErrorBurn
+        expr: >-
+          job:quorate_failures:ratio_rate1h > 14.4 * 0.001 and job:quorate_failures:ratio_rate5m > 14.4 * 0.001
+          or job:quorate_failures:ratio_rate6h > 6 * 0.001 and job:quorate_failures:ratio_rate30m > 6 * 0.001
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: Failures will use the error budget of 30 days within 5 days.
+          runbook: docs/runbook.md#quoratefasterrorburn
+      - alert: QuorateDiskFull
+        expr: quorate_disk_is_full == 1 or avg by (job) (quorate_disk_is_short) >= 0.5
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: Writes are refused for lack of disk space.
+          runbook: docs/runbook.md#quoratediskfull
+      - alert: QuorateSlowErrorBurn
+        expr: job:quorate_failures:ratio_rate3d > 0.001 and job:quorate_failures:ratio_rate6h > 0.001
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: Fewer than 99.9 % of requests succeed.
+          runbook: docs/runbook.md#quorateslowerrorburn
+      - alert: QuoratePeerUnreachable
+        expr: min by (job, peer) (quorate_peer_reachable) == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: A node does not respond to a peer.
+          runbook: docs/runbook.md#quoratepeerunreachable
+      - alert: QuorateDiskShort
+        expr: quorate_disk_is_short == 1 or predict_linear(quorate_disk_free_bytes[6h], 86400) < 0
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: A disk is short of space, or will be full within a day.
+          runbook: docs/runbook.md#quoratediskshort
+      - alert: QuorateLeaderFlapping
+        expr: increase(quorate_leader_changes_total[15m]) / quorate_groups > 4
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: The leader changes often.
+          runbook: docs/runbook.md#quorateleaderflapping
+      - alert: QuorateSlowRequests
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_request_duration_seconds_bucket[5m]))) > 0.5
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: More than 1 % of requests take over 500 ms.
+          runbook: docs/runbook.md#quorateslowrequests
+      - alert: QuorateSlowDisk
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_sync_duration_seconds_bucket[5m]))) > 0.1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: More than 1 % of log syncs take over 100 ms.
+          runbook: docs/runbook.md#quorateslowdisk
+      - alert: QuorateApplyLag
+        expr: quorate_group_unapplied_entries > 10000
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: A node is far behind its log.
+          runbook: docs/runbook.md#quorateapplylag
+      - alert: QuorateDeadLetters
+        expr: max by (job, queue) (quorate_queue_jobs{state="failed"}) > 0
+        for: 5m
+        labels: {severity: info}
+        annotations:
+          summary: Jobs have used all their attempts.
+          runbook: docs/runbook.md#quoratedeadletters
+      - alert: QuorateRestarted
+        expr: changes(quorate_start_time_seconds[15m]) > 0
+        for: 0m
+        labels: {severity: info}
+        annotations:
+          summary: A node has restarted.
+          runbook: docs/runbook.md#quoraterestarted

@@ -1,0 +1,63 @@
+"""Overview: what a node knows about itself at one moment. Metrics, the console and incident files show it."""
+
+import msgspec
+
+from quorate.kernel import NodeId
+from quorate.replication import BUCKETS_NS, Histogram, SlowBatch
+from quorate.store import NodeInfo
+
+
+class LogEvent(msgspec.Struct):
+    """A line of the log."""
+
+    # RFC 3339, in UTC.
+    time: str
+    node: int
+    level: str
+    source: str
+    message: str
+
+
+class GroupRow(msgspec.Struct):
+    """One of the groups that all nodes share."""
+
+    id: int
+    leader: NodeId | None
+    voters: tuple[NodeId, ...]
+    learners: tuple[NodeId, ...]
+    unapplied_count: int
+
+
+class RangeRow(msgspec.Struct):
+    """A range without its bounds, which are keys."""
+
+    keyspace: str
+    # Text, because JavaScript rounds large integers.
+    id: str
+    leader: NodeId | None
+    voters: tuple[NodeId, ...]
+    size_bytes: int
+    requests_per_s: int
+
+
+class Overview(msgspec.Struct):
+    """The state of a node. It never contains values or passwords."""
+
+    node: NodeInfo
+    numbers: dict[str, int | float]
+    cluster: str = ""
+    time_ms: int = 0
+    groups: list[GroupRow] = []
+    ranges: list[RangeRow] = []
+    # Kind of work, keyspace, durations.
+    histograms: list[tuple[str, str, Histogram]] = []
+    buckets_ns: tuple[int, ...] = BUCKETS_NS
+    slow: list[SlowBatch] = []
+    # Name, severity and summary of the alerts whose condition holds now.
+    alerts: list[tuple[str, str, str]] = []
+    # If false, each table below has at most one row, "*", with the sums, and there are no events.
+    has_names: bool = False
+    queues: dict[str, dict[str, int]] = {}
+    workflows: dict[str, dict[str, int]] = {}
+    locks: dict[str, dict[str, int]] = {}
+    events: list[LogEvent] = []
