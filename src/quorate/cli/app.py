@@ -25,6 +25,7 @@ from quorate.cli import (
     queues,
     simulation,
     sql,
+    tour,
     trust,
     workflows,
 )
@@ -38,6 +39,7 @@ app = typer.Typer(
 )
 
 _COMMANDS: dict[str, Callable[..., None]] = {
+    "tour": tour.tour,
     "up": cluster.up,
     "serve": cluster.serve,
     "status": cluster.status,

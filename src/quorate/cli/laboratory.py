@@ -107,12 +107,15 @@ def _counts(clients: str) -> tuple[int, ...]:
 
 def show(
     name: Annotated[str, typer.Argument(help="A demonstration. Without one, all are listed.")] = "",
-    arguments: Annotated[list[str] | None, typer.Argument(help="For 2pl: a schedule, then a level.")] = None,
+    arguments: Annotated[
+        list[str] | None, typer.Argument(help="A seed, a schedule or a history: docs/tour.md.")
+    ] = None,
+    code: Annotated[bool, typer.Option("--code", help="Print its code instead of running it.")] = False,
 ) -> None:
     """Run one mechanism step by step, such as two-phase locking or a deadlock."""
-    from quorate.lab.show import DEMONSTRATIONS, demonstrate
+    from quorate.lab.show import DEMONSTRATIONS, demonstrate, source_of
 
     if name:
-        typer.echo(demonstrate(name, *(arguments or ())))
+        typer.echo(source_of(name) if code else demonstrate(name, *(arguments or ())))
     else:
         typer.echo("\n".join(f"{known:16} {words}" for known, (_, words) in DEMONSTRATIONS.items()))

@@ -6,6 +6,7 @@ Source: Lamport 1978, figure 1.
 """
 
 from collections.abc import Sequence
+from contextvars import ContextVar
 from html import escape
 from typing import Final, Literal
 
@@ -16,6 +17,9 @@ Kind = Literal["event", "fault", "lost", "log", "note"]
 
 # Longer texts are cut; the SVG shows them in a tooltip.
 TEXT_LENGTH_MAX: Final = 160
+
+# While this is set, `to_text` adds each diagram as text → SVG, so that a page can replace one with the other.
+PICTURES: Final[ContextVar[dict[str, str] | None]] = ContextVar("pictures", default=None)
 
 _MARKS: Final = {"event": "●", "fault": "✗", "lost": "│", "log": "·"}
 _ROW_PX: Final = 22
@@ -86,7 +90,10 @@ def to_text(rows: Sequence[Row], lanes: Sequence[str] = ()) -> str:
             if row.source and row.source != row.lane:
                 _draw_arrow(cells, lanes.index(row.source) * width, target, is_lost=row.kind == "lost")
         lines.append((row.when, f"{''.join(cells)}  {_cut(row.text)}"))
-    return "\n".join((f"{when:>{margin}}  {line}" if margin else line).rstrip() for when, line in lines)
+    text = "\n".join((f"{when:>{margin}}  {line}" if margin else line).rstrip() for when, line in lines)
+    if (pictures := PICTURES.get()) is not None:
+        pictures[text] = to_svg(rows, lanes)
+    return text
 
 
 def _draw_arrow(cells: list[str], source: int, target: int, *, is_lost: bool) -> None:

@@ -130,13 +130,7 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
 
     def per_operation(self) -> tuple[float, float]:
         """Return messages and bytes per operation without faults, minus idle traffic."""
-        found: list[tuple[float, float]] = []
-        for run in self.of("none"):
-            seen, span_s = run.observed, run.plan.timeline.end / seconds(1)
-            count = max(1, run.operation_count)
-            found.append(
-                ((seen.messages - seen.idle_messages * span_s) / count, (seen.bytes - seen.idle_bytes * span_s) / count)
-            )
+        found = [traffic_of(run) for run in self.of("none")]
         if not found:
             return 0.0, 0.0
         return sum([messages for messages, _ in found]) / len(found), sum([size for _, size in found]) / len(found)
@@ -180,6 +174,12 @@ def compare_designs(
         mine = [result for result in results if result.plan.design == design]
         cards.append(make_card(design, mine))
     return Comparison(options=options, command=command_of(options), cards=cards)
+
+
+def traffic_of(run: RunResult) -> tuple[float, float]:
+    """Return messages and bytes per operation, minus idle traffic."""
+    seen, span_s, count = run.observed, run.plan.timeline.end / seconds(1), max(1, run.operation_count)
+    return (seen.messages - seen.idle_messages * span_s) / count, (seen.bytes - seen.idle_bytes * span_s) / count
 
 
 def make_card(design: Design, runs: list[RunResult]) -> Card:

@@ -16,6 +16,13 @@ def dirty_read() -> Iterator[str]:
     yield from two_phase_locking("w1[x] r2[x] c2 a1", "read-committed")
 
 
+def repeatable_read() -> Iterator[str]:
+    """Run the same schedule with short read locks, and with long ones."""
+    yield from two_phase_locking("r1[x] w2[x] c2 r1[x] c1", "read-committed")
+    yield ""
+    yield from two_phase_locking("r1[x] w2[x] c2 r1[x] c1")
+
+
 def deadlock() -> Iterator[str]:
     """Run two transactions that lock two keys in opposite order."""
     return two_phase_locking("w1[x] w2[y] w1[y] w2[x] c1 c2")
