@@ -80,7 +80,7 @@ def test_peers_with_other_quorums_and_changes_of_members_are_refused():
         node = cluster.servers[1].node
         assert [peer.reachable for peer in node.info().peers] == [True, False]
         with pytest.raises(Refused, match="multipaxos cannot change its members"):
-            node.members.remove(2).send(None)
+            node.members.require_changeable()
 
 
 @pytest.mark.parametrize(

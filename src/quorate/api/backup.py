@@ -2,15 +2,17 @@
 
     file   = header Raft share*       consecutive streams of chunks (see `storage.chunks`)
     header = a stream without pairs; its meta is MAGIC and a `Header`
-    Raft   = the state of group 1
+    Raft   = the state of group 1, with its log applied (see `server.salvage`)
     share  = the node's copies of one leaderless keyspace (see `server.leaderless`), one per name in the header
 
 Version 0.1 initially saved no leaderless keyspaces. Such a file has only the stream of the Raft state.
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
 import msgspec
@@ -20,11 +22,14 @@ from quorate.api.maintenance import groups_of, owned
 from quorate.api.process import load_config
 from quorate.kernel import Codec, GroupId, Malformed, NodeId
 from quorate.kernel.errors import ConfigError, Corrupt, Refused, UsageError
+from quorate.protocols.ordering import Entry
 from quorate.runtime import lock_directory, real_env, worker
 from quorate.server import (
     Config,
     Joined,
+    Logged,
     Share,
+    apply_tail,
     first_topology,
     found_keyspace,
     founding_mark,
@@ -33,16 +38,23 @@ from quorate.server import (
     load_merges,
     load_share,
     open_state,
+    read_tail,
     share_chunks,
 )
 from quorate.storage import LMDBBase, MemoryBase, chunks_of, read_stream, split_streams
 from quorate.storage import inspect as inspect_log
+from quorate.store import KeyValueStore
 
 CHUNK_BYTES: Final = 1 << 20
 MAGIC: Final = b"quorate snapshot 1\n"
 _WITHOUT_RANGES: Final = (
     "[bold red]warning[/]: snapshots do not contain keyspaces in ranges; they are restored empty. "
     "Use `quorate backup` for them"
+)
+_WITHOUT_STORE: Final = "only leaderless and multi-leader keyspaces; all other keys need the snapshot of a member"
+_OMITTED: Final = (
+    "[bold red]warning[/]: omits {:,} entries or blocks whose order this node does not know. "
+    "They may hold acknowledged writes; also save other nodes, and restore all files together"
 )
 
 
@@ -68,16 +80,18 @@ class SnapshotFile(NamedTuple):
     header: Header | None
     raft: list[bytes]
     shares: list[Share]
+    # Epoch and index of the Raft state. The epoch decides first: a deposed leader may have the longest log.
+    position: tuple[int, int] = (0, 0)
 
 
 # Saving.
 
 
 def save_snapshot(directory: Path, file: Path, console: Console) -> None:
-    """Save the data of a stopped node to a file. Only a clean shutdown writes the latest Raft state to disk.
+    """Save the checkpoint and the log of a stopped or killed node to a file. Its data is not changed.
 
     Raises:
-        UsageError: The file exists, the directory is not a node's, or it has no checkpoint.
+        UsageError: The file exists, the directory is not a node's, or it has no data.
         Corrupt: Data in the directory is damaged.
     """
     if file.exists():
@@ -89,40 +103,64 @@ def save_snapshot(directory: Path, file: Path, console: Console) -> None:
             raise UsageError("a snapshot cannot hold an audit log; copy the directory of the stopped node instead")
         if len(groups) > 1:
             raise UsageError("a snapshot can hold only one Raft group, but this node has several")
-        base = LMDBBase(groups[0][1], worker("snapshot"))
-        try:
-            state = open_state(base)
-            if state.applied_index == 0:
-                raise UsageError(f"{directory} has no checkpoint yet: shut its node down cleanly first")
-            # Each keyspace fits in memory, because it was in memory while the node ran.
-            shares = _shares(directory)
-            names = [name for name, _count, _chunks in shares]
-            header = Header(str(identity["cluster"]), NodeId(int(str(identity["node"]))), state.applied_index, names)
-            source = base.snapshot()
-            try:
-                with partial.open("wb") as target:
-                    for chunk in chunks_of(MAGIC + _HEADERS.encode(header), (), CHUNK_BYTES):
-                        target.write(chunk)
-                    for chunk in source.chunks(CHUNK_BYTES):
-                        target.write(chunk)
+        node, logged = NodeId(int(str(identity["node"]))), inspect_log(real_env(NodeId(0), directory).disk).groups
+        # Each keyspace fits in memory, because it was in memory while the node ran.
+        shares = _shares(directory, logged)
+        with closing(LMDBBase(groups[0][1], worker("snapshot"))) as base:
+            checkpoint = open_state(base)
+            tail = read_tail(node, logged.get(GroupId(1), ()), checkpoint)
+            if not (checkpoint.applied_index or tail.entries or shares):
+                raise UsageError(f"{directory} holds no data that can be saved; save another node instead")
+            with _advanced(checkpoint, tail.entries, file.parent) as state:
+                header = Header(str(identity["cluster"]), node, state.applied_index, [name for name, _, _ in shares])
+                with closing(state.base.snapshot()) as source, partial.open("wb") as target:
+                    target.writelines(chunks_of(MAGIC + _HEADERS.encode(header), (), CHUNK_BYTES))
+                    target.writelines(source.chunks(CHUNK_BYTES))
                     for _name, _count, chunks in shares:
                         target.writelines(chunks)
-            finally:
-                source.close()
-            partial.replace(file)
-            console.print(f"{file}: {state.key_count:,} keys as of index {state.applied_index}")
-            for name, count, _chunks in shares:
-                # "those of this node": a restore also needs the other nodes' files.
-                console.print(f"{file}: {count:,} copies of keyspace {name}, those of this node", soft_wrap=True)
-            if any((directory / "state").glob("ranges-*")):
-                console.print(_WITHOUT_RANGES, soft_wrap=True)
-        finally:
-            base.close()
+        partial.replace(file)
+    lines = [f"{state.key_count:,} keys as of index {state.applied_index}" if state.applied_index else _WITHOUT_STORE]
+    if tail.entries:
+        lines.append(
+            f"includes {len(tail.entries):,} entries from the log, "
+            f"{tail.uncertain_count:,} of them not known to be committed"
+        )
+    if tail.omitted_count:
+        lines.append(_OMITTED.format(tail.omitted_count))
+    # "those of this node": a restore also needs the other nodes' files.
+    lines += [f"{count:,} copies of keyspace {name}, those of this node" for name, count, _chunks in shares]
+    for line in lines:
+        console.print(f"{file}: {line}", soft_wrap=True)
+    if any((directory / "state").glob("ranges-*")):
+        console.print(_WITHOUT_RANGES, soft_wrap=True)
 
 
-def _shares(directory: Path) -> list[tuple[str, int, list[bytes]]]:
+@contextmanager
+def _advanced(state: KeyValueStore, entries: Sequence[Entry], parent: Path) -> Iterator[KeyValueStore]:
+    """Yield the state after some entries. They go into a copy, because the old cluster may still discard them."""
+    if not entries:
+        yield state
+        return
+    with (
+        TemporaryDirectory(prefix="quorate-snapshot-", dir=parent) as scratch,
+        closing(LMDBBase(Path(scratch) / "state", worker("snapshot"))) as base,
+    ):
+        with closing(state.base.snapshot()) as source:
+            copy = asyncio.run(_filled(base, source.chunks(CHUNK_BYTES)))
+        asyncio.run(apply_tail(copy, entries))
+        yield copy
+
+
+async def _filled(base: LMDBBase, chunks: Iterable[bytes]) -> KeyValueStore:
+    restorer = base.restore()
+    for chunk in chunks:
+        restorer.write(chunk)
+    await restorer.finish()
+    return open_state(base)
+
+
+def _shares(directory: Path, logged: Mapping[GroupId, Logged]) -> list[tuple[str, int, list[bytes]]]:
     """Return (name, cell count, chunks) for each leaderless keyspace of a node, sorted by name."""
-    logged = inspect_log(real_env(NodeId(0), directory).disk).groups
     found: list[tuple[str, int, list[bytes]]] = []
     for path in sorted((directory / "state").glob("keyspace-*")):
         group = GroupId(int(path.name.removeprefix("keyspace-")))
@@ -162,7 +200,9 @@ def restore_snapshot(
         directory = Path(config.data)
         if directory.exists() and any(directory.iterdir()):
             raise UsageError(f"{directory} is not empty; nothing was written")
-    newest = max(snapshots, key=lambda one: one.header.applied_index if one.header is not None else 0)
+    newest = max(snapshots, key=lambda one: one.position)
+    if newest.header is not None and not newest.header.applied_index:
+        console.print(f"[bold red]warning[/]: the files hold {_WITHOUT_STORE}", soft_wrap=True)
     for name, one in joined.items():
         console.print(
             f"keyspace {name}: {len(one.cells) - one.tombstone_count:,} keys, {one.tombstone_count:,} tombstones, "
@@ -176,7 +216,8 @@ def restore_snapshot(
             index = asyncio.run(_found(directory, config, newest.raft, joined))
         finally:
             lock.close()
-        console.print(f"{directory}: node {config.node} of {config.cluster!r}, state as of index {index}")
+        content = f"state as of index {index}" if index else "a witness without data"
+        console.print(f"{directory}: node {config.node} of {config.cluster!r}, {content}")
 
 
 def read_snapshot(path: Path) -> SnapshotFile:
@@ -203,7 +244,9 @@ def read_snapshot(path: Path) -> SnapshotFile:
         raise Corrupt(f"{path.name}: is not a valid snapshot: {cause}") from cause
     if [share.name for share in shares] != header.keyspaces:
         raise Corrupt(f"{path.name}: the keyspaces do not match the header")
-    return SnapshotFile(path.name, header, streams[1], shares)
+    return SnapshotFile(
+        path.name, header, streams[1], shares, (open_state(bases[1]).applied_term, header.applied_index)
+    )
 
 
 def shares_by_name(snapshots: Sequence[SnapshotFile]) -> dict[str, list[Share]]:
@@ -256,7 +299,7 @@ def _join(snapshots: Sequence[SnapshotFile], config: Config, *, is_partial: bool
 
 
 async def _found(directory: Path, config: Config, raft: list[bytes], joined: Mapping[str, Joined]) -> int:
-    """Write the directory of one node; return the index of the Raft state."""
+    """Write the directory of one node; return the index of the Raft state, or 0 for a witness."""
     for name, one in joined.items():
         keyspace = config.keyspaces[name]
         base = LMDBBase(directory / "state" / f"keyspace-{group_of(name)}", worker("restore"))
@@ -267,11 +310,9 @@ async def _found(directory: Path, config: Config, raft: list[bytes], joined: Map
             base.close()
     base = LMDBBase(directory / "state" / "group-1", worker("restore"))
     try:
-        restorer = base.restore()
-        for chunk in raft:
-            restorer.write(chunk)
-        await restorer.finish()
-        state = open_state(base)
+        if config.node_id in config.node_ids[::-1][: config.design.promises(config.node_ids).witness_count]:
+            return 0
+        state = await _filled(base, raft)
         # The members come from the new configurations, not from the old cluster.
         await founding_mark(state, config.node_ids)
         return state.applied_index

@@ -56,7 +56,7 @@ async def _join_all(
     access: Mapping[str, Any],
 ) -> bool:
     async with connect(f"quorate://{at}", timeout=TIMEOUT_S, **access) as database:
-        members = await database.executor.admin([b"MEMBERS"])
+        members = [one for one in await database.executor.admin([b"MEMBERS"]) if one[b"part"] != b"edge"]
     is_whole = True
     for name, cells in joined.items():
         large = [key for key, cell in cells.items() if len(cell) > CELL_BYTES_MAX]

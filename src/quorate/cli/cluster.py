@@ -65,7 +65,7 @@ def status(access: Access) -> None:
             str(info["node"]),
             info["role"],
             str(info["term"]),
-            f"{info['leader'] or '?'} {info['leader_address'] or ''}",
+            f"{info['leader'] or '?'} {info['leader_address'] or ''}" if info.get("has_leader", True) else "-",
             str(info["commit_index"]),
             str(info["applied_index"]),
             str(info["counters"].get("keys", "")),

@@ -114,7 +114,7 @@ def repair(
 
 def _addresses(access: Access) -> list[str]:
     """Return the Redis addresses of all members."""
-    found = access.ask(b"MEMBERS", timeout=KNOCK_TIMEOUT_S)
+    found = [one for one in access.ask(b"MEMBERS", timeout=KNOCK_TIMEOUT_S) if one[b"part"] != b"edge"]
     return [member[b"redis"].decode() for member in sorted(found, key=lambda member: int(member[b"node"]))]
 
 

@@ -1,6 +1,6 @@
 """Runs protocol machines and state machines on a node: hosts, links, groups, snapshots."""
 
-from quorate.replication.applying import TURN_TIME
+from quorate.replication.applying import TURN_TIME, Applying
 from quorate.replication.dirty_keys import DirtyKeys
 from quorate.replication.frames import FRAME_BYTES_MAX, PROTOCOL_VERSION, FrameReader, Kind, frame
 from quorate.replication.group import Group
@@ -27,6 +27,7 @@ __all__ = [
     "PROTOCOL_VERSION",
     "STAMP",
     "TURN_TIME",
+    "Applying",
     "Caller",
     "DirtyKeys",
     "FrameReader",

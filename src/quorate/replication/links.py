@@ -425,7 +425,7 @@ class _Connection(asyncio.Protocol):
 
     def refused(self, payload: bytes) -> None:
         """Handle a refusal by the peer."""
-        self.links.log_rarely(f"was refused: {payload.decode(errors='replace')[:200]}", f" (by {self._peer()})")
+        self.links.log_rarely(f"was refused: {payload.decode(errors='replace')[:500]}", f" (by {self._peer()})")
         self.close()
 
     def write(self, data: bytes) -> None:

@@ -25,7 +25,7 @@ from quorate.server.config import (
     to_keyspaces,
 )
 from quorate.server.event_log import EventLog
-from quorate.server.journals import replayable, written_by
+from quorate.server.journals import Logged, replayable, written_by
 from quorate.server.leaderless.backup_shares import (
     Joined,
     Share,
@@ -44,6 +44,7 @@ from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import founding_mark, initial_records, mark_of, open_state
 from quorate.server.ranges.exchange import Move
 from quorate.server.ranges.part import RangesPart
+from quorate.server.salvage import apply_tail, read_tail
 from quorate.server.server import Server
 from quorate.server.status import design_of
 
@@ -56,6 +57,7 @@ __all__ = [
     "Keyspace",
     "Limits",
     "Listen",
+    "Logged",
     "Move",
     "Node",
     "Placement",
@@ -68,6 +70,7 @@ __all__ = [
     "Site",
     "Storage",
     "Timing",
+    "apply_tail",
     "check",
     "check_cells",
     "check_keyspaces",
@@ -92,6 +95,7 @@ __all__ = [
     "open_state",
     "parse",
     "parse_address",
+    "read_tail",
     "records_at_rest",
     "replayable",
     "share_chunks",

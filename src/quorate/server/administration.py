@@ -74,6 +74,11 @@ class Administration:
                 for part in self._parts.values():
                     await part.checkpoint()
                 return OK
+            # Before the check of leadership, because clients retry NOTLEADER.
+            case b"ADD" | b"EDGE" | b"REMOVE":
+                self._members.require_changeable()
+            case b"TRANSFER" if not self._members.first.machine.HAS_LEADER:
+                raise Refused(f"{self._config.design.name} cannot transfer leadership; every node accepts writes")
         self._members.require_leadership()
         match name:
             case b"TRANSFER":

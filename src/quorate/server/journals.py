@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.kernel import GroupId, LogIndex, Record, marks, milliseconds
+from quorate.kernel import GroupId, LogIndex, NodeId, Record, marks, milliseconds
 from quorate.kernel.errors import ForeignData
 from quorate.protocols.ordering import Configuration, Design, Replicator, Settings, SnapshotMarker
 from quorate.protocols.raft import RECORDS, Append, Raft
@@ -27,11 +27,17 @@ def written_by(logged: Logged) -> str:
     return next((data[1:].decode() for _ordinal, data in logged if data.startswith(_HEADER)), "raft")
 
 
+def parse_label(label: str) -> tuple[Design, tuple[NodeId, ...]]:
+    """Return the design in a `Config.design_label`, and its members if they are fixed."""
+    design, _, rest = label.partition(" on nodes [")
+    return Design.parse(design), tuple(NodeId(int(node)) for node in rest.partition("]")[0].split(",") if node)
+
+
 def replayable(
     group: GroupId, logged: Logged, label: str, mark: Mark | None, applied_index: LogIndex
 ) -> tuple[Sequence[Record], Sequence[Record]]:
     """Return the initial records of a machine, and those that the log lacks; raise Corrupt for missing files."""
-    codec = Design.parse(label.partition(" on nodes")[0]).machine.RECORDS
+    codec = parse_label(label)[0].machine.RECORDS
     records = []
     for _ordinal, data in logged:
         if not data.startswith(_HEADER):

@@ -112,6 +112,17 @@ class Members:
         """Return the other nodes of the cluster, sorted."""
         return tuple(node for node in sorted(self.addresses()) if node != self._env.node)
 
+    def _edges(self) -> list[NodeId]:
+        """Return the edge nodes, sorted. They hold no votes, so their directories may be replaced."""
+        unlisted = {node for node, (peer, redis) in self._table().items() if peer != _REMOVED and not redis}
+        return sorted(unlisted.difference(self.first.configuration.members))
+
+    @property
+    def _is_edge(self) -> bool:
+        """Whether this node serves only multi-leader keyspaces. So does a future member until it is added."""
+        is_outside = not self.first.configuration.members and self.first.group.leader is None
+        return is_outside and any(keyspace.is_multi_leader for keyspace in self._config.keyspaces.values())
+
     def look(self) -> None:
         """Apply changes of the member table on every node, so that every node rejects removed members."""
         table = self._table()
@@ -138,7 +149,8 @@ class Members:
     def _record_directory(self) -> None:
         """Record the directory of a node in the log when it is first seen."""
         seen = {self._env.node: self._links.directory, **self._links.peer_directories()}
-        node = next((node for node in sorted(seen) if seen[node] and not self._directory_of(node)), None)
+        unknown = {node for node in seen if seen[node] and not self._directory_of(node)}
+        node = min(unknown.difference(self._edges()), default=None) if unknown else None
         if node is not None:
             self._is_recording = True
             args = [b"HSETNX", _DIRECTORIES, str(node).encode(), str(seen[node]).encode()]
@@ -154,7 +166,7 @@ class Members:
 
     def check_directory(self, node: NodeId, directory: int) -> str | None:
         """Return why a peer is refused if its data directory was replaced."""
-        if directory and self._directory_of(node) not in (0, directory):
+        if directory and self._directory_of(node) not in (0, directory) and node not in self._edges():
             return f"node {node}: {REPLACED}"
         return None
 
@@ -170,10 +182,10 @@ class Members:
     # -- status --------
 
     def describe(self) -> Reply:
-        """Return one map per member; see `MemberInfo`."""
+        """Return one map per member and edge node; see `MemberInfo`."""
         first, addresses = self.first, self.addresses()
-        if first.group.leader is None:
-            raise Unreachable(f"node {self._env.node} knows no leader: it was removed, or cannot reach a majority")
+        if first.group.leader is None and first.machine.CHANGES_MEMBERS:
+            raise Unreachable(f"node {self._env.node} knows no leader: {self._why_no_leader()}")
         return [
             MemberInfo(
                 node=member,
@@ -182,13 +194,27 @@ class Members:
                 redis=self.redis_addresses.get(member, "?"),
                 reachable=member == self._env.node or self._links.is_up(member),
             ).to_reply()
-            for member in first.configuration.members
+            for member in (*first.configuration.members, *self._edges())
         ]
+
+    def _reachable(self) -> list[NodeId]:
+        return [node for node in self.first.configuration.voters if node == self._env.node or self._links.is_up(node)]
+
+    def _why_no_leader(self) -> str:
+        configuration, reachable = self.first.configuration, self._reachable()
+        if self._is_edge:
+            return "it is an edge node, or has not been added yet; ask a member"
+        if configuration.view is not None and 2 * len(reachable) > len(configuration.voters):
+            return (
+                f"nodes {reachable} are a majority, but only a node that is in sync can lead. If this lasts, start the "
+                "last primary; if that is lost, restore a snapshot of a backup into a new cluster"
+            )
+        return "it was removed, or cannot reach a majority"
 
     def _part_of(self, node: NodeId) -> str:
         configuration = self.first.configuration
         if not configuration.is_voter(node):
-            return "learner"
+            return "learner" if node in configuration.learners else "edge"
         if configuration.view is None or node in configuration.view.replicas:
             return "voter"
         return "witness" if node in configuration.view.witnesses else "behind"
@@ -199,7 +225,7 @@ class Members:
         _code, refusal = first.group.write_refusal or ("", None)
         return NodeInfo(
             node=self._env.node,
-            role=first.role,
+            role="edge" if self._is_edge else first.role,
             leader=leader,
             leader_address=self.redis_addresses.get(leader) if leader is not None else None,
             term=first.group.epoch,
@@ -218,6 +244,8 @@ class Members:
             write_refusal=refusal,
             design=str(self._config.design),
             in_sync=first.configuration.view.replicas if first.configuration.view is not None else (),
+            has_leader=first.machine.HAS_LEADER,
+            lacks_quorum=first.machine.lacks_quorum(self._reachable()),
         )
 
     # -- changes --------
@@ -257,7 +285,6 @@ class Members:
         await self._set(node, peer)
 
     def _check_newcomer(self, node: NodeId, peer: str) -> None:
-        self._require_changeable()
         if node < 1:
             raise Refused("node ids must be 1 or more")
         parse_address(peer, f"node {node}")
@@ -271,7 +298,6 @@ class Members:
 
     async def remove(self, node: NodeId) -> None:
         """Remove a node permanently, after its data has moved to other nodes."""
-        self._require_changeable()
         first, parts = self.first, tuple(self._parts.values())
         if node not in self.addresses() and node not in first.configuration.members:
             raise Refused(f"node {node} is not a member")
@@ -295,10 +321,12 @@ class Members:
             await part.remove_member(node)
         await self._set(node, _REMOVED)
 
-    def _require_changeable(self) -> None:
+    def require_changeable(self) -> None:
+        """Raise Refused if the design has fixed members."""
         name = self._config.design.name
+        remedy = "start a new audit log" if self._config.audit else "restore a backup into a new cluster"
         if not self.first.machine.CHANGES_MEMBERS:
-            raise Refused(f"{name} cannot change its members; restore a backup into a new cluster instead")
+            raise Refused(f"{name} cannot change its members; {remedy} instead")
 
     async def _set(self, node: NodeId, addresses: str) -> None:
         await self.run([b"HSET", _KEY, str(node).encode(), addresses.encode()])

@@ -68,7 +68,7 @@ _ELEMENTS_PER_ENTRY: Final = 10
 _TOKEN_MIN: Final = 1 << 62
 """Tokens of administrative requests are greater, so that they differ from those of `Group`."""
 _WITNESS: Final = "this node is a witness and holds no data; nothing was done. Connect to another node"
-_VOCABULARY: Final = Vocabulary(
+VOCABULARY: Final = Vocabulary(
     encode=lambda commands: BATCHES.encode(Batch(commands)),
     decode=lambda data: BATCHES.decode(data).commands,
     error=ReplyError,
@@ -102,7 +102,7 @@ class Replica(Part):
         self.machine = self.make_machine()
         self._tentative = TentativeEntries(self.machine, self.group, self._reload)
         if self.machine.USES_CLEAN_READS:
-            self.group.are_clean = DirtyKeys(self.machine, self.state, _VOCABULARY).are_clean
+            self.group.are_clean = DirtyKeys(self.machine, self.state, VOCABULARY).are_clean
         mark = self.mark
         self.group.configuration = mark.configuration if mark is not None else Configuration(context.config.founders)
         self.host = Host(
@@ -138,7 +138,7 @@ class Replica(Part):
             context.turn,
             context.links,
             self.state,
-            _VOCABULARY,
+            VOCABULARY,
             group=self.group_id,
             timings=context.timings,
             config=GroupConfig(

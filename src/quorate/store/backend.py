@@ -31,7 +31,7 @@ class MemberInfo(NamedTuple):
     """A member of the cluster, as `MEMBERS` reports it."""
 
     node: NodeId
-    # "voter" or "learner"; with views also "witness", or "behind" for a voter that is not in sync.
+    # "voter", "learner" or "edge"; with views also "witness", or "behind" for a voter that is not in sync.
     part: str
     # Addresses for other nodes and for Redis clients, `host:port`; "?" if unknown.
     peer: str
@@ -80,7 +80,7 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     """The status of a node, as shown by INFO and `quorate status`."""
 
     node: NodeId
-    # "leader", "follower", "candidate", "learner" or "witness".
+    # "leader", "follower", "candidate", "learner", "witness" or "edge".
     role: str
     # The leader and the address of its Redis port, if known.
     leader: NodeId | None
@@ -99,6 +99,9 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     design: str = "raft"
     # The replicas of the newest view, the primary first; empty in designs without views.
     in_sync: tuple[NodeId, ...] = ()
+    # False in designs where each node is its own `leader`. Only those report that too few nodes are reachable.
+    has_leader: bool = True
+    lacks_quorum: bool = False
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

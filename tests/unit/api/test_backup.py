@@ -225,7 +225,7 @@ def test_a_keyspace_without_a_checkpoint_is_reported(tmp_path: Path) -> None:
         await wal.close()
 
     asyncio.run(log())
-    with pytest.raises(UsageError, match="has no checkpoint yet: shut its node down cleanly first"):
+    with pytest.raises(UsageError, match="has no checkpoint yet: start its node, even alone"):
         save_snapshot(path, tmp_path / "two", Shown())
     assert not list(tmp_path.glob("two*"))
 

@@ -6,7 +6,7 @@ import pytest
 
 from quorate.protocols.ordering import COMMAND, Entry
 from quorate.replication import STAMP, DirtyKeys
-from quorate.server.raft_part import _VOCABULARY
+from quorate.server.raft_part import VOCABULARY
 from quorate.store import Command
 
 
@@ -26,9 +26,9 @@ from quorate.store import Command
 )
 def test_a_read_is_clean_only_if_no_pending_entry_can_change_its_reply(pending, read, expiry_ms, is_clean):
     entries = [
-        Entry(index, 1, COMMAND, STAMP.pack(10, 0, 0) + _VOCABULARY.encode([Command(0, text.encode().split())]))
+        Entry(index, 1, COMMAND, STAMP.pack(10, 0, 0) + VOCABULARY.encode([Command(0, text.encode().split())]))
         for index, text in enumerate(["SET a applied", *pending], 1)
     ]
     state = SimpleNamespace(applied_index=1, next_expiry_ms=lambda: expiry_ms)
-    keys = DirtyKeys(SimpleNamespace(held_entries=lambda: entries), state, _VOCABULARY)
+    keys = DirtyKeys(SimpleNamespace(held_entries=lambda: entries), state, VOCABULARY)
     assert [keys.are_clean([Command(0, read.encode().split())]) for _ in range(2)] == [is_clean] * 2

@@ -13,7 +13,7 @@ from quorate.replication import BUCKETS_NS, Histogram
 
 _JOB_STATES: Final = ("ready", "delayed", "blocked", "running", "failed")
 _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
-_ROLES: Final = ("leader", "follower", "candidate", "learner", "witness")
+_ROLES: Final = ("leader", "follower", "candidate", "learner", "witness", "edge")
 _BOUNDS: Final = (*(str(bound / SECOND) for bound in BUCKETS_NS), "+Inf")
 _PER_DATABASE: Final = {"keys": "database_keys", "expires": "database_expiring_keys"}
 

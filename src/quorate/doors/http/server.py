@@ -115,7 +115,7 @@ class HttpServer:
             case "/health":
                 is_short = info.counters.get("disk_is_short", 0)
                 fine = "ok, but the disk is short of space" if is_short else "ok"
-                return self._health(_problem(info) or info.write_refusal, fine)
+                return self._health(_health_problem(info), fine)
             case "/ready":
                 lag_count = info.commit_index - info.applied_index
                 slow = f"{lag_count} entries behind" if lag_count > self.config.ready_lag_count_max else None
@@ -152,8 +152,23 @@ class HttpServer:
         return 503, _TEXT, reason.encode() + b"\n"
 
 
+def _health_problem(info: NodeInfo) -> str | None:
+    """Return why a node cannot do the work of its role, or None if it can."""
+    if info.role == "witness":
+        return "no space is left on this node's disk" if info.counters.get("disk_is_full") else _quorum_problem(info)
+    return info.write_refusal if info.role == "edge" else _quorum_problem(info) or info.write_refusal
+
+
 def _problem(info: NodeInfo) -> str | None:
     """Return why a node cannot serve requests now, or None if it can."""
+    if info.role == "edge":
+        return "an edge node serves only multi-leader keyspaces; use /ready/KEYSPACE"
+    return "a witness serves no clients; use /health" if info.role == "witness" else _quorum_problem(info)
+
+
+def _quorum_problem(info: NodeInfo) -> str | None:
+    if info.lacks_quorum:
+        return f"no quorum: nodes {[peer.node for peer in info.peers if not peer.reachable]} are not reachable"
     if info.leader is None:
         return f"no leader is known (this node is {info.role} in term {info.term})"
     if info.role != "leader" and info.peers:

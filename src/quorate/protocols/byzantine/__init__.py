@@ -16,9 +16,10 @@ from quorate.protocols.byzantine.messages import (
     Request,
     SendBlocks,
     Status,
+    Truncated,
 )
 
 __all__ = [
     "REQUEST_BYTES_MAX", "Block", "Checkpoint", "Commit", "Count", "Decided", "Learned", "Ledger", "LedgerMessage",
-    "LedgerRecord", "Request", "SendBlocks", "Status", "first_blocks",
+    "LedgerRecord", "Request", "SendBlocks", "Status", "Truncated", "first_blocks",
 ]  # fmt: skip

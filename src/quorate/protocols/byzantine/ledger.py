@@ -78,6 +78,7 @@ class Ledger(BasicReplicator):
     OPTIONS: ClassVar[Options] = {"checkpoint": 16}
     NODE_COUNTS = (4, 7)
     SIGNS = True
+    HAS_LEADER = False
 
     def __init__(self, settings: Settings, records: Sequence[Record], rng: Random) -> None:
         super().__init__(settings, records, rng)
@@ -126,6 +127,10 @@ class Ledger(BasicReplicator):
     def leader(self) -> NodeId:
         """This node: every node accepts proposals."""
         return self.node
+
+    def lacks_quorum(self, reachable: Sequence[NodeId]) -> bool:
+        """Return whether these nodes cannot certify a block."""
+        return len(reachable) < self.signer.quorum
 
     # -- what a subclass provides --------
 

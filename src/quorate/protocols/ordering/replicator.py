@@ -27,6 +27,8 @@ class Replicator(Machine):
     CHANGES_MEMBERS: ClassVar[bool] = False
     # Whether it signs with `Settings.keys`; a server then requires real keys.
     SIGNS: ClassVar[bool] = False
+    # Whether only one node accepts proposals. If not, each node is its own `leader`.
+    HAS_LEADER: ClassVar[bool] = True
 
     node: NodeId
     commit_index: LogIndex
@@ -86,6 +88,10 @@ class Replicator(Machine):
     def held_entries(self) -> Sequence[Entry]:
         """Return entries after the checkpoint, committed or not, to find replaced directories right after a restart."""
         return ()
+
+    def lacks_quorum(self, _reachable: Sequence[NodeId], /) -> bool:
+        """Return whether these nodes are too few, for the status. Not needed if a node then knows no leader."""
+        return False
 
     def match_index_of(self, _peer: NodeId, /) -> LogIndex:
         """Return the highest index that a peer is known to have, for the status; 0 if it is not known."""

@@ -149,6 +149,10 @@ class SCP(Ledger):
         """Always validator: all nodes have the same role."""
         return "validator"
 
+    def lacks_quorum(self, reachable: Sequence[NodeId]) -> bool:
+        """Return whether these nodes contain no quorum by the slices."""
+        return not self.trust.quorum_in(map(str, reachable))
+
     def recovery_records(self) -> tuple[Record, ...]:
         """Return the ledger's records, and those of the open slots."""
         offers = [offer for slot in self.slots.values() for _value, offer in slot.offers.values()]

@@ -78,7 +78,7 @@ def share_chunks(
     """
     meta = meta_at_rest(base)
     if not meta.name:
-        raise UsageError(f"keyspace {group} has no checkpoint yet: shut its node down cleanly first")
+        raise UsageError(f"keyspace {group} has no checkpoint yet: start its node, even alone, and stop it cleanly")
     records = [*records_at_rest(base), *(record for _ordinal, record in decoded(group, recovered))]
     share = Unwritten(records)
     held = [record for record in canonical(records) if isinstance(record, Stored | Hinted)]
