@@ -19,8 +19,8 @@ from quorate.sim.env import make_env
 from quorate.sim.failures import Revoked
 from quorate.sim.graveyard import keep
 from quorate.sim.loop import SimLoop
-from quorate.sim.running import running_incarnation
-from quorate.sim.scheduler import DEAD, OPEN, STALLED, Gate, SimHandle
+from quorate.sim.running import current, outside, running_incarnation
+from quorate.sim.scheduler import BUSY_COUNT, DEAD, OPEN, STALLED, Gate, SimHandle
 from quorate.sim.sockets import DESCRIPTOR_MIN, SimSocket
 from quorate.sim.threads import Threads, never
 from quorate.sim.time import BILLION, HostTime
@@ -32,6 +32,7 @@ Main = Callable[[Env], Coroutine[Any, Any, Any]]
 
 EPHEMERAL_PORT_MIN: Final = 32_768
 EPHEMERAL_PORT_MAX: Final = 60_999
+CLOCK_READING_NS: Final = 1_000
 
 
 class Acceptor(Protocol):
@@ -51,6 +52,7 @@ class Incarnation:
         self.is_alive = True
         self.is_paused = False
         self.busy_until = 0
+        self._reading_step = self._reading_count = 0
         # Whether a callback of its event loop is in a blocking call.
         self.is_blocked = False
         # While an inline executor runs a function: the time of its blocking calls, which delays only the result.
@@ -112,6 +114,16 @@ class Incarnation:
         if self.gate.state != DEAD:
             self.gate.state = STALLED
             scheduler.at(self.busy_until, self.host.kernel_gate, self.maybe_release)
+
+    def count_clock_reading(self) -> None:
+        """Advance time if one step reads the clock very often, so that a busy wait ends."""
+        scheduler = self.host.world.scheduler
+        if self._reading_step != scheduler.step_count:
+            self._reading_step, self._reading_count = scheduler.step_count, 0
+        elif scheduler.has_busy_time and not current.import_depth:
+            self._reading_count += 1
+            if not self._reading_count % BUSY_COUNT:
+                self.stall(BUSY_COUNT * CLOCK_READING_NS)
 
     def pause(self) -> None:
         """Stop the process, as SIGSTOP does."""
@@ -264,9 +276,11 @@ class Host:
                 partial(handler, number, None) if callable(handler) else sys.exit
             )
         elif incarnation is not None and callable(handler):
-            incarnation.loop.call_soon(handler, number, None, context=Context())
+            incarnation.loop.call_soon_threadsafe(handler, number, None, context=Context())
         elif self.task is not None and not self.task.done():
-            self.task.cancel()
+            # Any thread may send a signal.
+            with outside():
+                self.task.cancel()
 
     def crash(self) -> None:
         """End the process at once (kill -9): the kernel closes its connections, the page cache survives."""

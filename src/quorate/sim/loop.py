@@ -7,6 +7,7 @@ module has the loop itself: time, callbacks, tasks and errors. The rest of async
 import asyncio
 import logging
 import math
+import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
@@ -17,7 +18,7 @@ from quorate.sim.futures import SimFuture, SimTask
 from quorate.sim.network import Network
 from quorate.sim.program_sockets import SocketCalls
 from quorate.sim.refused import Refused
-from quorate.sim.running import refusal, running_incarnation
+from quorate.sim.running import current, refusal, running_incarnation
 from quorate.sim.scheduler import DEAD, OPEN, SimHandle
 from quorate.sim.signals import Signals
 
@@ -29,6 +30,7 @@ log = logging.getLogger("quorate.sim")
 BILLION = 1_000_000_000
 NEVER_NS = 1 << 63
 LOOPS = "the event loop of a host runs already: await the coroutine, or start the program with Host.launch_sync"
+UNSAFE = "asyncio objects are not thread-safe: from another thread, use loop.call_soon_threadsafe"
 
 _PARTS: tuple[Any, ...] = (Network, SocketCalls, Executors, Signals)
 # The methods that every event loop has.
@@ -53,6 +55,9 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
         self._is_debug = False
         self._task_factory: Any = None
         self._exception_handler: Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object] | None = None
+        self._threads = incarnation.threads.running
+        # In a patched world: the tasks that still exist, done or not, in order of creation.
+        self.tasks: dict[weakref.ref[Any], None] = {}
         self.parts = {kind: kind(self) for kind in _PARTS}
 
     def __repr__(self) -> str:
@@ -115,12 +120,29 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> SimHandle:  # type: ignore[override]
         """Call back in this iteration, after all callbacks that were scheduled before."""
+        if self._threads:
+            self._check_thread()
         handle = SimHandle(self._gate, callback, args, context, -1)
         self._ready.append(handle)
         return handle
 
-    # Only one thread runs at a time.
-    call_soon_threadsafe = call_soon  # type: ignore[assignment]
+    def call_soon_threadsafe(  # type: ignore[override]
+        self, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> SimHandle:
+        """Call back as `call_soon` does, from any thread."""
+        handle = SimHandle(self._gate, callback, args, context, -1)
+        self._ready.append(handle)
+        return handle
+
+    def _check_thread(self) -> None:
+        """Fail the run if another thread of the process uses this loop while it runs: a real loop would not wake."""
+        caller, process = asyncio._get_running_loop(), self.incarnation
+        if caller is self or running_incarnation() is not process or not process.is_alive:
+            return
+        # Events of the kernel have neither a thread nor a task.
+        is_program = current.thread is not None or (caller is not None and asyncio.current_task() is not None)
+        if is_program and (self._is_running or self is process.loop) and not self._host.world.has_inline_executors:
+            raise refusal(RuntimeError(UNSAFE))
 
     def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
@@ -147,6 +169,8 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
         self, when_ns: int, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> SimHandle:
         """Call back at an exact time of this loop's clock."""
+        if self._threads:
+            self._check_thread()
         handle = SimHandle(self._gate, callback, args, context, when_ns)
         self._scheduler.push(self._host.time.true(when_ns), handle)
         return handle
@@ -181,7 +205,10 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
             if name is not None:
                 task.set_name(name)
             return task
-        return SimTask(self._scheduler.birth(), coro, loop=self, name=name, context=context)
+        task = SimTask(self._scheduler.birth(), coro, loop=self, name=name, context=context)
+        if self._host.world.is_patched:
+            self.tasks[weakref.ref(task, self.tasks.pop)] = None
+        return task
 
     def set_task_factory(self, factory: Any) -> None:
         """Set the factory that creates tasks."""

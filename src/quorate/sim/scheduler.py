@@ -22,6 +22,12 @@ DEAD: Final = 2
 COLLECT_MASK: Final = (1 << 14) - 1
 COLLECT_FULL_MASK: Final = (1 << 20) - 1
 
+# This many callbacks in a row, or clock readings in one callback, are a busy wait.
+BUSY_COUNT: Final = 10_000
+# From then on, this many callbacks take at most this much time.
+BUSY_SLICE_COUNT: Final = 100
+BUSY_SLICE_NS: Final = 1_000_000
+
 
 class Killed(BaseException):
     """Unwinds the stack of a blocking call whose process or run has ended."""
@@ -125,7 +131,7 @@ class Scheduler:
     """Runs all callbacks in order of time, and those of the same time in order of scheduling.
 
     Args:
-        livelock_limit: maximum number of callbacks without progress of virtual time.
+        livelock_limit: maximum number of callbacks in a row without a wait for virtual time.
     """
 
     def __init__(self, *, livelock_limit: int = 1_000_000) -> None:
@@ -135,6 +141,8 @@ class Scheduler:
         self.trace_hash = 0
         self.step_count = 0
         self.livelock_limit = livelock_limit
+        # Whether virtual time passes during a busy wait.
+        self.has_busy_time = False
         self.ready: deque[Happening | SimHandle] = deque()
         self.world_gate = Gate(0)
         self.errors: list[BaseException] = []
@@ -288,7 +296,7 @@ class Scheduler:
         # One long loop, because a call per event costs a fifth of the speed.
         ready, order, watches = self.ready, self.order, self.watches
         current: asyncio.AbstractEventLoop | None = None
-        spin_count = 0
+        spin_count, spin_count_max = 0, min(BUSY_COUNT, self.livelock_limit)
         while not self._is_stopping and (until is None or not until()):
             if watches:
                 self._check_watches()
@@ -344,8 +352,24 @@ class Scheduler:
                 self.after_step()
             if self.errors:
                 self.raise_errors()
-            if spin_count > self.livelock_limit:
-                raise Livelock(f"{spin_count} callbacks ran at {self.now} ns; the last was {handle!r}")
+            if spin_count > spin_count_max and not self._spin(spin_count, handle, deadline):
+                return False
+        return True
+
+    def _spin(self, count: int, last: Happening | SimHandle, deadline: int | None) -> bool:
+        """Advance time although callbacks are ready, since they may poll for an event; return False at the deadline."""
+        if count > self.livelock_limit:
+            raise Livelock(f"{count} callbacks ran without a pause until {self.now} ns; the last was {last!r}")
+        if self.has_busy_time and not count % BUSY_SLICE_COUNT and not self._is_stopping:
+            heap, when = self._heap, self.now + BUSY_SLICE_NS
+            if heap:
+                when = min(when, heap[0][0])
+            if deadline is not None and when > deadline:
+                self.now = max(self.now, deadline)
+                return False
+            self.now = max(self.now, when)
+            while heap and heap[0][0] <= when:
+                self.ready.append(heapq.heappop(heap)[2])
         return True
 
     def raise_errors(self) -> None:

@@ -40,6 +40,15 @@ SEED_COUNT: Final = 100
 SPAN: Final = seconds(10)
 TIMEOUT: Final = seconds(600)
 
+SHARED_STATE: Final = (
+    "some state outlives a run or a restart, so the replay may pass; "
+    "create locks, pools and engines when the program starts, not at import"
+)
+NEEDS_ORDER: Final = (
+    'this run passes with order="fifo": the failure probably needs a thread switch, or a ready task that continues '
+    'late. asyncio itself keeps ready tasks in order; if your code relies on that on purpose, set order="fifo"'
+)
+
 
 class Settings(msgspec.Struct):
     """The command-line options, set by the pytest plugin."""
@@ -176,7 +185,7 @@ def campaign(program: Program, setup: Setup, seeds: Iterable[int]) -> None:
                     raise FailedElsewhere(seed)
                 part = f" of part {number + 1} of {part_count}" if part_count > 1 else ""
                 headline = f"seed {seed} fails ({place + 1} of {len(share)} seeds{part} run)"
-                _fail(program, setup, Recipe(seed=seed), outcome, headline, passed_count=place)
+                _fail(program, setup, Recipe(seed=seed), outcome, headline, passed=share[:place])
             coverage.add(outcome)
     if settings.on_pass is not None:
         settings.on_pass(str(coverage))
@@ -227,12 +236,16 @@ def _replay(program: Program, setup: Setup, recipe: Recipe, name: str) -> Outcom
 
 
 def _fail(
-    program: Program, setup: Setup, recipe: Recipe, outcome: Outcome, headline: str, *, passed_count: int
+    program: Program, setup: Setup, recipe: Recipe, outcome: Outcome, headline: str, *, passed: list[int]
 ) -> None:
     lines = [headline, f"replay: {_command(recipe)}"]
-    if settings.is_shrinking:
+    if passed and run_trial(program, setup, Recipe(seed=passed[-1])).error is not None:
+        lines.append(f"seed {passed[-1]} passed before and fails now: {SHARED_STATE}")
+    elif "is bound to a different event loop" in str(outcome.error):
+        lines.append(f"two event loops use one object; if it is a global, {SHARED_STATE}")
+    elif settings.is_shrinking:
         # Half of the search, because runs that record their draws and fail are slower than the others.
-        run_count_max = settings.shrink_run_count or min(passed_count // 2, SHRINK_RUN_COUNT_MAX)
+        run_count_max = settings.shrink_run_count or min(len(passed) // 2, SHRINK_RUN_COUNT_MAX)
         shrunk = shrink_trial(program, setup, recipe, outcome, run_count_max=run_count_max)
         if shrunk is None:
             lines.append(
@@ -241,6 +254,9 @@ def _fail(
         elif shrunk.recipe != recipe:
             lines.append(_shrunk_line(shrunk, outcome))
             recipe, outcome = shrunk.recipe, shrunk.outcome
+        in_order = msgspec.structs.replace(setup, order="fifo")
+        if shrunk is not None and setup.order != "fifo" and run_trial(program, in_order, recipe).error is None:
+            lines.append(NEEDS_ORDER)
     _raise(recipe, outcome, lines)
 
 

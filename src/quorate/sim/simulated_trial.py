@@ -13,6 +13,7 @@ from quorate.kernel import Duration, seconds
 from quorate.kernel.errors import UsageError
 from quorate.sim.audit_log import StepLog
 from quorate.sim.choices import Choices
+from quorate.sim.diagnosis import unseen_errors
 from quorate.sim.disk import DiskPolicy
 from quorate.sim.failures import ProgramFailed
 from quorate.sim.faults import KINDS, FaultSchedule, Mix, Planned, kind_of
@@ -173,10 +174,14 @@ def run_trial(
     error: BaseException | None = None
     try:
         world.run(program(world), timeout=setup.timeout)
+        if unseen := next(unseen_errors(world), None):
+            raise ProgramFailed(unseen[0]) from unseen[1]
         if setup.faults is not None:
             _check_hosts_ran(world, setup.hosts)
     except Exception as raised:  # noqa: BLE001  any exception of the test is a failure
         error = raised
+        if unseen := next(unseen_errors(world), None):
+            error.add_note(unseen[0])
     finally:
         world.close()
         bury(world)

@@ -38,12 +38,12 @@ class ThreadLoop(SimLoop):
 
     def enter(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> None:
         """Queue a callback from an event of the world."""
-        self.call_soon(callback, *args, context=context or Context())
+        super().call_soon_threadsafe(callback, *args, context=context or Context())
 
     def call_soon_threadsafe(self, *args: Any, **keywords: Any) -> SimHandle:  # type: ignore[override]
         """Queue a callback; raise RuntimeError if the loop is closed."""
         self._check_open()
-        return self.call_soon(*args, **keywords)
+        return super().call_soon_threadsafe(*args, **keywords)
 
     def call_at_ns(
         self, when_ns: int, callback: Callable[..., object], *args: Any, context: Context | None = None

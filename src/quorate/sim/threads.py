@@ -83,7 +83,12 @@ class SimThread:
             self.suspend()
             if self is not self.threads.main:
                 self.allow_preemption()
-            run()
+            try:
+                run()
+            except Exception as error:
+                if threading.excepthook is threading.__excepthook__ or not incarnation.is_alive:
+                    raise
+                threading.excepthook(threading.ExceptHookArgs((type(error), error, error.__traceback__, self.thread)))
         except BaseException as error:  # noqa: BLE001  fails the run, as an uncaught error of a task does
             if incarnation.is_alive and not isinstance(error, SystemExit):
                 self.threads.scheduler.errors.append(error)
@@ -245,7 +250,8 @@ class Threads:
             return all(one is self.main or one.thread.daemon or one.thread in workers for one in self.running.values())
 
         def main() -> None:
-            result, failure = None, None
+            result = None
+            failure: Exception | None = None
             try:
                 result = program()
                 self.block(is_alone)
@@ -255,8 +261,9 @@ class Threads:
                         f"the program of {self.incarnation.host.name} ended with exit status {end.code}"
                     )
             except Exception as error:  # noqa: BLE001  passed to the awaiting task
-                return settle(done, None, error)
-            return settle(done, result, failure)
+                failure = error
+            with outside():
+                settle(done, result, failure)
 
         if not self.incarnation.host.world.is_patched:
             raise UsageError("scripts and synchronous programs need World(patch=True)")

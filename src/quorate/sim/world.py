@@ -2,16 +2,18 @@
 
 import asyncio
 import sys
-from collections.abc import Callable, Coroutine
-from contextlib import AbstractContextManager, nullcontext
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from typing import Any, Self, TextIO, TypeVar
 
 from quorate.kernel import Duration, NodeId
 from quorate.kernel.errors import UsageError
 from quorate.sim.choices import Choices
+from quorate.sim.diagnosis import waiting_places
 from quorate.sim.disk import DiskPolicy
-from quorate.sim.failures import Deadlock, Overdue
+from quorate.sim.failures import Deadlock, Livelock, Overdue
 from quorate.sim.foreign import patched
 from quorate.sim.futures import settle
 from quorate.sim.graveyard import as_dead, maybe_free
@@ -39,12 +41,13 @@ class World:
         link: the default behaviour of links.
         trace: print one line per notable event to standard error, or to the given text file.
         buggify: whether `buggify` sites in the code may fire.
-        livelock_limit: maximum number of callbacks without progress of virtual time.
+        livelock_limit: maximum number of callbacks in a row without a wait for virtual time.
         patch: while the world runs, `time`, `random`, `open`, `socket` and similar calls act on the running host.
         mount: with `patch`, the directory that holds the host's simulated disk.
         order: how ready tasks are ordered: "fifo" as in asyncio, "random", "pct" (by random priorities), or "mixed",
             which draws one of these. Except with "fifo", threads are also preempted.
         inline_executors: executors call their function at once, without a thread. They always do so without `patch`.
+            Busy waits then take no virtual time, and calls from other threads are not checked.
 
     Example:
         >>> world = World(7)
@@ -78,6 +81,8 @@ class World:
         if order != "fifo":
             self.scheduler.order = draw_order(order, self.choices.stream("order"))
         self.has_inline_executors = inline_executors or not patch
+        self.scheduler.has_busy_time = not self.has_inline_executors
+        self._excepthook = threading.__excepthook__
         self.links = Links(self.choices, policy=link or LinkPolicy(), tcp=tcp or TCPPolicy())
         self.partitions = Partitions(self)
         self.hosts: list[Host] = []
@@ -229,17 +234,30 @@ class World:
     def _run_until(self, task: "asyncio.Task[T]", main: object, deadline: int | None, timeout: Duration | None) -> None:
         scheduler = self.scheduler
         while not task.done():
-            if not scheduler.run(deadline) and not task.done():
+            try:
+                is_stopped = scheduler.run(deadline)
+            except Livelock as error:
+                raise Livelock(f"{error}{waiting_places(self)}") from None
+            if not is_stopped and not task.done():
                 task._log_destroy_pending = False  # type: ignore[attr-defined]  # it is abandoned on purpose
-                processes = [self.lab, *(host.incarnation for host in self.hosts if host.incarnation)]
-                places = "".join(f"; {place}" for process in processes for place in process.threads.describe())
+                places = waiting_places(self)
                 if deadline is not None and scheduler.next_time() is not None:
                     raise Overdue(f"{_name(main)} is not done after {(timeout or 0) / 1e9:.3f} s{places}")
                 raise Deadlock(f"{_name(main)} waits at {self.now} ns, but no event is left that could wake it{places}")
 
     def patches(self) -> AbstractContextManager[None]:
         """Return the context in which the world runs."""
-        return patched() if self.is_patched else nullcontext()
+        return self._patched() if self.is_patched else nullcontext()
+
+    @contextmanager
+    def _patched(self) -> Iterator[None]:
+        # The hook of pytest, or of a program in another world, must not hide the errors of this world's threads.
+        outer, threading.excepthook = threading.excepthook, self._excepthook
+        try:
+            with patched():
+                yield
+        finally:
+            self._excepthook, threading.excepthook = threading.excepthook, outer
 
     def run_for(self, span: Duration) -> None:
         """Run the world for a span of true time."""

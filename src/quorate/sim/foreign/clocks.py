@@ -43,10 +43,13 @@ def _of_now(place: int, *, is_broken_down: bool = False) -> Make:
 def _clock(read: Callable[[SimLoop], float]) -> Make:
     """Return the replacement of a clock: like `on_host`, but faster, because programs read clocks often."""
 
-    def make(real: Any) -> Callable[[], float]:
+    def make(real: Callable[[], float]) -> Callable[[], float]:
         def now() -> float:
             incarnation = running_incarnation()
-            return real() if incarnation is None else read(incarnation.loop)
+            if incarnation is None:
+                return real()
+            incarnation.count_clock_reading()
+            return read(incarnation.loop)
 
         return now
 

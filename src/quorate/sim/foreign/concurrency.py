@@ -27,9 +27,15 @@ if TYPE_CHECKING:
 
 # The default size of executors depends on it.
 CPU_COUNT: Final = 4
+STALE: Final = (
+    "sends work to a thread of a process that has ended: "
+    "create connections, pools and engines when the program starts, not at import"
+)
 
 # The process that last acquired each lock.
 _holders: Final[weakref.WeakKeyDictionary[Any, Gate]] = weakref.WeakKeyDictionary()
+# The process that last read each `SimpleQueue`.
+_readers: Final[weakref.WeakKeyDictionary[Any, Gate]] = weakref.WeakKeyDictionary()
 
 
 def _wait_for(incarnation: "Incarnation", lock: Any, timeout_s: float | None) -> bool:
@@ -70,8 +76,21 @@ def _restore_of(real: Any) -> Callable[..., Any]:
 
 
 def _get(incarnation: "Incarnation", items: Any, block: bool = True, timeout: float | None = None) -> Any:  # noqa: FBT001, FBT002
+    _readers[items] = incarnation.threads.gate
     incarnation.threads.block(items.qsize, timeout if block else 0)
     return items.get_nowait()
+
+
+def _put_of(real: Any) -> Callable[..., Any]:
+    def put(incarnation: "Incarnation", items: Any, item: Any) -> None:
+        """Explain why a global aiosqlite connection hangs. It is not an error, because a new reader may start."""
+        reader = _readers.get(items)
+        if reader is not None and reader.state == DEAD and incarnation.is_alive:
+            del _readers[items]
+            incarnation.host.world.trace("", f"{incarnation.host.name} {STALE}")
+        real(items, item)
+
+    return on_host(put)(real)
 
 
 def _start(incarnation: "Incarnation", thread: threading.Thread) -> None:
@@ -141,6 +160,7 @@ def install(undo: list[Callable[[], None]], objects: list[Any]) -> None:
             replace_method(kind, name, _acquire_of(vars(kind)[name]), undo)
     replace_method(recursive, "_acquire_restore", _restore_of(vars(recursive)["_acquire_restore"]), undo)
     replace_method(queue.SimpleQueue, "get", on_host(_get)(queue.SimpleQueue.get), undo)
+    replace_method(queue.SimpleQueue, "put_nowait", _put_of(queue.SimpleQueue.put_nowait), undo)
     for space in [vars(found) for found in objects if type(found) is threading.Condition]:
         for name in space.keys() & {"acquire", "_acquire_restore"}:
             undo.append(partial(space.__setitem__, name, space[name]))

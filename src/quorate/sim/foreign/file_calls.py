@@ -23,6 +23,18 @@ _FLAGS = {"r": os.O_RDONLY, "w": os.O_WRONLY | os.O_CREAT | os.O_TRUNC, "a": os.
           "x": os.O_WRONLY | os.O_CREAT | os.O_EXCL}  # fmt: skip
 
 
+class _RandomDevice(io.RawIOBase):
+    """`/dev/urandom`: reads the random stream of the running process."""
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        view = memoryview(buffer).cast("B")
+        view[:] = os.urandom(len(view))
+        return len(view)
+
+
 def _open_of(real: Any) -> Callable[..., Any]:
     def open_(
         incarnation: "Incarnation",
@@ -43,6 +55,8 @@ def _open_of(real: Any) -> Callable[..., Any]:
             raw = incarnation.descriptors[file]
         elif place is not None:
             raw = place.open(flags)
+        elif flags == os.O_RDONLY and str(file) in {"/dev/urandom", "/dev/random"}:
+            raw = _RandomDevice()
         else:
             _refuse_shared(incarnation, file, mode)
             return real(file, mode, buffering, encoding, errors, newline, closefd)

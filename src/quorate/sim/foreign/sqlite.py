@@ -18,13 +18,17 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.files import Place, translated
 from quorate.sim.foreign.hosted import Replacements, on_host
-from quorate.sim.running import outside, refusal
+from quorate.sim.running import outside, refusal, running_incarnation
 from quorate.sim.threads import never
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation
 
 BUSY_PAUSE_S: Final = 0.01
+STALE: Final = (
+    "this SQLite connection belongs to a process that has ended, but a global has kept it: "
+    "create the connection, pool or engine when the program starts, not at import"
+)
 
 # The real directory of each simulated file; it is removed when that file is freed.
 _directories: Final[weakref.WeakKeyDictionary[object, str]] = weakref.WeakKeyDictionary()
@@ -64,6 +68,8 @@ class _Connection(sqlite3.Connection):
         return result
 
     def cursor(self, factory: Any = _Cursor) -> Any:
+        if not self.incarnation.is_alive and (caller := running_incarnation()) is not None and caller.is_alive:
+            raise refusal(Unsimulated(STALE))
         cursor = super().cursor(factory)
         self.cursors.add(cursor)
         return cursor
