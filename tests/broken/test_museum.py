@@ -21,7 +21,9 @@ _LONG = {
     "halves-never-meet-again",
     "hint-dropped-when-sent",
     "lease-from-the-answer",
+    "lease-on-a-drifting-clock",
     "new-owners-alone",
+    "transfer-keeps-the-lease",
 }
 _SLOW = [bug for bug in BUGS.values() if bug.is_slow or bug.name in _LONG]
 _QUICK = [bug for bug in BUGS.values() if bug not in _SLOW]
