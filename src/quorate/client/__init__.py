@@ -1,5 +1,6 @@
 """The Python API of the store, and the executors that carry its commands."""
 
+from quorate.client.audit import AuditLog
 from quorate.client.database import Database, Item, Transaction, Versioned, back_off
 from quorate.client.executor import Consistency, Executor, KeyChange
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level, Siblings
@@ -14,6 +15,7 @@ from quorate.client.wire import Connection
 
 __all__ = [
     "ISOLATIONS",
+    "AuditLog",
     "Catalog",
     "Connection",
     "Consistency",

@@ -2,11 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING
 
 from quorate.client.executor import Executor
 from quorate.kernel import seconds
 from quorate.kernel.errors import Unreachable
-from quorate.protocols.audit import AuditRecord, Proof
+
+if TYPE_CHECKING:
+    from quorate.protocols.audit import AuditRecord, Proof
 
 
 class AuditLog:
@@ -20,15 +23,19 @@ class AuditLog:
         args = [b"QUORATE.APPEND", data.encode() if isinstance(data, str) else data]
         return int(await self._executor.send(args, is_write=True))
 
-    async def records(self, first: int = 1) -> AsyncIterator[AuditRecord]:
+    async def records(self, first: int = 1) -> AsyncIterator["AuditRecord"]:
         """Yield the records from a number to the end of the log."""
+        from quorate.protocols.audit import AuditRecord
+
         while rows := await self._executor.send([b"QUORATE.RECORDS", b"%d" % first], is_write=False):
             for row in rows:
                 yield AuditRecord(*row)
             first += len(rows)
 
-    async def prove(self, number: int, *, timeout: float = 10.0) -> Proof:
+    async def prove(self, number: int, *, timeout: float = 10.0) -> "Proof":
         """Return the proof of a record. For a new one, wait up to `timeout` seconds until a quorum has signed."""
+        from quorate.protocols.audit import Proof
+
         clock = self._executor.env.clock
         deadline = clock.now() + seconds(timeout)
         while not (text := await self._executor.send([b"QUORATE.PROOF", b"%d" % number], is_write=False)):

@@ -5,8 +5,9 @@ import contextlib
 import contextvars
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
+from quorate.client.audit import AuditLog
 from quorate.client.executor import Consistency, Executor
 from quorate.client.keyspace import Keyspace, to_bytes, to_ttl_ms
 from quorate.client.locks import Held, Lock
@@ -25,9 +26,6 @@ from quorate.kernel.errors import (
 from quorate.store import Command, NilArray, prefix_end, transaction
 
 Key = str | bytes
-if TYPE_CHECKING:
-    from quorate.client.audit import AuditLog
-
 T = TypeVar("T")
 SCAN_PAGE_COUNT = 256
 TRANSACTION_BYTES_MAX = 2_000_000
@@ -196,10 +194,8 @@ class Database:
         """Return a keyspace by its name. If the cluster does not declare it, the first call on it fails."""
         return Keyspace(self.executor, name)
 
-    def audit(self) -> "AuditLog":
+    def audit(self) -> AuditLog:
         """Return the log of a cluster with `audit = true`."""
-        from quorate.client.audit import AuditLog
-
         return AuditLog(self.executor)
 
     def ranges(self, name: str) -> RangeKeyspace:

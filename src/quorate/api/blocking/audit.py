@@ -1,7 +1,7 @@
 """The synchronous client of an audit log."""
 
 from quorate.api.blocking.bridge import Twin, blocking, iterated
-from quorate.client.audit import AuditLog
+from quorate.client import AuditLog
 
 
 class SyncAuditLog(Twin[AuditLog]):

@@ -6,9 +6,10 @@ import ssl
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
+from typing import Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 
 from quorate.api.asynchronous import connect, join, open_
+from quorate.api.blocking.audit import SyncAuditLog
 from quorate.api.blocking.bridge import Loop, blocking, finished, iterated, spawning, wrapped
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.ranges import SyncRangeKeyspace
@@ -22,9 +23,6 @@ from quorate.client import (
 )
 from quorate.kernel.errors import Conflict
 from quorate.services import Actor, Client, Span, Workflow
-
-if TYPE_CHECKING:
-    from quorate.api.blocking.audit import SyncAuditLog
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -56,6 +54,7 @@ class SyncDatabase(SyncStateServices):
     watch = wrapped(Client.watch, SyncWatch)
     keyspace = wrapped(Client.keyspace, SyncKeyspace)
     ranges = wrapped(Client.ranges, SyncRangeKeyspace)
+    audit = wrapped(Client.audit, SyncAuditLog)
     lock = wrapped(Client.lock, SyncLock)
     leadership = wrapped(Client.leadership, SyncLock)
     leader = blocking(Client.leader)
@@ -73,12 +72,6 @@ class SyncDatabase(SyncStateServices):
     scan = iterated(Client.scan)
     follow = iterated(Client.follow)
     workflow_runs = iterated(Client.workflow_runs)
-
-    def audit(self) -> "SyncAuditLog":
-        """Return the log of a cluster with `audit = true`."""
-        from quorate.api.blocking.audit import SyncAuditLog
-
-        return SyncAuditLog(self._loop, self._inner.audit())
 
     def start(self, workflow: Workflow[T, *Args], *args: *Args, id: str | None = None) -> SyncRun[T]:  # noqa: A002
         """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
