@@ -81,6 +81,7 @@ async def own_hook() -> None:
     [
         (set_from_thread, "not thread-safe"),
         (timer_from_thread, "not thread-safe"),
+        (lambda: asyncio.to_thread(threading.Lock().acquire, timeout=-2), "timeout value must be"),
         (keep_crashed, "never awaited: KeyError"),
         (lambda: keep_crashed(9), "never awaited: KeyError"),
         (stuck, f"a task of a waits at {__file__}:{stuck.__code__.co_firstlineno + 1} in stuck"),

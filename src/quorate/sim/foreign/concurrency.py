@@ -54,7 +54,8 @@ def _wait_for(incarnation: "Incarnation", lock: Any, timeout_s: float | None) ->
 def _acquire_of(real: Any) -> Callable[..., Any]:
     def acquire(lock: Any, blocking: bool = True, timeout: float = -1) -> Any:  # noqa: FBT001, FBT002  its signature
         incarnation = running_incarnation()
-        if incarnation is None:
+        is_valid = timeout == -1 or (blocking and 0 <= timeout <= threading.TIMEOUT_MAX)
+        if incarnation is None or not is_valid:  # the real lock raises the error
             return real(lock, blocking, timeout)
         if not real(lock, blocking=False):
             if not _wait_for(incarnation, lock, 0 if not blocking else None if timeout < 0 else timeout):
