@@ -67,6 +67,8 @@ async def test_find_handles_all_values_and_lists_those_that_do_not_parse(bed: Be
         (shop.find("other", 1), UsageError, "no index 'other'"),
         (shop.find("local", low=1), UsageError, "only equal"),
         (shop.find("global", float("nan")), UsageError, "got nan"),
+        (shop.find("global", 10**400), UsageError, "cannot hold"),
+        (shop.find("global", low="\ud800"), UsageError, "cannot hold"),
         (shop.find("global", 1, low=1), UsageError, "not both"),
         (shop.find("global", 1, as_of=before - 9_000_000), Refused, "not complete"),
         (shop.put(RESERVED, 1), UsageError, "reserved"),

@@ -79,11 +79,14 @@ def to_terms(value: Term, low: Term, high: Term) -> tuple[bytes, bytes]:
     for one in (value, low, high):
         if not isinstance(one, str | int | float | None) or (isinstance(one, float) and math.isnan(one)):
             raise UsageError(f"an index holds strings, numbers and None, got {one!r}")
+    try:
+        exact, first, last = (encode_ordered([one]) for one in (value, low, high))
+    except (OverflowError, UnicodeError) as cause:
+        raise UsageError(f"an index cannot hold this value: {cause}") from cause
     if low is None and high is None:
-        return encode_ordered([value]), encode_ordered([value])
+        return exact, exact
     if value is not None:
         raise UsageError("give a value, or low and high, not both")
-    first, last = encode_ordered([low]), encode_ordered([high])
     return last[:1] if low is None else first, first[:1] + 2 * _AFTER if high is None else last
 
 
