@@ -193,6 +193,20 @@ def test_a_witness_and_a_stale_backup_explain_themselves(recover, caplog):
         recover(bed, image)
 
 
+@pytest.mark.parametrize("crashes", [[(1, 2)], [(1,), (2,)]])
+def test_a_restarted_witness_keeps_its_term_and_elects_no_wiped_node(crashes):
+    with running("primary-backup") as bed:
+        for nodes in crashes:
+            bed.ask(2, "INCR n")
+            bed.crash(*nodes)
+        term = bed.servers[3].node.first.machine.term
+        bed.host_of(2).disk.wipe()
+        bed.crash(3, restart=[2, 3])
+        bed.world.run_for(seconds(20))
+        assert bed.servers[3].node.first.machine.term >= term > 0
+        assert bed.probe(2) == [503, 503]
+
+
 def test_an_edge_node_is_listed_wiped_and_saved(recover):
     with running(founder_count=1, keyspaces=SHOP) as bed:
         assert bed.probe(2, ("/health", "/ready", "/ready/shop")) == [200, 503, 200]
