@@ -2,20 +2,19 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 import msgspec
 
-from quorate.kernel import Call, GroupId, LogIndex, NodeId, Output, Record, marks, seconds
-from quorate.kernel.errors import DefiniteError, NotLeader, Refused, StorageError, TimedOut
+from quorate.kernel import GroupId, LogIndex, NodeId, Output, Record, marks, seconds
+from quorate.kernel.errors import Refused, StorageError
 from quorate.protocols.ordering import (
     COMMAND,
     Committed,
     Compact,
     Configuration,
     PeerLost,
-    Reconfigure,
     Reconfigured,
     Replicator,
     Revoked,
@@ -44,6 +43,7 @@ from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
 from quorate.server.part import Lanes, Part, PartContext
 from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
+from quorate.server.reconfiguration import Reconfiguration
 from quorate.server.space import DISK_FULL, MAJORITY_SHORT
 from quorate.storage import Base
 from quorate.store import (
@@ -63,10 +63,7 @@ from quorate.store import (
 log = logging.getLogger("quorate.replica")
 
 _SNAPSHOT_RETRY_AFTER: Final = seconds(5)
-_CATCH_UP_TIMEOUT: Final = seconds(60)
 _ELEMENTS_PER_ENTRY: Final = 10
-_TOKEN_MIN: Final = 1 << 62
-"""Tokens of administrative requests are greater, so that they differ from those of `Group`."""
 _WITNESS: Final = "this node is a witness and holds no data; nothing was done. Connect to another node"
 VOCABULARY: Final = Vocabulary(
     encode=lambda commands: BATCHES.encode(Batch(commands)),
@@ -93,9 +90,6 @@ class Replica(Part):
         self.leader_change_count = 0
         self._log_bytes = 0  # payload bytes committed since the last checkpoint
         self._checkpointed_index = self.state.applied_index
-        # Administrative requests to the machine in flight, by token. Smaller tokens belong to `Group`.
-        self._asked: dict[int, asyncio.Future[None]] = {}
-        self._token = _TOKEN_MIN
         self._promises = context.config.design.promises(context.config.node_ids)
         self.group = self._make_group()
         self._journal = open_journal(context, group_id)
@@ -117,6 +111,7 @@ class Replica(Part):
         )
         self.host.ask_for_turn = context.turn.ask
         self.group.attach(self.host)
+        self._reconfiguration = Reconfiguration(context, self.group, self.machine)
         self._leases = Leases(context.env.clock, self.group, self.state)
         self.snapshots = Snapshots(
             context.env,
@@ -154,7 +149,6 @@ class Replica(Part):
         )
         group.on_send_snapshot = self._send_snapshot
         group.on_reconfigured = lambda _configuration: context.cluster.changed()
-        group.on_admin_result = self._on_asked
         group.on_failed = context.fail
         return group
 
@@ -395,76 +389,20 @@ class Replica(Part):
         return self.machine.configuration
 
     async def add_member(self, node: NodeId) -> None:
-        """Add a node as a learner, and make it a voter when it has caught up, so that no quorum waits for it."""
-        voters, learners = self.configuration.voters, self.configuration.learners
-        if node not in voters:
-            await self._reconfigure(voters, tuple(sorted({*learners, node})))
-            if node not in self.machine.witnesses:
-                await self._wait_for_learner(node)
-            await self._reconfigure(tuple(sorted({*voters, node})), _without(learners, node))
+        """Add a voter."""
+        await self._reconfiguration.add(node)
 
     async def remove_member(self, node: NodeId) -> None:
         """Remove a voter or learner."""
-        await self._reconfigure(_without(self.configuration.voters, node), _without(self.configuration.learners, node))
+        await self._reconfiguration.remove(node)
 
     async def transfer_leadership(self, to: NodeId) -> None:
-        """If this node leads the group, ask the machine to transfer leadership."""
-        if self.group.is_leader and to != self.context.env.node:
-            await self._ask(lambda token: TransferLeadership(to, token))
-
-    async def _reconfigure(self, voters: tuple[NodeId, ...], learners: tuple[NodeId, ...]) -> None:
-        if not self.group.is_leader:
-            raise NotLeader(f"group {self.group_id} is led by node {self.group.leader}; transfer it first")
-
-        def is_done() -> bool:
-            return self.configuration == Configuration(voters, learners, view=self.configuration.view)
-
-        if not is_done():
-            await self._ask(lambda token: Reconfigure(voters, learners, token))
-            await self.context.until(is_done, "the membership change was proposed but has not been committed yet")
-
-    async def _ask(self, call: Callable[[int], Call]) -> None:
-        """Pass an administrative request to the machine, and wait until it is accepted."""
-        self._token += 1
-        token = self._token
-        future = self._asked[token] = asyncio.get_running_loop().create_future()
-        try:
-            self.host.call(call(token))
-            self.context.turn.ask()
-            async with asyncio.timeout(self.context.config.request_timeout / 1e9):
-                await future
-        except TimeoutError as cause:
-            raise TimedOut("no answer in time; it may still happen") from cause
-        finally:
-            self._asked.pop(token, None)
-
-    def _on_asked(self, token: int, reason: str | None) -> bool:
-        """Accept the machine's answer to `_ask`; return False if the token belongs to another request."""
-        if token <= _TOKEN_MIN:
-            return False
-        future = self._asked.get(token)
-        if future is not None and not future.done():
-            if reason is None:
-                future.set_result(None)
-            else:
-                future.set_exception(DefiniteError(f"refused: {reason}"))
-        return True
+        """If this node leads the group, transfer leadership."""
+        await self._reconfiguration.transfer_leadership(to)
 
     def match_index_of(self, node: NodeId) -> LogIndex:
         """Return the highest log index that a peer is known to have; 0 if this node is not the leader."""
         return self.machine.match_index_of(node)
-
-    async def _wait_for_learner(self, node: NodeId) -> None:
-        """Wait until a learner has nearly caught up. Raise TimedOut if it does not within a minute."""
-        deadline = self.context.env.clock.now() + _CATCH_UP_TIMEOUT
-        while self.match_index_of(node) + 100 < self.group.commit_index or not self.match_index_of(node):
-            if not self.group.is_leader:
-                raise NotLeader("the leader changed; the node is still a learner, run the command again to promote it")
-            if self.context.env.clock.now() > deadline:
-                raise TimedOut(
-                    f"node {node} has not caught up and is still a learner; run the command again to promote it"
-                )
-            await asyncio.sleep(0.05)
 
     # -- status --------
 
@@ -500,7 +438,3 @@ class Replica(Part):
 def _is_exempt(command: Command) -> bool:
     """Return whether a command is accepted while a majority is short of space."""
     return command.db == SYSTEM_DB or not needs_space(command)
-
-
-def _without(nodes: tuple[NodeId, ...], node: NodeId) -> tuple[NodeId, ...]:
-    return tuple(one for one in nodes if one != node)
