@@ -11,10 +11,13 @@ from quorate.protocols.ordering import Configuration, Entry, SnapshotMarker
 from quorate.protocols.raft import Append, HardState, RaftRecord
 from quorate.server.config import DATABASE_COUNT
 from quorate.storage import REMEDY, Base
-from quorate.store import Command, KeyValueStore, Limits
+from quorate.store import LAST_EPOCH, Command, KeyValueStore, Limits, all_tenures, keys_in_order, prefix_end
 
 SYSTEM_DB: Final = DATABASE_COUNT
 """The database with the cluster's own settings, such as its members; clients cannot select it."""
+_OF_OLD_CLUSTER: Final = (b"members", b"directories", b"keyspace:", b"ranges:", b"backup:")
+"""A restore removes the keys of that database that have these prefixes."""
+_JUMP: Final = 1 << 40
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True):
@@ -77,10 +80,25 @@ def open_state(base: Base, *, cache_bytes_max: int = 64 << 20, group: int = 1, g
     )
 
 
-async def founding_mark(state: KeyValueStore, founders: tuple[NodeId, ...]) -> None:
-    """Turn a stored state into the initial state of a new cluster, with only these members."""
-    forgotten = Command(SYSTEM_DB, [b"FLUSHDB"])
-    state.apply(LogIndex(state.applied_index + 1), 0, [forgotten])
+async def founding_mark(state: KeyValueStore, founders: tuple[NodeId, ...], *, floor: int = 0) -> None:
+    """Turn a stored state into the initial state of a new cluster, with only these members and without locks.
+
+    The old cluster may have issued later revisions and fencing tokens. So both continue above a floor, which must be
+    the same for all nodes; without a floor, after a fixed jump.
+    """
+
+    def raised(old: int) -> int:
+        return max(old, floor or old + _JUMP)
+
+    state.revision = raised(state.revision)
+    state.removals.note_all(state.revision)
+    state.apply(LogIndex(state.applied_index + 1), 0, [])
+    system = state.spaces[SYSTEM_DB]
+    commands = [[b"QUORATE.RELEASE", name, holder.name] for name, holder in all_tenures(system)]
+    commands += [[b"DEL", key] for name in _OF_OLD_CLUSTER for key in keys_in_order(system, name, prefix_end(name))]
+    commands.append([b"SET", LAST_EPOCH, b"%d" % raised(int(system.value(LAST_EPOCH, bytes) or 0))])
+    for args in commands:
+        state.proceed([Command(SYSTEM_DB, args)])
     state.host_bytes = msgspec.msgpack.encode(Mark(state.applied_term, Configuration(founders)))
     await state.checkpoint()
 

@@ -87,9 +87,7 @@ class Reconfiguration:
     async def _wait_for_learner(self, node: NodeId) -> None:
         """Wait until a learner has nearly caught up. Raise TimedOut if it does not within a minute."""
         deadline = self._context.env.clock.now() + _CATCH_UP_TIMEOUT
-        while self._machine.match_index_of(node) + 100 < self._group.commit_index or not self._machine.match_index_of(
-            node
-        ):
+        while self._machine.match_index_of(node) < max(1, self._group.commit_index - 100):
             if not self._group.is_leader:
                 raise NotLeader("the leader changed; the node is still a learner, run the command again to promote it")
             if self._context.env.clock.now() > deadline:

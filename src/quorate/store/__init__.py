@@ -49,6 +49,9 @@ from quorate.store.state.ordered_keys import Cursors, prefix_end
 from quorate.store.state.space import Change
 
 assert _commands.__name__, "importing the package registers the commands"
+from quorate.store.commands.tenures import LAST_EPOCH
+from quorate.store.state.ordered_keys import keys_in_order
+from quorate.store.state.values import is_lasting
 
 __all__ = [
     "ARGUMENT_BYTES_MAX",
@@ -56,6 +59,7 @@ __all__ = [
     "COMMANDS",
     "DEFECT",
     "GRANTED_PREFIX",
+    "LAST_EPOCH",
     "NEEDS_LOG",
     "NIL_ARRAY",
     "OK",
@@ -97,7 +101,9 @@ __all__ = [
     "all_tenures",
     "find",
     "format_double",
+    "is_lasting",
     "key_counters",
+    "keys_in_order",
     "keys_of",
     "keyspace_reply",
     "known_name",

@@ -40,7 +40,7 @@ _CLEANUP_COMMANDS: Final = (b"DEL", b"HDEL", b"SREM", b"ZREM", b"QUORATE.QLEAVE"
 GRANTED_PREFIX: Final = b"quorate:tenure:"
 """A watch of this prefix and the name of a holder reports when that holder has got a tenure for which it waited."""
 _PREFIX: Final = b"tenure:"
-_LAST_EPOCH: Final = b"last-epoch"
+LAST_EPOCH: Final = b"last-epoch"
 
 
 class Holder(msgspec.Struct, array_like=True):
@@ -87,8 +87,8 @@ def _save(space: Space, name: bytes, tenure: _Tenure) -> None:
 
 
 def _next_epoch(table: Space) -> int:
-    epoch = int(table.value(_LAST_EPOCH, bytes) or 0) + 1
-    table.put(_LAST_EPOCH, b"%d" % epoch)
+    epoch = int(table.value(LAST_EPOCH, bytes) or 0) + 1
+    table.put(LAST_EPOCH, b"%d" % epoch)
     return epoch
 
 
