@@ -23,7 +23,7 @@ from quorate.api.process import load_config
 from quorate.kernel import Codec, GroupId, Malformed, NodeId
 from quorate.kernel.errors import ConfigError, Corrupt, Refused, UsageError
 from quorate.protocols.ordering import Entry
-from quorate.runtime import lock_directory, real_env, worker
+from quorate.runtime import lock_directory, read_formats, real_env, worker
 from quorate.server import (
     Config,
     Joined,
@@ -107,7 +107,7 @@ def save_snapshot(directory: Path, file: Path, console: Console) -> None:
         # Each keyspace fits in memory, because it was in memory while the node ran.
         shares = _shares(directory, logged)
         with closing(LMDBBase(groups[0][1], worker("snapshot"))) as base:
-            checkpoint = open_state(base)
+            checkpoint = open_state(base, initial_format=read_formats(directory)[0])
             tail = read_tail(node, logged.get(GroupId(1), ()), checkpoint)
             if not (checkpoint.applied_index or tail.entries or shares):
                 raise UsageError(f"{directory} holds no data that can be saved; save another node instead")
@@ -147,6 +147,7 @@ def _advanced(state: KeyValueStore, entries: Sequence[Entry], parent: Path) -> I
     ):
         with closing(state.base.snapshot()) as source:
             copy = asyncio.run(_filled(base, source.chunks(CHUNK_BYTES)))
+        copy.set_initial_format(state.format)
         asyncio.run(apply_tail(copy, entries))
         yield copy
 

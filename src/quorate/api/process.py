@@ -12,6 +12,7 @@ import sys
 import time
 import urllib.request
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -19,6 +20,7 @@ from typing import Any
 import msgspec
 from rich.console import Console
 
+from quorate import __version__
 from quorate.env import Address
 from quorate.kernel import GroupId
 from quorate.kernel.errors import ConfigError, StorageError
@@ -29,9 +31,11 @@ from quorate.runtime import (
     lock_directory,
     new_loop,
     raise_file_limit,
+    read_formats,
     real_env,
     server_context,
     worker,
+    write_identity,
 )
 from quorate.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless, load
 from quorate.storage import LMDBBase
@@ -65,9 +69,9 @@ def _check_group_count(directory: Path, config: Config) -> None:
     if not path.exists():
         state = directory / "state"
         found = len(list(state.glob("group-*"))) if state.is_dir() else 0
-        partial = path.with_suffix(".new")
-        partial.write_text(f"{found or config.group_count}\n", encoding="utf-8")
-        partial.replace(path)
+        new = path.with_suffix(".new")
+        new.write_text(f"{found or config.group_count}\n", encoding="utf-8")
+        new.replace(path)
     text = path.read_text(encoding="utf-8").strip()
     if text != str(config.group_count):
         raise ConfigError(
@@ -105,7 +109,7 @@ async def serve_real(config: Config) -> Server:
     config = _fit_files(config)
     directory = Path(config.data)
     env = real_env(config.node_id, directory)
-    lock = lock_directory(directory, node=config.node_id, cluster=config.cluster)
+    lock = lock_directory(directory, node=config.node_id, cluster=config.cluster, is_joining=config.join)
     try:
         total_bytes = shutil.disk_usage(directory).total
         if config.storage.free_bytes_min >= total_bytes:
@@ -120,6 +124,9 @@ async def serve_real(config: Config) -> Server:
             return LMDBBase(directory / "state" / f"{kind}-{group}", worker(f"state-{group}"))
 
         node = Node(env, config, make_base=make_base, server_tls=server_tls, client_tls=client_tls)
+        node.version = __version__
+        node.formats.initial, node.formats.required = read_formats(directory)
+        node.formats.save = partial(write_identity, directory, config.node_id, config.cluster)
         server = Server(node, redis_tls=server_tls if config.tls.redis else None)
         server.on_stopped = lock.close
         await server.start()

@@ -74,10 +74,22 @@ def status(access: Access) -> None:
         infos.append(info)
     if table.row_count:
         console.print(table)
+        console.print(_versions(infos), highlight=False, soft_wrap=True)
     _show_keyspaces(console, infos)
     for line in silent:
         Console(stderr=True).print(line, highlight=False, soft_wrap=True)
     raise typer.Exit(1 if silent else 0)
+
+
+def _versions(infos: list[dict[str, Any]]) -> str:
+    """Return the releases of the nodes and the format of the cluster. Version 0.1.0 reports neither."""
+    nodes: dict[str, list[str]] = {}
+    for info in infos:
+        nodes.setdefault(info.get("version", "0.1.0"), []).append(str(info["node"]))
+    versions = ", ".join(f"{version} (node {' '.join(ids)})" for version, ids in sorted(nodes.items()))
+    current = max(info.get("format", 1) for info in infos)
+    is_open = any(info.get("format_max", 1) > current and info["role"] not in ("witness", "edge") for info in infos)
+    return f"version {versions}; format {current}{', the upgrade is not finalized' if is_open else ''}"
 
 
 _KEYSPACE_COUNTERS = ("keys", "reads", "writes", "failed", "hints", "topology_version")

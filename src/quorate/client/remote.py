@@ -73,7 +73,8 @@ class _Status(msgspec.Struct):
     peers: list[_Peer] = []
 
 
-def _to_address(text: str) -> Address | None:
+def to_address(text: str) -> Address | None:
+    """Return host and port; None if the text is not an address."""
     host, _, port = text.rpartition(":")
     return Address(host, int(port)) if host and port.isdigit() else None
 
@@ -259,7 +260,7 @@ class RemoteExecutor:
             with contextlib.suppress(QuorateError):
                 reply = await self._ask(connection, [b"QUORATE.STATUS"], self.env.clock.now() + self.attempt_timeout)
                 status = msgspec.json.decode(reply, type=_Status)
-                members = [address for peer in status.peers if (address := _to_address(peer.address))]
+                members = [address for peer in status.peers if (address := to_address(peer.address))]
                 if not set(members) <= set(self._addresses):
                     self.env.rng.shuffle(members)  # so that clients spread over the other nodes if this one fails
                     given = [address for address in self._given if address not in members]
@@ -305,11 +306,7 @@ class RemoteExecutor:
         while True:
             failure: QuorateError
             try:
-                connection = await self._open(address, deadline)
-                try:
-                    return await self._ask(connection, [b"QUORATE." + args[0], *args[1:]], deadline)
-                finally:
-                    connection.close()
+                return await self.ask_node(address, [b"QUORATE." + args[0], *args[1:]], deadline)
             except NotLeader as cause:
                 failure, address = cause, await self._leader() or self._next_address()
             except Unreachable as cause:
@@ -318,10 +315,16 @@ class RemoteExecutor:
                 raise failure
             await asyncio.sleep(_RETRY_S)
 
+    async def ask_node(self, address: Address, args: list[bytes], deadline: Instant | None = None) -> Any:
+        """Send a command once to one node, on a connection of its own."""
+        deadline = deadline or self._deadline()
+        with contextlib.closing(await self._open(address, deadline)) as connection:
+            return await self._ask(connection, args, deadline)
+
     async def _leader(self) -> Address | None:
         """Return the leader's Redis address, or None if no node knows it."""
         status = msgspec.json.decode(await self._read([b"QUORATE.STATUS"]), type=_Status)
-        return _to_address(status.leader_address or "")
+        return to_address(status.leader_address or "")
 
     async def watch(self, prefix: bytes, listener: Callable[[KeyChange | None], None]) -> Callable[[], None]:
         """Call a listener for every change. All watches share one connection."""

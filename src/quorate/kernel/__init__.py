@@ -2,7 +2,7 @@
 
 from quorate.kernel import errors, marks
 from quorate.kernel.caller import Caller
-from quorate.kernel.codec import Codec, Malformed
+from quorate.kernel.codec import FORMAT, Codec, Malformed
 from quorate.kernel.effects import CancelTimer, Deliver, Effect, Persist, Send, SetTimer
 from quorate.kernel.envelope import (
     BadContent,
@@ -36,6 +36,7 @@ from quorate.kernel.shell import Shell
 from quorate.kernel.time import MICROSECOND, MILLISECOND, SECOND, Duration, Instant, later, milliseconds, seconds
 
 __all__ = [
+    "FORMAT",
     "HASH_COUNT",
     "MICROSECOND",
     "MILLISECOND",

@@ -1,12 +1,15 @@
 """Encode messages and records as MessagePack (msgspec); validate them when decoding."""
 
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
 from quorate.kernel.errors import QuorateError
 
 T = TypeVar("T")
+
+FORMAT: Final = 2
+"""The newest format of commands, states and frames that this version supports. Version 0.1.0 has format 1."""
 
 
 class Malformed(QuorateError):

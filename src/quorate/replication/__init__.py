@@ -12,7 +12,7 @@ from quorate.replication.leaderless_node import (
     LeaderlessNodeMessage,
     shared_ranges,
 )
-from quorate.replication.links import Links, LinksConfig
+from quorate.replication.links import Links, LinksConfig, Versions
 from quorate.replication.requests import STAMP, Caller, Gathering, GroupConfig, StateMachine, Vocabulary
 from quorate.replication.snapshots import PIECES, Sink, Snapshots, Source
 from quorate.replication.tentative import TentativeEntries
@@ -50,6 +50,7 @@ __all__ = [
     "TentativeEntries",
     "Timings",
     "Turn",
+    "Versions",
     "Vocabulary",
     "frame",
     "shared_ranges",

@@ -17,7 +17,7 @@ import google_crc32c
 from quorate.kernel import Malformed
 
 PROTOCOL_VERSION: Final = 1
-"""Sent in the greeting; nodes refuse peers with a different version."""
+"""The version of the framing and the greeting, which must be equal. Everything else is negotiated (`Versions`)."""
 
 HEADER: Final = struct.Struct(">IIB")
 FRAME_BYTES_MAX: Final = 80 << 20

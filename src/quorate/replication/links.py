@@ -13,7 +13,7 @@ import ssl
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import cast
+from typing import NamedTuple, cast
 
 import msgspec
 
@@ -25,14 +25,23 @@ from quorate.replication.turn import Turn
 log = logging.getLogger("quorate.links")
 
 
+class Versions(NamedTuple):
+    """The formats of a node; see `server/formats.py`. The defaults describe version 0.1.0, which sends none."""
+
+    newest: int = 1
+    initial: int = 1
+    required: int = 1
+
+
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """The first frame on a connection, from both sides."""
+    """The first frame on a connection, from both sides. Older versions ignore fields that are added at the end."""
 
     version: int
     cluster: str
     node: NodeId
     # Random number of the sender's data directory; 0: unknown.
     directory: int = 0
+    versions: Versions = Versions()
 
 
 _HELLO: Codec[Hello] = Codec(Hello)
@@ -100,6 +109,9 @@ class Links:
         # The random number of this node's data directory; and a check of a peer's, which returns why it is refused.
         self.directory = 0
         self.check_directory: Callable[[NodeId, int], str | None] = lambda _node, _directory: None
+        # The same for formats.
+        self.versions: Callable[[], Versions] = Versions
+        self.check_versions: Callable[[NodeId, Versions], str | None] = lambda _node, _versions: None
         # Frames dropped because the peer was disconnected or too slow; refused greetings.
         self.dropped_count = 0
         self.refused_count = 0
@@ -170,6 +182,17 @@ class Links:
     def is_up(self, node: NodeId) -> bool:
         """Return whether the link to a peer is established."""
         return node in self._connections
+
+    def version_of(self, node: NodeId) -> int:
+        """Return the newest format that both ends of a link support; 0 if there is no link."""
+        connection = self._connections.get(node)
+        return 0 if connection is None else connection.version
+
+    def close_older_than(self, version: int) -> None:
+        """Close the links to peers that do not support a format."""
+        for connection in list(self._connections.values()):
+            if connection.version < version:
+                connection.close()
 
     def peer_directories(self) -> dict[NodeId, int]:
         """Return the random numbers of the data directories of all connected peers."""
@@ -258,7 +281,8 @@ class Links:
 
     def hello(self) -> bytes:
         """Return the greeting of this node as a frame."""
-        return frame(Kind.HELLO, _HELLO.encode(Hello(PROTOCOL_VERSION, self.cluster, self.env.node, self.directory)))
+        hello = Hello(PROTOCOL_VERSION, self.cluster, self.env.node, self.directory, self.versions())
+        return frame(Kind.HELLO, _HELLO.encode(hello))
 
     def greet(self, connection: "_Connection", payload: bytes) -> str | None:
         """Check a greeting; return the reason for a refusal, or None after registering the connection."""
@@ -280,10 +304,11 @@ class Links:
                 f"the certificate of node {hello.node} has the common name {connection.certified_name()!r}; it must be "
                 f"'node-{hello.node}', so that clients and other nodes cannot act as this node"
             )
-        reason = self.check_directory(hello.node, hello.directory)
+        reason = self.check_directory(hello.node, hello.directory) or self.check_versions(hello.node, hello.versions)
         if reason is not None:
             return reason
         connection.node, connection.directory = hello.node, hello.directory
+        connection.version = min(hello.versions.newest, self.versions().newest)
         old = self._connections.get(hello.node)
         self._connections[hello.node] = connection
         if old is not None:  # messages in flight on it are lost
@@ -346,7 +371,7 @@ class _Connection(asyncio.Protocol):
         self.links = links
         self.expected = expected
         self.node = NodeId(0)
-        self.directory = 0
+        self.directory = self.version = 0
         self.is_greeted = False
         self.greeted = asyncio.Event()
         self.closed = asyncio.Event()

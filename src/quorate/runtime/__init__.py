@@ -1,7 +1,7 @@
 """`Env` on a real machine: clocks, sockets, files. Only this package uses the operating system directly."""
 
 from quorate.runtime.clock import RealClock
-from quorate.runtime.directory import DirectoryLock, lock_directory, read_identity
+from quorate.runtime.directory import DirectoryLock, lock_directory, read_formats, read_identity, write_identity
 from quorate.runtime.disk import RealDisk
 from quorate.runtime.files import fitting_connection_count, raise_file_limit
 from quorate.runtime.network import RealNetwork, RealStreams
@@ -22,9 +22,11 @@ __all__ = [
     "make_certificates",
     "new_loop",
     "raise_file_limit",
+    "read_formats",
     "read_identity",
     "real_env",
     "run",
     "server_context",
     "worker",
+    "write_identity",
 ]

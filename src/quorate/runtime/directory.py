@@ -5,10 +5,9 @@ import json
 import os
 from pathlib import Path
 
-from quorate.kernel import NodeId
-from quorate.kernel.errors import ForeignData
+from quorate.kernel import FORMAT, NodeId
+from quorate.kernel.errors import ForeignData, StorageError
 
-FORMAT_VERSION = 1
 IDENTITY = "identity.json"
 
 
@@ -25,11 +24,11 @@ class DirectoryLock:
             self._descriptor = -1
 
 
-def lock_directory(directory: Path, *, node: NodeId, cluster: str) -> DirectoryLock:
+def lock_directory(directory: Path, *, node: NodeId, cluster: str, is_joining: bool = False) -> DirectoryLock:
     """Lock the directory for this node, and write the identity file if the directory is new.
 
     Raises:
-        ForeignData: the directory belongs to another node or cluster, has another format, or is in use.
+        ForeignData: the directory belongs to another node or cluster, has a newer format, or is in use.
         OSError: the directory cannot be created or written; the message names it.
     """
     directory.mkdir(parents=True, exist_ok=True)
@@ -39,26 +38,46 @@ def lock_directory(directory: Path, *, node: NodeId, cluster: str) -> DirectoryL
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as cause:
             raise ForeignData(f"{directory} is in use by another process; stop that process first") from cause
-        mine = {"format": FORMAT_VERSION, "cluster": cluster, "node": node}
-        path = directory / IDENTITY
         found = read_identity(directory)
         if found is None:
-            partial = path.with_suffix(".new")
-            with partial.open("w", encoding="utf-8") as file:
-                json.dump(mine, file)
-                file.flush()
-                os.fsync(file.fileno())
-            partial.replace(path)
-            _sync_directory(directory)
-        elif found != mine:
+            initial, required = (0, 1) if is_joining else (FORMAT, FORMAT)
+            write_identity(directory, node, cluster, initial, required)
+        elif (found["node"], found["cluster"]) != (node, cluster):
             raise ForeignData(
-                f"{directory} belongs to node {found.get('node')} of cluster {found.get('cluster')!r} "
-                f"(format {found.get('format')}), not to node {node} of cluster {cluster!r} (format {FORMAT_VERSION})"
+                f"{directory} belongs to node {found['node']} of cluster {found['cluster']!r}, "
+                f"not to node {node} of cluster {cluster!r}"
             )
+        read_formats(directory)
     except BaseException:
         os.close(descriptor)
         raise
     return DirectoryLock(descriptor)
+
+
+def write_identity(directory: Path, node: NodeId, cluster: str, initial_format: int, required_format: int) -> None:
+    """Replace the identity file durably; raise StorageError if that fails."""
+    identity = {"format": required_format, "cluster": cluster, "node": node}
+    if initial_format != 1:  # version 0.1.0 refuses a file with further keys
+        identity["initial_format"] = initial_format
+    partial = (directory / IDENTITY).with_suffix(".new")
+    try:
+        with partial.open("w", encoding="utf-8") as file:
+            json.dump(identity, file)
+            file.flush()
+            os.fsync(file.fileno())
+        partial.replace(directory / IDENTITY)
+        _sync_directory(directory)
+    except OSError as cause:
+        raise StorageError(f"cannot write {directory / IDENTITY}: {cause.strerror}") from cause
+
+
+def read_formats(directory: Path) -> tuple[int, int]:
+    """Return the initial and the required format of a directory; raise ForeignData if it is too new."""
+    found = read_identity(directory) or {}
+    initial, required = found.get("initial_format", 1), found.get("format", 1)
+    if not isinstance(initial, int) or not isinstance(required, int) or required > FORMAT:
+        raise ForeignData(f"{directory} has format {required}, but this version supports only {FORMAT}; upgrade it")
+    return initial, required
 
 
 def _sync_directory(directory: Path) -> None:

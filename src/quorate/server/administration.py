@@ -1,7 +1,7 @@
 """Administration: runs the commands of administrators, which take longer than a turn of the event loop."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from quorate.kernel import GroupId, NodeId
@@ -23,6 +23,8 @@ class Administration:
     def __init__(
         self, config: Config, members: Members, parts: Mapping[GroupId, Part], keyspaces: Mapping[str, KeyspacePart]
     ) -> None:
+        # Commands without arguments that need no leader, by name.
+        self.actions: dict[bytes, Callable[[], Awaitable[Reply]]] = {}
         self._config = config
         self._members = members
         self._parts = parts
@@ -68,6 +70,10 @@ class Administration:
         match name:
             case b"MEMBERS":
                 return self._members.describe()
+            case b"DRAIN" | b"FINALIZE" | b"RELOAD" | b"RESTART":
+                if name not in self.actions:
+                    raise Refused(f"this kind of node does not support {name.decode()}")
+                return await self.actions[name]()
             case b"REPAIR" | b"ABSORB":
                 return await self._keyspace(args[0].decode(errors="replace"), name).administer(name, args[1:])
             case b"SNAPSHOT":

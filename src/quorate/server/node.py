@@ -22,6 +22,7 @@ from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
 from quorate.server.administration import Administration
 from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
+from quorate.server.formats import Formats
 from quorate.server.kinds import open_keyspaces, settle_undeclared
 from quorate.server.members import REPLACED, Members
 from quorate.server.part import KeyspacePart, Part, PartContext
@@ -87,12 +88,18 @@ class Node:
         self.keyspaces: dict[str, KeyspacePart] = {}
         self.audit: AuditPart | None = None
         self.members = Members(env, config, self.links, self.replicas, self.parts)
+        self.formats = Formats(self.links, self.replicas)
+        # The release, for the status.
+        self.version = ""
         self._context: PartContext | None = None
         self._checkpoints = Checkpoints()
         self._make_base = make_base
         self._replica_class = replica_class
         self._watchers: dict[Callable[[Change], None], None] = {}
         self._administration = Administration(config, self.members, self.parts, self.keyspaces)
+        self.actions = self._administration.actions
+        if not config.audit:
+            self.actions[b"FINALIZE"] = self.formats.finalize
 
     @property
     def context(self) -> PartContext:
@@ -114,6 +121,7 @@ class Node:
             group = GroupId(number)
             self.parts[group] = self.replicas[group] = self._replica_class(context, group, self._make_base(group))
             self.replicas[group].state.on_publish = self._deliver
+        self.formats.start()
         self.members.recover_directories()
         for keyspace in open_keyspaces(context, self._make_base):
             self.parts[keyspace.group_id] = self.keyspaces[keyspace.name] = keyspace
@@ -341,6 +349,7 @@ class Node:
             **key_counters([replica.state for replica in self.replicas.values()]),
             **self.context.space.counters(),
         }
+        info.version, info.format = self.version, self.formats.current
         info.keyspaces = keyspace_infos(self.config, self.keyspaces)
         if self.audit is not None:
             self.audit.describe(info)

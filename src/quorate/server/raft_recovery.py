@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.kernel import GroupId, LogIndex, NodeId
+from quorate.kernel import FORMAT, GroupId, LogIndex, NodeId
 from quorate.kernel.errors import Corrupt
 from quorate.protocols.ordering import Configuration, Entry, SnapshotMarker
 from quorate.protocols.raft import Append, HardState, RaftRecord
@@ -65,9 +65,11 @@ def canonical(records: Iterable[RaftRecord]) -> list[RaftRecord]:
 _MARKS = msgspec.msgpack.Decoder(Mark)
 
 
-def open_state(base: Base, *, cache_bytes_max: int = 64 << 20, group: int = 1, group_count: int = 1) -> KeyValueStore:
+def open_state(
+    base: Base, *, cache_bytes_max: int = 64 << 20, group: int = 1, group_count: int = 1, initial_format: int = FORMAT
+) -> KeyValueStore:
     """Return the state machine of a group at its last checkpoint."""
-    return KeyValueStore(
+    state = KeyValueStore(
         base,
         # The other limits affect the result of `apply`, so they are the same on every node and not configurable.
         Limits(
@@ -78,6 +80,8 @@ def open_state(base: Base, *, cache_bytes_max: int = 64 << 20, group: int = 1, g
             group_place=group - 1,
         ),
     )
+    state.set_initial_format(initial_format)
+    return state
 
 
 async def founding_mark(state: KeyValueStore, founders: tuple[NodeId, ...], *, floor: int = 0) -> None:
@@ -99,6 +103,7 @@ async def founding_mark(state: KeyValueStore, founders: tuple[NodeId, ...], *, f
     commands.append([b"SET", LAST_EPOCH, b"%d" % raised(int(system.value(LAST_EPOCH, bytes) or 0))])
     for args in commands:
         state.proceed([Command(SYSTEM_DB, args)])
+    state.format = FORMAT
     state.host_bytes = msgspec.msgpack.encode(Mark(state.applied_term, Configuration(founders)))
     await state.checkpoint()
 

@@ -14,7 +14,18 @@ from quorate.store.backend import (
     keyspace_reply,
 )
 from quorate.store.caller import Answer, Caller
-from quorate.store.command import BATCHES, COMMANDS, Batch, Command, CommandSpec, all_keys, find, keys_of, known_name
+from quorate.store.command import (
+    BATCHES,
+    COMMANDS,
+    Batch,
+    Command,
+    CommandSpec,
+    all_keys,
+    find,
+    keys_of,
+    known_name,
+    needs_format,
+)
 from quorate.store.commands.arguments import ScanOptions
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
@@ -44,7 +55,7 @@ from quorate.store.reply import (
     wrong_arity,
 )
 from quorate.store.slots import SLOT_COUNT, place_of, slot_of
-from quorate.store.state.machine import DEFECT, KeyValueStore
+from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
 from quorate.store.state.ordered_keys import Cursors, prefix_end
 from quorate.store.state.space import Change
 
@@ -65,6 +76,7 @@ __all__ = [
     "OK",
     "PONG",
     "QUEUED",
+    "RAISE_FORMAT",
     "SHARD_MARK",
     "SLOT_COUNT",
     "Answer",
@@ -109,6 +121,7 @@ __all__ = [
     "known_name",
     "leaderless",
     "named_keys",
+    "needs_format",
     "needs_space",
     "place_of",
     "prefix_end",

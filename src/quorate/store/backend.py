@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import msgspec
 
-from quorate.kernel import LogIndex, NodeId
+from quorate.kernel import FORMAT, LogIndex, NodeId
 from quorate.store.caller import Caller
 from quorate.store.command import Command
 from quorate.store.reply import NEEDS_LOG, Reply, ReplyError
@@ -102,6 +102,10 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     # False in designs where each node is its own `leader`. Only those report that too few nodes are reachable.
     has_leader: bool = True
     lacks_quorum: bool = False
+    # The release that the node runs, the format of the cluster, and the newest format that the release supports.
+    version: str = ""
+    format: int = FORMAT
+    format_max: int = FORMAT
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

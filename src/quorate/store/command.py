@@ -105,6 +105,8 @@ class StoreCommand(CommandSpec):
     """A command of the state machine."""
 
     handler: Handler
+    # The format that introduced it. A store with an older one must treat it as older versions do: as unknown.
+    since: int = 1
 
 
 COMMANDS: dict[bytes, StoreCommand] = {}
@@ -120,6 +122,7 @@ def command(
     count_at: int = 0,
     more_keys: Callable[[Sequence[bytes]], list[bytes]] | None = None,
     check: Callable[[Sequence[bytes]], ReplyError | None] | None = None,
+    since: int = 1,
     **variant: object,
 ) -> Callable[[H], H]:
     """Register a handler in `COMMANDS`. Several commands may share a handler.
@@ -132,6 +135,7 @@ def command(
         count_at: position of the number of keys, 0 if the command has no such argument.
         more_keys: returns keys in other positions.
         check: returns why a subcommand is refused.
+        since: the format that introduced the command.
         variant: keyword arguments for the handler, which tell it apart from other commands that share it.
     """
 
@@ -148,6 +152,7 @@ def command(
             count_at=count_at,
             more_keys=more_keys,
             check=check,
+            since=since,
             handler=partial(handler, **variant) if variant else handler,
         )
         assert spec.upper_name not in COMMANDS, "a command is registered once"
@@ -160,6 +165,15 @@ def command(
 def find(name: bytes) -> StoreCommand | None:
     """Return the description of a command, or None if it does not exist. The name may be in any case."""
     return COMMANDS.get(name) or COMMANDS.get(name.upper())
+
+
+def needs_format(feature: str, number: int) -> ReplyError:
+    """Return the error for a feature that the format of the cluster does not have yet."""
+    return ReplyError(
+        "ERR",
+        f"{feature} needs cluster format {number}; nothing was done. Upgrade all nodes, then run "
+        "`quorate rollout finalize`",
+    )
 
 
 def known_name(name: bytes) -> str:

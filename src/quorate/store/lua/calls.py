@@ -44,7 +44,7 @@ class Calls:
         args = [value if type(value) is bytes else b"%.17g" % value for value in values]
         name = args[0] = args[0].upper()
         spec, limits = COMMANDS.get(name), self._store.limits
-        if spec is None:
+        if spec is None or spec.since > self._store.format:
             return self._run_port_command(args)
         if "noscript" in spec.flags or name.startswith(b"QUORATE."):
             return ReplyError("ERR", f"This Redis command is not allowed from script: {spec.name}")

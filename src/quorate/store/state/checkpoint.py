@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.kernel import LogIndex, errors
 from quorate.store.runs import Runs
-from quorate.store.state.checkpoint_format import FORMAT, Meta, decode_meta, encode_meta, pack_reply, unpack_reply
+from quorate.store.state.checkpoint_format import Meta, decode_meta, encode_meta, pack_reply, unpack_reply
 from quorate.store.state.values import due_of, is_lasting
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ def _freeze(store: "KeyValueStore") -> Meta:
         space.frozen_table = space.table
         space.is_flushing, space.is_flushed = space.is_flushed, False
     return Meta(
-        FORMAT,
+        store.format,
         store.applied_index,
         store.applied_term,
         store.revision,
@@ -191,6 +191,7 @@ def read_checkpoint(store: "KeyValueStore") -> None:
     if data is None:
         return
     meta = decode_meta(data)
+    store.format = meta.format
     store.applied_index = LogIndex(meta.applied_index)
     store.applied_term = meta.applied_term
     store.revision = meta.revision

@@ -1,18 +1,17 @@
 """The metadata of a checkpoint: index, term, revision, time, key counts, sessions, bytes of the host, removals.
 
-Encoded as one flat MessagePack list that starts with the format version, currently 1. Session replies are plain values
+Encoded as one flat MessagePack list that starts with the format of the cluster. Session replies are plain values
 if MessagePack supports their type, otherwise a list that starts with a type tag.
 """
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
-from quorate.kernel import Codec, Malformed, errors
+from quorate.kernel import FORMAT, Codec, Malformed, errors
 from quorate.store.reply import NIL_ARRAY, KeyedRows, NilArray, Pairs, Reply, ReplyError, ReplySet, SimpleString
 
-FORMAT: Final = 1
 _LIST, _MAP, _SET, _PAIRS, _SIMPLE, _ERROR, _NIL_ARRAY, _KEYED_ROWS = range(8)
 
 

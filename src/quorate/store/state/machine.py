@@ -10,9 +10,9 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.kernel import LogIndex, RequestKey, marks
-from quorate.kernel.errors import QuorateError
-from quorate.store.command import COMMANDS, Command
+from quorate.kernel import FORMAT, LogIndex, RequestKey, marks
+from quorate.kernel.errors import ForeignData, QuorateError
+from quorate.store.command import COMMANDS, Command, needs_format
 from quorate.store.limits import ARGUMENT, LOOKED_UP, WIDE_ARG_COUNT, Limits
 from quorate.store.random_stream import Stream
 from quorate.store.reply import NEEDS_LOG, OK, CommandError, NeedsLog, Reply, ReplyError, unknown_command
@@ -33,6 +33,8 @@ log = logging.getLogger("quorate.store")
 
 DEFECT: Final = "store: a command failed with an unexpected exception"
 """Coverage mark that no test or campaign may reach."""
+RAISE_FORMAT: Final = b"QUORATE.FORMAT"
+"""With a number, in the system database: raises the format. It is not in `COMMANDS`, so clients do not see it."""
 
 # Cost after which `apply` returns early, between two commands, to yield to the event loop: a few milliseconds.
 SLICE_ELEMENT_COUNT: Final = 20_000
@@ -71,11 +73,16 @@ class KeyValueStore:
         self.interpreter: Interpreter | None = None
         # Set while a transaction or script runs whose changes may have to be undone.
         self.undo: Undo | None = None
+        # Called with the format when it may have risen, before any command uses it.
+        self.on_format: Callable[[int], None] = lambda _number: None
+        self._initial_format = FORMAT
         self._query_draw_count = 0
         self._begin(base)
 
     def _begin(self, base: "Base") -> None:
         self.base = base
+        # Decides which commands exist and what they do; see `server/formats.py`.
+        self.format = self._initial_format
         self.applied_index = LogIndex(0)
         # Term of the entry at `applied_index`; the host keeps it current.
         self.applied_term = 0
@@ -114,6 +121,13 @@ class KeyValueStore:
         self.host_bytes = b""
         self._draw_count = 0
         read_checkpoint(self)
+        self.on_format(self.format)
+
+    def set_initial_format(self, number: int) -> None:
+        """Set the format that the store has before its first entry; the default is the newest."""
+        self._initial_format = number
+        if not self.applied_index:
+            self.format = number
 
     def apply(self, index: LogIndex, time_ms: int, commands: Sequence[Command]) -> list[Reply]:
         """Apply the commands of one log entry; return their replies in order.
@@ -163,7 +177,7 @@ class KeyValueStore:
             self.sessions.open(key.client)
             return OK
         spec = COMMANDS.get(command.args[0]) if command.args else None
-        if spec is not None and spec.is_readonly:
+        if spec is not None and spec.is_readonly and spec.since <= self.format:
             return self.run(command)  # it can be repeated, so its reply is not stored
         return self.sessions.apply_once(key, lambda: self.run(command))
 
@@ -199,8 +213,8 @@ class KeyValueStore:
         args = self.args = command.args
         arg_count = len(args)
         spec = COMMANDS.get(args[0]) if args else None
-        if spec is None:
-            return unknown_command(args or [b""])
+        if spec is None or spec.since > self.format:
+            return self._run_unlisted(command) if spec is None else needs_format(spec.name.upper(), spec.since)
         if self.is_querying and not spec.is_readonly:
             return ReplyError("ERR", "not a read-only command")
         if not spec.arity_min <= arg_count <= spec.arity_max:
@@ -225,6 +239,16 @@ class KeyValueStore:
             self.is_changed = False
             self.revision += 1
         return reply
+
+    def _run_unlisted(self, command: Command) -> Reply:
+        if command.db != self.limits.system_database or command.args[:1] != [RAISE_FORMAT]:
+            return unknown_command(command.args or [b""])
+        number = int(command.args[1])
+        if number > FORMAT:
+            raise ForeignData(f"the cluster has format {number}, but this version supports only {FORMAT}; upgrade it")
+        self.on_format(number)
+        self.format = max(self.format, number)
+        return OK
 
     def spend(self, element_count: int) -> None:
         """Add the cost of a step before executing it. For commands that may process many elements.

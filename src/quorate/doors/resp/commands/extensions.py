@@ -176,8 +176,9 @@ def _transfer(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
 
 
 @_declare_admin("QUORATE.SNAPSHOT", 1, "Creates a checkpoint now, so that the log before it can be deleted.")
-def _snapshot(connection: Connection, _args: list[bytes]) -> DoorReply | NoReply:
-    return _admin(connection, b"SNAPSHOT", [])
+@_declare_admin("QUORATE.FINALIZE", 1, "Raises the cluster to the newest format; older versions can then not return.")
+def _action(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
+    return _admin(connection, args[0].upper().removeprefix(b"QUORATE."), [])
 
 
 @_declare_admin(
