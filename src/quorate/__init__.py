@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from quorate.client import transactional
     from quorate.sim import simulate
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 __all__ = ["__version__", "connect", "join", "open", "restore_backup", "save_backup", "simulate", "transactional"]
 

@@ -1,88 +1,109 @@
-"""The command tree, and the conversion of errors to exit statuses."""
+"""The command tree, and the conversion of errors to exit statuses. Only the command that runs is imported."""
 
+import pkgutil
 import sys
-from collections.abc import Callable
-from typing import Annotated
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import Annotated, Any, Final
 
 import typer
-from rich.console import Console
-from rich.markup import escape
+from typer.core import TyperGroup
 
 from quorate import __version__
-from quorate.cli import (
-    audit,
-    backup,
-    check,
-    cluster,
-    compare,
-    data,
-    discovery,
-    incident,
-    keyspaces,
-    laboratory,
-    maelstrom,
-    prove,
-    queues,
-    simulation,
-    sql,
-    tour,
-    trust,
-    workflows,
-)
-from quorate.kernel.errors import QuorateError
 
-app = typer.Typer(
-    name="quorate",
-    no_args_is_help=True,
-    add_completion=False,
-    pretty_exceptions_enable=False,
-)
+_SECTIONS: Final = {
+    "Start": {
+        "tour": "tour:tour",
+        "up": "cluster:up",
+        "serve": "cluster:serve",
+    },
+    "Operate a cluster": {
+        "status": "cluster:status",
+        "members": "cluster:members",
+        "transfer-leader": "cluster:transfer_leader",
+        "keyspaces": "keyspaces:keyspaces",
+        "ranges": "keyspaces:ranges",
+        "incident": "incident:incident",
+    },
+    "Back up and repair": {
+        "backup": "backup:app",
+        "snapshot": "data:snapshot",
+        "repair": "keyspaces:repair",
+        "doctor": "data:doctor",
+    },
+    "Secure": {
+        "certs": "data:certs",
+        "keys": "audit:keys",
+        "audit": "audit:app",
+    },
+    "Run applications": {
+        "sql": "sql:sql",
+        "queues": "queues:queues",
+        "workflows": "workflows:app",
+        "services": "discovery:services",
+        "register": "discovery:register",
+        "gateway": "discovery:gateway",
+        "sidecar": "discovery:sidecar",
+    },
+    "Find bugs": {
+        "trial": "laboratory:trial",
+        "sim": "simulation:sim",
+        "prove": "prove:prove",
+        "check": "check:check",
+        "explore": "check:explore",
+        "trust": "trust:app",
+        "museum": "simulation:museum",
+        "maelstrom-node": "maelstrom:node",
+        "maelstrom-run": "maelstrom:run",
+    },
+    "Compare designs": {
+        "show": "laboratory:show",
+        "compare": "compare:app",
+        "placement": "check:placement",
+        "league": "laboratory:league",
+        "bench": "laboratory:bench",
+    },
+}
+"""Section of --help → command → module:name of its function or its `typer.Typer`, in this package."""
+_SECTION_OF: Final = {name: section for section, commands in _SECTIONS.items() for name in commands}
 
-_COMMANDS: dict[str, Callable[..., None]] = {
-    "tour": tour.tour,
-    "up": cluster.up,
-    "serve": cluster.serve,
-    "status": cluster.status,
-    "incident": incident.incident,
-    "transfer-leader": cluster.transfer_leader,
-    "queues": queues.queues,
-    "repair": keyspaces.repair,
-    "services": discovery.services,
-    "register": discovery.register,
-    "gateway": discovery.gateway,
-    "sidecar": discovery.sidecar,
-    "ranges": keyspaces.ranges,
-    "sql": sql.sql,
-    "trial": laboratory.trial,
-    "league": laboratory.league,
-    "show": laboratory.show,
-    "bench": laboratory.bench,
-    "check": check.check,
-    "explore": check.explore,
-    "maelstrom-node": maelstrom.node,
-    "maelstrom-run": maelstrom.run,
-    "doctor": data.doctor,
-    "certs": data.certs,
-    "prove": prove.prove,
-    "sim": simulation.sim,
-}
-_GROUPS = {
-    "members": cluster.members,
-    "keyspaces": keyspaces.keyspaces,
-    "workflows": workflows.app,
-    "placement": check.placement,
-    "snapshot": data.snapshot,
-    "audit": audit.app,
-    "keys": audit.keys,
-    "backup": backup.app,
-    "museum": simulation.museum,
-    "trust": trust.app,
-    "compare": compare.app,
-}
-for name, command in _COMMANDS.items():
-    app.command(name, cls=check.Judging if command in (check.check, check.explore, prove.prove) else None)(command)
-for name, group in _GROUPS.items():
-    app.add_typer(group, name=name)
+
+@cache
+def _load(name: str) -> Any:
+    section = _SECTION_OF[name]
+    target = pkgutil.resolve_name(f"quorate.cli.{_SECTIONS[section][name]}")
+    parent = typer.Typer(pretty_exceptions_enable=False)
+    if isinstance(target, typer.Typer):
+        parent.add_typer(target, name=name, rich_help_panel=section)
+    else:
+        kind = pkgutil.resolve_name("quorate.cli.check:Judging") if name in ("check", "explore", "prove") else None
+        parent.command(name, cls=kind, rich_help_panel=section)(target)
+    return typer.main.get_group(parent).commands[name]
+
+
+class _Commands(Mapping[str, Any]):
+    """All commands by name; each is imported on first use."""
+
+    def __getitem__(self, name: str) -> Any:
+        return _load(name)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(_SECTION_OF)
+
+    def __len__(self) -> int:
+        return len(_SECTION_OF)
+
+
+class _Root(TyperGroup):
+    def __init__(self, **options: Any) -> None:
+        options["commands"] = _Commands()
+        super().__init__(**options)
+
+    def list_commands(self, ctx: Any) -> list[str]:
+        return list(self.commands)
+
+
+app = typer.Typer(name="quorate", cls=_Root, no_args_is_help=True, pretty_exceptions_enable=False)
 
 
 def _print_version(is_wanted: bool) -> None:
@@ -102,12 +123,21 @@ def options(
 
 def main() -> None:
     """Run the command line. On an error, print one sentence and exit with status 1 (2: may have happened)."""
-    console = Console(stderr=True)
     try:
         app()
-    except QuorateError as cause:
-        console.print(f"[bold red]{cause.code.lower()}[/]: {escape(str(cause))}", highlight=False, soft_wrap=True)
-        sys.exit(cause.exit_status)
     except OSError as cause:
-        console.print(f"[bold red]error[/]: {escape(str(cause))}", highlight=False, soft_wrap=True)
-        sys.exit(1)
+        _fail("error", cause, 1)
+    except Exception as cause:
+        from quorate.kernel.errors import QuorateError
+
+        if not isinstance(cause, QuorateError):
+            raise
+        _fail(cause.code.lower(), cause, cause.exit_status)
+
+
+def _fail(word: str, cause: Exception, status: int) -> None:
+    from rich.console import Console
+    from rich.text import Text
+
+    Console(stderr=True).print(Text.assemble((word, "bold red"), f": {cause}"), soft_wrap=True)
+    sys.exit(status)
