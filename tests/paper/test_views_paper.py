@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.kernel import Received, Send, TimerFired, milliseconds, seconds
-from quorate.lab.compare import RunPlan, compare_reads, deploy, parse_design
+from quorate.lab.compare import RunPlan, compare_reads, compare_updates, deploy, parse_design
 from quorate.protocols.ordering import COMMAND, Entry, TransferLeadership
 from quorate.protocols.raft import RequestVote
 from quorate.protocols.views.messages import Ack, Forward, Lease, ShowView, VersionQuery
@@ -266,3 +266,11 @@ def test_craq_scales_with_its_nodes_and_slows_with_writes_while_a_chain_stays_fl
     three, five, busy = compare_reads([(3, 0), (5, 0), (3, 400)])
     assert [round(row.craq_rate / row.chain_rate) for row in (three, five, busy)] == [3, 5, 2]
     assert 0.85 * three.chain_rate < busy.chain_rate <= three.chain_rate == five.chain_rate
+
+
+@pytest.mark.slow
+def test_a_chain_beats_primary_backup_and_with_many_updates_even_the_weak_variants():
+    """van Renesse & Schneider 2004, section 5.1."""
+    chain, backup, weak_chain, weak_backup = compare_updates([5, 25]).values()
+    assert backup[5] < chain[5] < min(weak_chain[5], weak_backup[5])
+    assert backup[25] < max(weak_chain[25], weak_backup[25]) < chain[25]

@@ -218,6 +218,23 @@ def reads(seed: Seed = 1, plot: Plot = None) -> None:
 
 
 @app.command()
+def updates(seed: Seed = 1, plot: Plot = None) -> None:
+    """Compare the throughput of chain replication and primary-backup, by the share of updates."""
+    from rich.table import Table
+
+    from quorate.lab.compare import UPDATE_COSTS, compare_updates, updates_svg
+
+    check_paths(plot)
+    rates = compare_updates(seed=seed)
+    table = Table("updates", *rates, caption=UPDATE_COSTS)
+    for percent in rates["chain"]:
+        table.add_row(f"{percent}%", *(str(points[percent]) for points in rates.values()))
+    Console().print(table)
+    if plot is not None:
+        plot.write_text(updates_svg(rates), encoding="utf-8")
+
+
+@app.command()
 def pbs(
     fits: Annotated[
         str, typer.Option(help="Published latency distributions, with commas.")

@@ -19,9 +19,11 @@ from quorate.lab.compare.read_scaling import COSTS, compare_reads, reads_svg
 from quorate.lab.compare.real import run_really
 from quorate.lab.compare.simulated import deploy, run_plan
 from quorate.lab.compare.spec import parse_design
+from quorate.lab.compare.update_shares import UPDATE_COSTS, compare_updates, updates_svg
 
 __all__ = [
     "COSTS",
+    "UPDATE_COSTS",
     "CompareOptions",
     "PBSOptions",
     "RunPlan",
@@ -29,6 +31,7 @@ __all__ = [
     "compare_designs",
     "compare_placements",
     "compare_reads",
+    "compare_updates",
     "deploy",
     "lookup_ns",
     "parse_design",
@@ -45,4 +48,5 @@ __all__ = [
     "run_plan",
     "run_really",
     "show_anomaly",
+    "updates_svg",
 ]
