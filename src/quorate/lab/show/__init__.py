@@ -56,6 +56,7 @@ DEMONSTRATIONS: Final = {
     "counters": ("replicas:counters", "replicated counters diverge and merge"),
     "merges": ("replicas:merges", "siblings, sets and operational transformation"),
     "costs": ("designs:costs", "messages and bytes per operation of any designs"),
+    "paxos-and-raft": ("designs:paxos_and_raft", "a write and an election in Raft and in Multi-Paxos"),
     "write": ("designs:write", "the messages of one write in any ordered designs"),
     "pacelc": ("designs:pacelc", "PACELC letters, derived from runs"),
     "shards": ("data:shards", "key ranges and a hot spot"),

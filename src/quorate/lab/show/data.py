@@ -3,6 +3,7 @@
 import re
 from collections import Counter
 from collections.abc import Iterator
+from itertools import groupby
 
 from msgspec.structs import replace
 
@@ -33,6 +34,13 @@ def hashing() -> Iterator[str]:
     ring = Ring(["A", "B", "C"], tokens={"A": (30 * degree,), "B": (120 * degree,), "C": (240 * degree,)})
     key = next(key for key in range(10_000) if hash_key(key) // degree == 100)
     yield f"A is at 30°, B at 120°, C at 240°. Key {key} hashes to 100° and belongs to {ring.owner(key)}."
+    points = {"A": (0, 120, 240), "B": (60, 180, 300)}
+    ring = Ring(list(points), tokens={node: tuple(at * degree for at in points[node]) for node in points})
+    owners = groupby(
+        ring.owner(key) for key in sorted(range(100), key=lambda key: (hash_key(key) + 60 * degree) % 2**64)
+    )
+    arcs = " ".join(f"{node}{place // 2 + 1}" for place, (node, _) in enumerate(owners))
+    yield f"With three points for each of two nodes, the keys around the circle belong to {arcs}."
     placements: dict[str, Placement] = {"hash % nodes": Modulo([1, 2, 3])}
     for count in (1, 3, 256):
         placements[f"ring, random points: {count} each"] = Ring([1, 2, 3], virtual_nodes=count, allocation="random")

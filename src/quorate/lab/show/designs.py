@@ -11,7 +11,7 @@ from quorate.lab.compare.card import traffic_of
 from quorate.lab.compare.pacelc import derive
 from quorate.lab.compare.results import RunResult
 from quorate.lab.show.stage import Stage, table
-from quorate.protocols.ordering import Campaign, Configuration, Design, Propose, Replicator, Settings
+from quorate.protocols.ordering import Campaign, Configuration, Design, Propose, Read, ReadReady, Replicator, Settings
 
 
 def _runs(design: str, *faults: str, node_count: int = 3) -> list[RunResult]:
@@ -49,7 +49,44 @@ def write(designs: str = "raft multipaxos") -> Iterator[str]:
         yield from _write(Design.parse(name))
 
 
-def _write(design: Design) -> Iterator[str]:
+def paxos_and_raft() -> Iterator[str]:
+    """Draw one write of each protocol. Then the leader crashes, and a node that missed a write asks to lead."""
+    yield from write()
+    columns = []
+    for name in ("raft", "multipaxos"):
+        stage = _with_leader(Design.parse(name))
+        stage.cut([1], [3])
+        stage.rows = []
+        stage.call(1, Propose((b"x=1",), 1))
+        stage.settle()
+        writing, index = stage.rows[0], stage.machine(1).commit_index
+        stage.crash(1)
+        stage.rows, stage.now = [], Instant(stage.now + seconds(1))
+        while stage.machine(2).leader is not None:
+            _fire_next(stage, 2)
+        stage.wire.clear()
+        while not stage.wire:
+            _fire_next(stage, 3)
+        stage.settle()
+        election, is_leader = stage.rows[0], stage.machine(3).leader == 3
+        stage.run(seconds(3))
+        is_kept = any((entry.index, entry.payload) == (index, b"x=1") for entry in stage.machine(3).held_entries())
+        answers = ["yes" if answer else "no" for answer in (is_leader, is_kept)]
+        columns.append([_message_name(writing), _message_name(election), *answers])
+    questions = ("a write begins with", "an election begins with", "an outdated node wins", "the write survives")
+    yield table("|Raft|Multi-Paxos", zip(questions, *columns, strict=True))
+
+
+def _fire_next(stage: Stage[Replicator], node: int) -> None:
+    timers = stage.box(node).timers
+    stage.fire(node, min(timers, key=timers.__getitem__))
+
+
+def _message_name(row: spacetime.Row) -> str:
+    return row.text.removeprefix("Signed(statement=").partition("(")[0]
+
+
+def _with_leader(design: Design) -> Stage[Replicator]:
     def make(node: NodeId, nodes: tuple[NodeId, ...], rng: Random) -> Replicator:
         return design.make(Settings(node=node, configuration=Configuration(voters=nodes)), [], rng)
 
@@ -58,11 +95,22 @@ def _write(design: Design) -> Iterator[str]:
     stage.call(1, Campaign())
     stage.settle()
     stage.run(seconds(2))
+    return stage
+
+
+def _write(design: Design) -> Iterator[str]:
+    stage = _with_leader(design)
     leader = stage.machine(stage.machine(1).leader or 1)
     before, stage.rows = leader.commit_index, [spacetime.Row(str(leader.node), "a client writes")]
     stage.call(leader.node, Propose((b"x=1",), 1))
     while stage.wire and leader.commit_index == before:
         stage.deliver()
-    names = [replace(row, text=row.text.removeprefix("Signed(statement=").partition("(")[0]) for row in stage.rows]
+    names = [replace(row, text=_message_name(row)) for row in stage.rows]
     end = spacetime.Row(str(leader.node), "committed" if leader.commit_index > before else "waits for a timer")
-    yield spacetime.to_text([*names, end])
+    names.append(end)
+    if design.name == "chain":
+        tail = stage.nodes[-1]
+        stage.call(tail, Read(2))
+        if isinstance(stage.box(tail).outputs[-1], ReadReady):
+            names.append(spacetime.Row(str(tail), "a client reads, and the tail answers without a message"))
+    yield spacetime.to_text(names)
