@@ -62,6 +62,11 @@ def test_write_skew_leaves_snapshot_isolation_standing():
     assert [name for name in found.refuted if "serializable" not in name] == ["repeatable-read"]
 
 
+def test_write_skew_is_found_among_many_appends_that_were_never_read():
+    unread = [[a("x", value)] for value in range(2, 40)]
+    assert "g2-item" in check_list_append(together([r("x"), a("y", 1)], [r("y"), a("x", 1)], *unread)).anomalies
+
+
 def test_a_long_fork_refutes_snapshot_isolation_but_not_read_committed():
     bad = CYCLES[4][2]
     found = check_list_append(together(*bad))

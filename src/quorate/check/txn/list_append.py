@@ -24,8 +24,10 @@ from quorate.check.txn.transactions import Transaction, parse
 
 _List = tuple[Hashable, ...]
 
-# Appends that were never read follow every read of the longest list. Skip these edges if there are more appends.
+# Appends that were never read follow every read of the longest list. The number of these edges is the product of
+# both counts, so they are left out for a key that exceeds both of these limits.
 _UNREAD_MAX: Final = 8
+_UNREAD_EDGE_COUNT_MAX: Final = 100_000
 
 
 def check_list_append(history: Iterable[Operation]) -> Isolation:
@@ -214,7 +216,7 @@ class _Inferring:
                 if follower >= 0 and follower != number:
                     rows[number].append(follower << KIND_BITS | RW)
                     incoming[follower] += 1
-            elif len(unread) <= _UNREAD_MAX:
+            elif len(unread) <= _UNREAD_MAX or len(unread) * len(key.readers) <= _UNREAD_EDGE_COUNT_MAX:
                 for follower in unread:
                     self.arcs.add(number, follower, RW)
         if unread and chain and chain[-1] >= 0:
