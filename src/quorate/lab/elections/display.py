@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from rich import box
 from rich.console import Console
 from rich.table import Table
 
@@ -11,10 +12,14 @@ from quorate.lab.elections.experiment import CureRow
 def print_elections(console: Console, rows: Sequence[CureRow], *, span: float) -> None:
     """Print one row per fault, election and remedy."""
     where = "real processes" if rows and rows[0].is_real else "simulated"
-    table = Table(title=f"Remedies against two leaders, {where}: five nodes, {span:.0f} s of each fault")
+    table = Table(
+        title=f"Remedies against two leaders, {where}: five nodes, {span:.0f} s of each fault",
+        box=box.SIMPLE_HEAD,
+        padding=0,
+    )
     for name in ("fault", "election", "remedy"):
         table.add_column(name)
-    for name in ("two leaders, s", "no writes, s", "stale", "refused", "accepted", "killed"):
+    for name in ("two\nleaders, s", "no\nwrites, s", "stale", "refused", "accepted", "killed"):
         table.add_column(name, justify="right")
     last = ("", "")
     for row in rows:
