@@ -38,6 +38,10 @@ async def compare_protocols(designs: Sequence[str], clients: int, rounds: int, s
             for _ in range(rounds):
                 for name, system in systems.items():
                     found[name].append(await _measure(system, kind, clients, options))
+                    if (kind, name) == ("read", "craq"):
+                        found.setdefault("craq, sum of single nodes", []).append(
+                            await _in_turn(system, clients, options)
+                        )
         lines += [_line(f"{kind}s, {name}", found[name], found[names[0]]) for name in found]
     return lines
 
@@ -55,6 +59,14 @@ async def _measure(system: QuorateSystem, kind: str, clients: int, options: Benc
     # Generators do not start at the same moment, so a node's share is taken from the run that loads it.
     shares = runs[0].node_cpu | {node: run.node_cpu[node] for node, run in zip(nodes, runs, strict=True) if node}
     return _Round(rate, sorted((1e6 * share / rate for share in shares.values()), reverse=True))
+
+
+async def _in_turn(system: QuorateSystem, clients: int, options: BenchOptions) -> _Round:
+    """Read at one node after the other. Clean reads send no messages, so on separate machines the rates add up."""
+    nodes = await system.replicas_in_sync()
+    runs = {node: await measure(system, "quorate", "read", clients, 0, options, node=node) for node in nodes}
+    rate = sum(run.load.per_second for run in runs.values())
+    return _Round(rate, sorted((1e6 * run.node_cpu[node] / rate for node, run in runs.items()), reverse=True))
 
 
 def _line(name: str, rounds: list[_Round], reference: list[_Round]) -> str:
