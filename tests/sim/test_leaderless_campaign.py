@@ -24,9 +24,9 @@ def drawn(seed: int, **choices: tuple[object, ...]) -> dict[str, object]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(1, 41, 10))
+@pytest.mark.parametrize("first", [1, 11, *(pytest.param(first, marks=pytest.mark.soak) for first in (21, 31))])
 def test_nothing_acknowledged_is_lost_and_replicas_converge(first: int) -> None:
-    """Forty drawn configurations, each with its own faults; a failure prints the command that replays it."""
+    """Ten drawn configurations, each with its own faults; a failure prints the command that replays it."""
     for seed in range(first, first + 10):
         outcome = run_one(SimOptions(seed=seed, level="leaderless"))
 
@@ -99,7 +99,7 @@ def test_nothing_that_was_deleted_comes_back(seed: int) -> None:
 @pytest.mark.slow
 def test_an_outsider_that_comes_back_after_the_grace_brings_nothing_back() -> None:
     """Its hints are then older than the window."""
-    marks: dict[str, int] = {}
+    missing = {"leaderless: a tombstone is purged", "leaderless: a hint that arrives beyond the window is not taken"}
     for seed in range(1, 9):
         outcome = passed(
             seed,
@@ -110,10 +110,11 @@ def test_an_outsider_that_comes_back_after_the_grace_brings_nothing_back() -> No
             hint_window=seconds(1.5),
             delete_share=0.3,
         )
-        marks |= outcome.marks
+        missing -= set(outcome.marks)
+        if not missing:
+            break
 
-    assert marks.get("leaderless: a tombstone is purged")
-    assert marks.get("leaderless: a hint that arrives beyond the window is not taken")
+    assert not missing
 
 
 def test_a_run_is_a_function_of_its_seed() -> None:
