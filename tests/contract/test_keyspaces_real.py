@@ -121,7 +121,7 @@ def test_the_command_line_and_the_metrics_show_keyspaces(cluster: Any, quorate_c
     assert checked.returncode == 0, checked.stdout
     host, _, port = cluster.nodes[1].http.rpartition(":")
     with socket.create_connection((host, int(port)), timeout=5) as door:
-        door.sendall(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
+        door.sendall(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n")
         page = b"".join(iter(lambda: door.recv(65_536), b""))
     assert b'quorate_keyspace_keys{keyspace="carts"}' in page
 

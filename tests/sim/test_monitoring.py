@@ -16,6 +16,7 @@ from quorate.doors.http.metric_names import HELP
 from quorate.kernel import seconds
 from quorate.kernel.errors import OperationError
 from quorate.lab.campaigns.cluster import SimCluster
+from quorate.lab.show.stage import outcome
 from quorate.server import Keyspace
 from quorate.sim import World, make_env
 
@@ -50,6 +51,7 @@ def seen():
                 await db.queue(name).put("private")
         await ask("QUORATE.TAKE private-lock private 60000 1")
         await ask("SET s:private private")
+        await outcome(ask("INCR s:private"))
         found["before"] = render_metrics(server.overview(False))
         await asyncio.gather(*(ask(f"SET {key} private") for key in "abcdef"))
         await asyncio.gather(*(ask(f"GET {key}") for key in "abcd"))
@@ -61,6 +63,9 @@ def seen():
             with pytest.raises(OperationError):
                 await ask(line)
         found["slow"] = await ask("SLOWLOG GET 3")
+        found["failed"] = render_metrics(server.overview(False))
+        for line in ("SET s:a 1", "GET s:a b", "SELECT 1", "SET a 1", "SET a 1 WRONG", "SELECT 2", "SET a 1", "GET a"):
+            await outcome(ask(line))
         for password, token in [("pw", b""), ("pw", b"Bearer pw"), ("pw", b"Bearer p"), ("", b"Bearer ")]:
             http = HttpServer(env, server.node.info, HttpConfig(password=password), overview=server.overview)
             for path in ("/metrics", "/overview"):
@@ -84,7 +89,7 @@ def test_every_metric_has_a_help_text_and_follows_the_conventions(seen):
 
 
 def test_requests_of_all_groups_are_counted_and_timed(seen):
-    before, loaded, failed = map(samples, (seen["before"], seen["loaded"], seen["/metrics", b""][2]))
+    before, loaded, failed = map(samples, (seen["before"], seen["loaded"], seen["failed"]))
     for key, increases in {
         ("writes_total",): (6, 0),
         ("requests_total",): (10, 3),
@@ -98,8 +103,16 @@ def test_requests_of_all_groups_are_counted_and_timed(seen):
     for kind in ("sync", "replication", "apply", "turn"):
         assert loaded[f"{kind}_duration_seconds_count",] > before[f"{kind}_duration_seconds_count",]
     assert 0 < loaded["replication_duration_seconds_sum",] < 1
-    assert loaded["request_duration_seconds_count", "transaction", "shop"] == 1
+    assert loaded["request_duration_seconds_count", "transaction", "shop"] == 2
     assert loaded["queue_jobs", "*", "ready"] == 2
+
+
+def test_outages_of_all_keyspaces_use_the_error_budget_and_mistakes_do_not(seen):
+    before, after = samples(seen["failed"]), samples(seen["/metrics", b""][2])
+    assert [after["keyspace_requests_failed_total", name] for name in KEYSPACES] == [1, 1, 0]
+    assert after["requests_failed_total",] - before["requests_failed_total",] == 2
+    assert [after["request_duration_seconds_count", kind, "notes"] for kind in ("write", "read")] == [1, 1]
+    assert 0 < after["request_duration_seconds_sum", "write", "notes"] < 0.1
 
 
 def test_an_outage_shows_in_the_slow_log_and_the_alerts(seen):
@@ -120,7 +133,7 @@ def test_names_need_the_password(seen, path):
 @pytest.mark.parametrize("file", ["monitoring/alerts.yml", "monitoring/dashboard.json", "docs/runbook.md"])
 def test_only_real_metrics_are_named(seen, file):
     named = set(re.findall(r"(?<!:)quorate_(\w+)", (ROOT / file).read_text()))
-    assert named - {key[0] for key in samples(seen["loaded"])} == set()
+    assert named - {key[0] for key in samples(seen["loaded"])} - HELP.keys() == set()
 
 
 def test_every_alert_has_its_section_and_one_severity():

@@ -30,6 +30,7 @@ from quorate.runtime import (
     free_address,
     lock_directory,
     new_loop,
+    process_usage,
     raise_file_limit,
     read_formats,
     real_env,
@@ -129,6 +130,7 @@ async def serve_real(config: Config) -> Server:
         node.formats.save = partial(write_identity, directory, config.node_id, config.cluster)
         server = Server(node, redis_tls=server_tls if config.tls.redis else None)
         server.on_stopped = lock.close
+        server.process_usage = process_usage
         await server.start()
     except BaseException:
         lock.close()
@@ -162,6 +164,7 @@ async def _serve_until_stopped(config: Config) -> int:
     await stop
     status = 1 if server.node.failed.done() else 0
     await server.stop()
+    log.info("node %d has stopped", config.node)
     return status
 
 
@@ -213,6 +216,7 @@ cluster = "local"
 data = "{directory / f"node-{node}"}"
 admin_password = "{password}"
 http_password = "{password}"
+drills = true
 
 [listen]
 peer = "{peers[node - 1]}"
@@ -345,7 +349,7 @@ def _print_addresses(configs: list[Config], directory: Path, console: Console) -
     console.print(f"  redis-cli -p {port}", highlight=False)
     console.print(f"  python: async with quorate.connect({url!r}) as db: …", highlight=False, soft_wrap=True)
     console.print(f"  health: http://{configs[0].listen.http}/health", highlight=False)
-    console.print(f"  console: http://{configs[0].listen.http}/", highlight=False)
+    console.print("  console:", *(f"http://{one.listen.http}/" for one in configs), highlight=False, soft_wrap=True)
     console.print(f"  quorate status --at {','.join(addresses)}", highlight=False, soft_wrap=True)
     if configs[0].listen.dns:
         host, _, port = configs[0].listen.dns.rpartition(":")

@@ -202,6 +202,10 @@ def _leaves(root: type[QuorateError]) -> dict[str, type[QuorateError]]:
     return found
 
 
+OUTAGE_CODES = frozenset(kind.code for kind in (Overloaded, NotLeader, Unreachable, DiskFull, Stale, TimedOut))
+"""Errors that are not caused by the request. They use the error budget."""
+
+
 def from_code(code: str, text: str) -> QuorateError:
     """Return the error for a wire code; an unknown code gives `Refused`.
 

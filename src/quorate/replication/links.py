@@ -106,6 +106,8 @@ class Links:
         self._listener: Listener | None = None
         self._timer: Timer | None = None
         self._is_stopped = False
+        # For drills: whether all connections are refused, and whether frames wait for a forced flush.
+        self.is_isolated = self.is_held = False
         # The random number of this node's data directory; and a check of a peer's, which returns why it is refused.
         self.directory = 0
         self.check_directory: Callable[[NodeId, int], str | None] = lambda _node, _directory: None
@@ -164,6 +166,12 @@ class Links:
         if connection is not None:
             connection.close()
 
+    def set_isolated(self, *, is_isolated: bool) -> None:
+        """Close all connections and refuse new ones, or allow them again."""
+        self.is_isolated = is_isolated
+        for connection in list(self._connections.values()) if is_isolated else ():
+            connection.close()
+
     async def stop(self) -> None:
         """Close all connections and stop listening."""
         self._is_stopped = True
@@ -212,9 +220,9 @@ class Links:
         connection.queued_bytes += len(payload)
         return True
 
-    def flush(self) -> None:
+    def flush(self, *, is_forced: bool = False) -> None:
         """Send the queued frames, with one write per peer. A stage of the turn."""
-        if not self._outgoing:
+        if not self._outgoing or (self.is_held and not is_forced):
             return
         outgoing, self._outgoing = self._outgoing, {}
         for node, frames in outgoing.items():
@@ -396,7 +404,7 @@ class _Connection(asyncio.Protocol):
             "asyncio.Transport", transport
         )  # uvloop transports do not inherit from asyncio.Transport
         self._transport.set_write_buffer_limits(high=4 << 20)
-        if self.links.has_too_many_strangers():
+        if self.links.is_isolated or self.links.has_too_many_strangers():
             self._transport.abort()
             return
         self._transport.write(self.links.hello())
@@ -426,6 +434,9 @@ class _Connection(asyncio.Protocol):
 
     def _greet(self, frames: list[tuple[int, bytes]]) -> bool:
         """Handle and remove the greeting; return whether the remaining frames may be handled."""
+        if self.links.is_isolated:
+            self.close()
+            return False
         if not frames:
             if self._reader.waiting_bytes > self.links.config.greeting_bytes_max:
                 raise Malformed("greeting too long")

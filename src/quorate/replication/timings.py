@@ -1,6 +1,6 @@
 """Timings: how long the work of a node takes, as histograms, slow requests and latency spikes.
 
-Callers measure once per batch, turn or sync, never per command. Nothing here sets a timer or keeps a key or a value.
+Groups measure once per batch, turn or sync, never per command. Nothing here sets a timer or keeps a key or a value.
 """
 
 import logging

@@ -8,6 +8,7 @@ from quorate.runtime.network import RealNetwork, RealStreams
 from quorate.runtime.ports import free_address
 from quorate.runtime.real import new_loop, real_env, run, worker
 from quorate.runtime.tls import client_context, make_certificates, server_context
+from quorate.runtime.usage import process_usage
 
 __all__ = [
     "DirectoryLock",
@@ -21,6 +22,7 @@ __all__ = [
     "lock_directory",
     "make_certificates",
     "new_loop",
+    "process_usage",
     "raise_file_limit",
     "read_formats",
     "read_identity",

@@ -204,12 +204,16 @@ class Members:
         configuration, reachable = self.first.configuration, self._reachable()
         if self._is_edge:
             return "it is an edge node, or has not been added yet; ask a member"
+        if not configuration.voters:
+            return "it has not been added yet; run `quorate members add`"
         if configuration.view is not None and 2 * len(reachable) > len(configuration.voters):
             return (
                 f"nodes {reachable} are a majority, but only a node that is in sync can lead. If this lasts, start the "
                 "last primary; if that is lost, restore a snapshot of a backup into a new cluster"
             )
-        return "it was removed, or cannot reach a majority"
+        if 2 * len(reachable) > len(configuration.voters):
+            return "an election is in progress"
+        return f"it was removed, or cannot reach a majority: only {reachable} of nodes {list(configuration.voters)}"
 
     def _part_of(self, node: NodeId) -> str:
         configuration = self.first.configuration
@@ -246,6 +250,8 @@ class Members:
             in_sync=first.configuration.view.replicas if first.configuration.view is not None else (),
             has_leader=first.machine.HAS_LEADER,
             lacks_quorum=first.machine.lacks_quorum(self._reachable()),
+            behind=tuple(node for node in first.configuration.voters if self._part_of(node) == "behind"),
+            why_no_leader=self._why_no_leader() if leader is None else "",
         )
 
     # -- changes --------

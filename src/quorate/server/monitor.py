@@ -11,31 +11,38 @@ import msgspec
 from quorate.doors.http import GroupRow, Overview, RangeRow, render_metrics
 from quorate.kernel import MILLISECOND
 from quorate.server.config import Config
+from quorate.server.drills import Drills
 from quorate.server.event_log import recent_events
+from quorate.server.history import History, request_totals
 from quorate.server.node import Node
 from quorate.store import queue_counts, tenure_counts
 
 _RANGE_COUNT_MAX: Final = 50
 _SLOW_COUNT_MAX: Final = 128
 _UNAPPLIED_COUNT_MAX: Final = 10_000
+_SHOWN_SAMPLE_COUNT: Final = 61
+_JUDGED_SAMPLE_COUNT: Final = 5
 _WORKFLOW: Final = "workflow."
+_SEVERITIES: Final = ("page", "ticket", "info")
 # Listed one by one, so that a new setting with a secret is not reported by default.
 _REPORTED_SETTINGS: Final = (
     *("node", "data", "peers", "cluster", "join", "group_count", "replication", "audit", "lease_reads", "scripts"),
-    *("compress", "listen", "redis", "limits", "timing", "storage", "keyspaces", "nodes", "merges"),
+    *("compress", "listen", "redis", "limits", "timing", "storage", "keyspaces", "nodes", "merges", "drills"),
 )
 
 
-def overview_of(node: Node, numbers: dict[str, int | float], *, has_names: bool) -> Overview:
+def overview_of(
+    node: Node, numbers: dict[str, int | float], history: History, drills: Drills, *, has_names: bool
+) -> Overview:
     """Return the state of a node; the names of users' data and the log are included only with `has_names`."""
     groups = [node.audit.group] if node.audit else [replica.group for replica in node.replicas.values()]
     spaces = [replica.state.spaces[0] for replica in node.replicas.values()]
     queues = [queue for space in spaces for queue in queue_counts(space)]
     totals = {} if node.audit else _summed(replica.counters() for replica in node.replicas.values())
     totals.pop("replicas_in_sync", None)
-    if not node.first.is_witness:  # it refuses all requests, which must not use the error budget
-        totals |= _summed(group.request_counters() for group in groups)
     totals |= {
+        **request_totals(node),
+        "drill_remaining_seconds": drills.remaining_s,
         "leader_changes": sum(replica.leader_change_count for replica in node.replicas.values()),
         "slow_batches": node.timings.slow_count,
         "state_bytes": sum(part.base.usage.used_bytes for part in node.parts.values()),
@@ -50,6 +57,8 @@ def overview_of(node: Node, numbers: dict[str, int | float], *, has_names: bool)
         node.info(),
         numbers | totals,
         cluster=node.config.cluster,
+        samples=list(history.samples)[-_SHOWN_SAMPLE_COUNT:],
+        drill=drills.kind if node.config.drills else None,
         time_ms=node.env.clock.wall_ns() // MILLISECOND,
         ranges=list(_ranges(node)),
         histograms=[(*key, histogram) for key, histogram in node.timings.histograms.items()],
@@ -63,12 +72,13 @@ def overview_of(node: Node, numbers: dict[str, int | float], *, has_names: bool)
     for group in groups:
         members, unapplied_count = group.configuration, max(0, group.commit_index - group.state.applied_index)
         overview.groups.append(GroupRow(group.group, group.leader, members.voters, members.learners, unapplied_count))
-    overview.alerts = list(_alerts(overview))
+    overview.alerts = sorted((*_alerts(overview), *_trends(overview)), key=lambda one: _SEVERITIES.index(one[1]))
     return overview
 
 
-def report_of(overview: Overview, config: Config) -> bytes:
+def report_of(overview: Overview, config: Config, history: History) -> bytes:
     """Return the share of one node in an incident file, as JSON."""
+    overview.samples = list(history.samples)
     settings = {name: getattr(config, name) for name in _REPORTED_SETTINGS}
     return msgspec.json.encode({"overview": overview, "metrics": render_metrics(overview).decode(), "config": settings})
 
@@ -90,7 +100,7 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
     """Yield the alerts of `monitoring/alerts.yml` that one node can evaluate without a history."""
     info = overview.node
     if info.role != "learner" and any(group.leader is None for group in overview.groups):  # edge nodes have no leader
-        yield "QuorateNoLeader", "page", "This node knows no leader."
+        yield "QuorateNoLeader", "page", f"This node knows no leader: {info.why_no_leader or 'in one of its groups'}."
     if info.counters["disk_is_full"]:
         yield "QuorateDiskFull", "page", "This node cannot append to its log."
     elif info.counters["disk_is_short"]:
@@ -98,7 +108,23 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
     for peer in info.peers:
         if not peer.reachable:
             yield "QuoratePeerUnreachable", "ticket", f"Node {peer.node} does not respond."
+    for node in info.behind:
+        yield "QuorateReplicaBehind", "ticket", f"Node {node} is not in sync, so it cannot take over."
+    if overview.drill:
+        yield "QuorateDrill", "info", f"{overview.drill} ends in {overview.numbers['drill_remaining_seconds']} s."
     if any(group.unapplied_count > _UNAPPLIED_COUNT_MAX for group in overview.groups):
         yield "QuorateApplyLag", "ticket", "This node is far behind its log."
     if failed_count := sum(counts["failed"] for counts in (*overview.queues.values(), *overview.workflows.values())):
         yield "QuorateDeadLetters", "info", f"Jobs that have used all their attempts: {failed_count:,}."
+
+
+def _trends(overview: Overview) -> Iterator[tuple[str, str, str]]:
+    """Yield the alerts on rates. They have the thresholds of the rules, but cover only the last ten seconds."""
+    recent = overview.samples[-_JUDGED_SAMPLE_COUNT:]
+    failed_count, request_count = sum(one.failed_count for one in recent), sum(one.request_count for one in recent)
+    if failed_count > 0.0144 * request_count:
+        yield "QuorateFastErrorBurn", "page", f"{failed_count:,} of the last {request_count:,} requests failed."
+    if sum(one.request_ns > 500 * MILLISECOND for one in recent) > 1:
+        yield "QuorateSlowRequests", "ticket", "More than 1 % of requests take over 500 ms."
+    if sum(one.sync_ns > 100 * MILLISECOND for one in recent) > 1:
+        yield "QuorateSlowDisk", "ticket", "More than 1 % of log syncs take over 100 ms."

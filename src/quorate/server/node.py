@@ -69,7 +69,7 @@ class Node:
         self.turn = Turn(env.clock)
         self.started_ms = env.clock.wall_ns() // 1_000_000
         self.timings = Timings(env.clock)
-        self.timings.declare(("write", "read", "replication", "apply", "sync", "turn", "checkpoint"))
+        self.timings.declare(("write", "read", "replication", "apply", "sync", "turn", "pause", "checkpoint"))
         self.turn.on_ended = partial(self.timings.record, "turn")
         # Nodes with different designs refuse each other, like nodes of different clusters.
         cluster = config.cluster if config.design.name == "raft" else f"{config.cluster} ({config.design_label})"
@@ -152,7 +152,7 @@ class Node:
             self._watch(part)
         await settle_undeclared(context, self._make_base)
         self.members.changed()
-        self._watch_space()
+        self._watch_machine(self.env.clock.now())
         self.turn.ask()
 
     async def _open_log(self) -> PartContext:
@@ -230,11 +230,15 @@ class Node:
             self._checkpoints.look(part)
             self.env.clock.call_after(_WATCH_INTERVAL, partial(self._watch, part))
 
-    def _watch_space(self) -> None:
-        """Check the disk, now and every 200 ms."""
+    def _watch_machine(self, due_at: int) -> None:
+        """Check the disk, and how late this timer is, now and every 200 ms."""
         if not self.is_stopped:
+            pause_ns = max(0, (now := self.env.clock.now()) - due_at)
+            self.timings.record("pause", pause_ns)
+            if pause_ns > milliseconds(self.config.timing.election_timeout_ms):
+                log.info("node %d was paused or busy for at least %d ms", self.env.node, pause_ns // 1_000_000)
             self._look_at_space()
-            self.env.clock.call_after(_WATCH_INTERVAL, self._watch_space)
+            self.env.clock.call_after(_WATCH_INTERVAL, partial(self._watch_machine, now + _WATCH_INTERVAL))
 
     def _look_at_space(self) -> None:
         if not self.is_stopped and not self.failed.done():

@@ -206,6 +206,10 @@ class KeyspacePart(Part):
     def counters(self) -> dict[str, int]:
         """Return metrics by name."""
 
+    @abstractmethod
+    def request_counters(self) -> dict[str, int]:
+        """Return `requests`, `requests_failed` and `requests_pending`, as a group does."""
+
     def ranges(self) -> Sequence["Report"]:
         """Return the ranges that this node knows, if the keyspace has any."""
         return ()

@@ -11,6 +11,8 @@ from quorate.doors.http import HttpConfig, HttpServer, Overview
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
 from quorate.server.config import parse_address
+from quorate.server.drills import Drills
+from quorate.server.history import History
 from quorate.server.monitor import overview_of, report_of
 from quorate.server.node import Node
 from quorate.services import Catalog
@@ -33,6 +35,10 @@ class Server:
         self.dns_address: Address | None = None
         # Called after everything is closed; releases the directory lock.
         self.on_stopped: Callable[[], None] = lambda: None
+        # Returns the metrics of the process, which a simulated node does not have.
+        self.process_usage: Callable[[], dict[str, int | float]] = dict
+        self.drills = Drills(node)
+        self.history = History(node)
         self._redis_tls = redis_tls
         self._resp: RespServer | None = None
         self._http: HttpServer | None = None
@@ -69,7 +75,7 @@ class Server:
                 ),
                 self.node.timings,
             )
-            self._resp.report = lambda: report_of(self.overview(has_names=True), config)
+            self._resp.report = lambda: report_of(self.overview(has_names=True), config, self.history)
             self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self._redis_tls)
         catalog = Catalog(LocalExecutor(self.node, env))
         if listen.http or listen.dns:
@@ -80,6 +86,8 @@ class Server:
         if listen.http:
             http = HttpConfig(password=config.http_password)
             self._http = HttpServer(env, self.node.info, http, self._numbers, overview=self.overview, catalog=catalog)
+            self._http.start_drill = self.drills.start
+            self.history.start()
             self.http_address = await self._http.start(parse_address(listen.http, "listen.http"))
 
     def _changes_missed(self) -> None:
@@ -92,11 +100,12 @@ class Server:
 
     def overview(self, has_names: bool) -> Overview:  # noqa: FBT001  (a callback of the HTTP port)
         """Return the state of this node, with or without the names of users' data."""
-        return overview_of(self.node, self._numbers(), has_names=has_names)
+        return overview_of(self.node, self._numbers(), self.history, self.drills, has_names=has_names)
 
     def _numbers(self) -> dict[str, int | float]:
         node, resp = self.node, self._resp
         found: dict[str, int | float] = {
+            **self.process_usage(),
             "link_sent_bytes": node.links.sent_bytes,
             "link_received_bytes": node.links.received_bytes,
             "log_blocks": node.wal.block_count,
@@ -118,6 +127,7 @@ class Server:
             await self._dns.stop()
         if self._http is not None:
             await self._http.stop()
+        self.drills.stop()
         if self._resp is not None:
             await self._resp.stop()
         try:

@@ -43,6 +43,8 @@ class DiskSpace:
         # Whether this node should transfer leadership now.
         self.hands_over = False
         self.free_bytes = 0
+        # For drills: act as if the disk were short of space.
+        self.is_drilled = False
         self._env = env
         self._links = links
         self._wal = wal
@@ -61,7 +63,7 @@ class DiskSpace:
         # The next checkpoint must fit on the disk before the old log files are deleted.
         self._log_bytes_max = self.free_bytes // (2 * len(bases))
         wal.reusable_bytes = reusable_bytes
-        is_short = wal.is_short_of_space
+        is_short = wal.is_short_of_space or self.is_drilled
         has_changed = is_short != self.is_short
         if has_changed:
             self.is_short = is_short

@@ -34,7 +34,7 @@ def keyspace_infos(config: Config, parts: Mapping[str, KeyspacePart]) -> list[Ke
             conflicts=keyspace.rule if keyspace.is_leaderless else "",
             consistency=keyspace.consistency or ("eventual" if keyspace.is_leaderless else "linearizable"),
             read_repair=keyspace.replication.read_repair if keyspace.is_leaderless else "",
-            counters=parts[name].counters() if name in parts else {},
+            counters=parts[name].counters() | parts[name].request_counters() if name in parts else {},
             placement=parts[name].placement() if name in parts else [],
         )
         for name, keyspace in sorted(config.keyspaces.items())

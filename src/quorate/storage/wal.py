@@ -92,6 +92,8 @@ class WriteAheadLog:
         # Number of blocks written, and of those synced inline.
         self.block_count = 0
         self.inline_count = 0
+        # For drills: added to every sync of a block.
+        self.sync_delay_s = 0.0
         self._disk = disk
         self._node = node
         self._cluster = cluster
@@ -260,7 +262,7 @@ class WriteAheadLog:
             self._fail(cause)
             return
         self._is_full = False
-        if is_light:
+        if is_light and not self.sync_delay_s:
             self._sync_inline()
         else:
             loop = asyncio.get_running_loop()
@@ -332,6 +334,8 @@ class WriteAheadLog:
     async def _sync_in_background(self, ordinal: int) -> None:
         loop = asyncio.get_running_loop()
         begin = loop.time()
+        if self.sync_delay_s:
+            await asyncio.sleep(self.sync_delay_s)
         try:
             await self._open_file().sync()
         except StorageError as cause:
@@ -375,6 +379,7 @@ class WriteAheadLog:
         self._retry_later()
         if not self._is_full:
             self._is_full = True
+            log.error("the log cannot be written, so this node refuses writes: %s", cause)
             self.on_full(cause)
 
     def _retry_later(self) -> None:

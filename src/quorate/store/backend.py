@@ -106,6 +106,10 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     version: str = ""
     format: int = FORMAT
     format_max: int = FORMAT
+    # Voters that should hold the data but are not in sync, in designs with views.
+    behind: tuple[NodeId, ...] = ()
+    # The likely reason if `leader` is None.
+    why_no_leader: str = ""
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

@@ -97,6 +97,15 @@ def test_status_is_json_and_metrics_are_what_prometheus_reads(http):
         assert line + b"\n" in page
 
 
+@pytest.mark.parametrize(
+    ("host", "status"),
+    [("localhost:1", 200), ("127.0.0.1", 200), ("[::1]:80", 200), ("a.test", 403), ("127.0.0.1.a.test:80", 403)],
+)
+def test_a_port_on_loopback_refuses_the_names_of_other_sites(http, host, status):
+    http.server._is_local = True
+    assert int(http(f"GET /status HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())[9:12]) == status
+
+
 def test_head_has_no_body(http):
     answer = http(b"HEAD /health HTTP/1.0\r\n\r\n")
     assert b"Content-Length: 3\r\n" in answer

@@ -1,11 +1,13 @@
 """The HTTP port: health, readiness, status and metrics of a node, for load balancers, operators and Prometheus."""
 
+from quorate.doors.http.health import probe
 from quorate.doors.http.metrics import render_metrics
-from quorate.doors.http.overview import GroupRow, LogEvent, Overview, RangeRow
+from quorate.doors.http.overview import REQUEST_KINDS, GroupRow, LogEvent, Overview, RangeRow, Sample
 from quorate.doors.http.request import HttpRequest, Refusal, RequestReader
 from quorate.doors.http.server import HttpConfig, HttpServer
 
 __all__ = [
+    "REQUEST_KINDS",
     "GroupRow",
     "HttpConfig",
     "HttpRequest",
@@ -15,5 +17,7 @@ __all__ = [
     "RangeRow",
     "Refusal",
     "RequestReader",
+    "Sample",
+    "probe",
     "render_metrics",
 ]

@@ -1,7 +1,6 @@
 // Shows /overview. Data reaches the page only as text nodes, never as markup. The password stays in memory.
 "use strict";
-const INTERVAL_MS = 2000, TIMEOUT_MS = 5000, SAMPLE_COUNT = 30;
-const samples = [];
+const INTERVAL_MS = 2000, TIMEOUT_MS = 5000;
 let headers = {};
 
 const byId = id => document.getElementById(id);
@@ -23,6 +22,20 @@ function element(tag, className, ...children) {
   return made;
 }
 
+function shape(tag, attributes, ...children) {
+  const made = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [name, value] of Object.entries(attributes)) made.setAttribute(name, value);
+  made.append(...children);
+  return made;
+}
+
+function curve(values, tone = "") {
+  const highest = Math.max(...values) || 1, end = Math.max(values.length - 1, 1);
+  const points = values.map((value, at) => `${at},${40 - 37 * value / highest}`).join(" ");
+  return shape("svg", { class: `curve ${tone}`, viewBox: `0 0 ${end} 42`, preserveAspectRatio: "none" },
+    shape("polygon", { points: `0,42 ${points} ${end},42` }), shape("polyline", { points }));
+}
+
 function bars(values) {
   const highest = Math.max(...values) || 1, chart = element("div", "bars");
   for (const value of values) chart.appendChild(element("i", "")).style.height = `${100 * value / highest}%`;
@@ -35,28 +48,42 @@ function table(id, heads, rows, whenEmpty) {
   if (!made.isEqualNode(byId(id).firstChild)) byId(id).replaceChildren(made); // keeps selected text
 }
 
-function showTiles(view) {
-  if (samples.at(-1)?.start_time_ms !== view.numbers.start_time_ms) samples.length = 0;
-  samples.push({ ...view.node.counters, ...view.numbers, seconds: performance.now() / 1000 });
-  samples.splice(0, samples.length - SAMPLE_COUNT - 1);
-  const levels = name => samples.slice(-SAMPLE_COUNT).map(one => one[name] ?? 0);
-  const rates = name => samples.slice(1).map((one, at) => Math.max(0, one[name] - samples[at][name] || 0) / (one.seconds - samples[at].seconds));
+function showTiles({ samples }) {
+  const levels = name => samples.map(one => one[name]);
+  const rates = name => samples.slice(1).map((one, at) => 1000 * one[name] / Math.max(one.time_ms - samples[at].time_ms, 1000));
+  const bound = ns => ns ? `≤ ${duration(ns)}` : "–";
   byId("tiles").replaceChildren(...[
-    ["Commands/s", rates("commands")], ["Failures/s", rates("requests_failed")],
-    ["Pending requests", levels("requests_pending")], ["Clients", levels("clients")],
-    ["Log size", levels("log_bytes"), size], ["Free disk space", levels("disk_free_bytes"), size],
-  ].map(([label, values, format = count]) =>
-    tile(label, values.length ? format(values.at(-1)) : "–", bars([...Array(SAMPLE_COUNT - values.length).fill(0), ...values]))));
+    ["Requests/s", rates("request_count")], ["Failures/s", rates("failed_count"), count, sum(levels("failed_count")) ? "error" : "healthy"],
+    ["99 % of requests", levels("request_ns"), bound], ["99 % of disk syncs", levels("sync_ns"), bound],
+    ["Pending requests", levels("pending_count")], ["Free disk space", levels("free_bytes"), size],
+  ].map(([label, values, format = count, tone]) => tile(label, values.length ? format(values.at(-1)) : "–", curve(values, tone))));
+}
+
+// This node on top, and its link to each peer.
+function showNodes({ node }) {
+  const step = Math.max(120, 360 / (node.peers.length || 1)), width = step * (node.peers.length || 1), x = at => step * (at + .5);
+  const role = one => !one.reachable ? "unreachable" : node.behind.includes(one.node) ? "behind" : one.node === node.leader ? "leader" : "reachable";
+  const disc = (id, state, detail, left, top, [dx, dy]) => shape("g", { class: state, transform: `translate(${left} ${top})` },
+    shape("circle", { r: 22 }), shape("text", { y: 6, class: "id" }, id),
+    shape("text", { x: dx, y: dy }, state), shape("text", { x: dx, y: dy + 15, class: "detail" }, detail));
+  byId("nodes").replaceChildren(shape("svg", { viewBox: `0 0 ${width} 180` },
+    ...node.peers.map((one, at) => shape("path", { class: role(one), d: `M${width / 2} 50C${width / 2} 90 ${x(at)} 55 ${x(at)} 94` })),
+    ...node.peers.map((one, at) => disc(one.node, role(one), one.address.replace(/(.{20}).{2,}/, "$1…"), x(at), 116, [0, 40])),
+    disc(node.node, node.role, "this node", width / 2, 28, [62, -3])));
+}
+
+function showDrills({ drill, has_names, node }) {
+  byId("drills").disabled = drill === null || !has_names;
+  byId("drill-hint").textContent = drill === null ? "disabled in the configuration" : has_names ? `on node ${node.node}, for 30 s` : "sign in first";
+  for (const button of byId("drills").children) button.ariaPressed = button.value === drill;
 }
 
 function showCluster({ node, cluster, alerts, groups, ranges }) {
-  document.title = byId("place").textContent = `${cluster} · node ${node.node} · ${node.design} · term ${node.term}`;
+  document.title = byId("place").textContent = `${cluster} · node ${node.node} · ${node.design} · term ${node.term} · v${node.version}`;
   const has = severity => alerts.some(alert => alert[1] === severity);
   byId("state").replaceChildren(has("page") ? pill("failing", "page") : has("ticket") ? pill("degraded", "ticket") : pill("healthy"));
-  byId("alerts").replaceChildren(...alerts.map(([name, severity, text]) => element("div", `alert ${severity}`, element("b", "", name), ` ${text}`)));
-  const role = one => one.role ?? (!one.reachable ? "unreachable" : one.node === node.leader ? "leader" : "reachable");
-  const nodes = [node, ...node.peers].sort((a, b) => a.node - b.node);
-  byId("nodes").replaceChildren(...nodes.map(one => tile(one.address ?? "this node", `Node ${one.node}`, pill(role(one)))));
+  const shown = alerts.length ? alerts : [["No alerts.", "healthy", "This node sees no problem."]];
+  byId("alerts").replaceChildren(...shown.map(([name, severity, text]) => element("div", `alert ${severity}`, element("b", "", name), ` ${text}`)));
   table("keyspaces", ["Keyspace", "Consistency", "Design"], node.keyspaces.map(one => [one.name, one.consistency, one.design]), "No declared keyspaces.");
   const voters = one => one.voters.map(voter => pill(voter, voter === one.leader ? "leader" : ""));
   table("ranges", ["Name", "Voters", "Size", "Requests/s"], [
@@ -87,7 +114,7 @@ function showServices(view) {
     table(id, ["Name", ...heads], Object.entries(view[id]).map(row), `No ${id}.`);
   }
   const events = view.events.slice(-100).reverse().map(one => [clock(one.time), pill(one.level.toLowerCase()), one.message]);
-  table("events", ["Time", "Level", "Message"], events, view.has_names ? "No events." : "Enter the password to see events.");
+  table("events", ["Time", "Level", "Message"], events, view.has_names ? "No events." : "Sign in to see events.");
   byId("login").hidden = view.has_names;
 }
 
@@ -101,7 +128,7 @@ async function refresh() {
       return;
     }
     const view = await response.json();
-    for (const show of [showCluster, showTiles, showLatencies, showServices]) show(view);
+    for (const show of [showCluster, showNodes, showDrills, showTiles, showLatencies, showServices]) show(view);
     document.querySelector("main").className = "";
   } catch (error) {
     console.error(error);
@@ -119,6 +146,11 @@ byId("password").oninput = event => event.target.setCustomValidity("");
 byId("login").onsubmit = event => {
   event.preventDefault();
   headers = { Authorization: `Bearer ${String.fromCharCode(...new TextEncoder().encode(byId("password").value))}` };
+  refresh();
+};
+for (const button of byId("drills").children) button.onclick = async () => {
+  byId("drill-error").textContent = await fetch(`drills/${button.value}`, { method: "POST", headers, signal: AbortSignal.timeout(TIMEOUT_MS) })
+    .then(response => response.ok ? "" : response.text(), () => "The node did not respond; the drill may have started.");
   refresh();
 };
 poll();

@@ -7,7 +7,7 @@ from itertools import accumulate
 from typing import Final
 
 from quorate.doors.http.metric_names import HELP
-from quorate.doors.http.overview import Overview
+from quorate.doors.http.overview import REQUEST_KINDS, Overview
 from quorate.kernel import SECOND
 from quorate.replication import BUCKETS_NS, Histogram
 
@@ -46,7 +46,7 @@ def render_metrics(overview: Overview) -> bytes:
     _put_node(page, overview)
     _put_data(page, overview)
     for kind, keyspace, histogram in overview.histograms:
-        if kind in ("write", "read", "transaction"):
+        if kind in REQUEST_KINDS:
             page.put_histogram("request_duration_seconds", histogram, kind=kind, keyspace=keyspace)
         else:
             page.put_histogram(f"{kind}_duration_seconds", histogram, keyspace=keyspace)
@@ -56,6 +56,8 @@ def render_metrics(overview: Overview) -> bytes:
 def _put_node(page: _Page, overview: Overview) -> None:
     info = overview.node
     page.put("node_id", info.node)
+    page.put("build_info", 1, version=info.version)
+    page.put("replicas_behind", len(info.behind))
     page.put("leader_id", info.leader or 0)
     page.put("term", info.term)
     page.put("commit_index", info.commit_index)
@@ -65,6 +67,8 @@ def _put_node(page: _Page, overview: Overview) -> None:
     for peer in info.peers:
         page.put("peer_reachable", int(peer.reachable), peer=peer.node)
         page.put("peer_match_index", peer.match_index, peer=peer.node)
+        if peer.match_index:
+            page.put("peer_lag_entries", max(0, info.commit_index - peer.match_index), peer=peer.node)
     for name, value in (info.counters | overview.numbers).items():
         counted, _, database = name.partition("_db")
         if database.isdigit():

@@ -1,10 +1,28 @@
 """Overview: what a node knows about itself at one moment. Metrics, the console and incident files show it."""
 
+from typing import Final
+
 import msgspec
 
 from quorate.kernel import NodeId
 from quorate.replication import BUCKETS_NS, Histogram, SlowBatch
 from quorate.store import NodeInfo
+
+REQUEST_KINDS: Final = ("write", "read", "transaction")
+"""The kinds of work that are whole requests."""
+
+
+class Sample(msgspec.Struct):
+    """What a node did since the previous sample."""
+
+    time_ms: int
+    request_count: int
+    failed_count: int
+    pending_count: int
+    # 99th percentiles, rounded up to a bucket; at most 10 s.
+    request_ns: int
+    sync_ns: int
+    free_bytes: int
 
 
 class LogEvent(msgspec.Struct):
@@ -47,6 +65,10 @@ class Overview(msgspec.Struct):
     numbers: dict[str, int | float]
     cluster: str = ""
     time_ms: int = 0
+    # Oldest first.
+    samples: list[Sample] = []
+    # The drill in progress, or ""; None if drills are disabled.
+    drill: str | None = None
     groups: list[GroupRow] = []
     ranges: list[RangeRow] = []
     # Kind of work, keyspace, durations.

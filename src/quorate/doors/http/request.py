@@ -11,6 +11,7 @@ HEAD_BYTES_MAX: Final = 8 * 1024
 # Envoy lists all its extensions in every request.
 BODY_BYTES_MAX: Final = 256 * 1024
 ENVOY_PATH: Final = "/v3/discovery:endpoints"
+DRILLS_PATH: Final = "/drills/"
 _REQUEST_LINE: Final = re.compile(rb"([A-Z]{1,16}) (/[\x21-\x7e]{0,1023}) HTTP/1\.([01])")
 _HEADER: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]{1,128}):[ \t]*([\x20-\x7e\t\x80-\xff]*?)[ \t]*")
 
@@ -28,6 +29,8 @@ class HttpRequest:
     body_bytes: int = 0
     # The value of the Authorization header.
     authorization: bytes = b""
+    # The value of the Host header, if a browser may have sent the request.
+    host: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,14 +85,16 @@ def _read_head(head: bytes) -> HttpRequest | Refusal:
         headers[header[1].lower()] = header[2]
     if found[3] == b"1" and b"host" not in headers:
         return Refusal(400, "HTTP/1.1 requires a Host header")
+    host = headers.get(b"host", b"")
     if found[1] == b"POST" and found[2].decode() == ENVOY_PATH:
         length = headers.get(b"content-length", b"")
         if b"transfer-encoding" in headers or not re.fullmatch(rb"\d{1,9}", length) or int(length) > BODY_BYTES_MAX:
             return Refusal(400, f"a Content-Length of at most {BODY_BYTES_MAX} is required")
-        return HttpRequest("POST", ENVOY_PATH, body_bytes=int(length))
-    if found[1] not in (b"GET", b"HEAD"):
+        # Envoy sends the name of a cluster as the host. Browsers add an origin to every POST.
+        return HttpRequest("POST", ENVOY_PATH, body_bytes=int(length), host=host if b"origin" in headers else b"")
+    if found[1] not in (b"GET", b"HEAD") and not (found[1] == b"POST" and found[2].decode().startswith(DRILLS_PATH)):
         return Refusal(405, "only GET and HEAD are supported")
     if b"transfer-encoding" in headers or headers.get(b"content-length", b"0") != b"0":
         return Refusal(400, "requests with a body are not supported")
     path = found[2].decode("ascii").partition("?")[0]
-    return HttpRequest(found[1].decode(), path, authorization=headers.get(b"authorization", b""))
+    return HttpRequest(found[1].decode(), path, authorization=headers.get(b"authorization", b""), host=host)

@@ -2,6 +2,7 @@
 
 import asyncio
 import hmac
+import re
 import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -12,11 +13,13 @@ from typing import Final, cast
 import msgspec
 
 from quorate.doors.http.discovery import PATHS, discover
+from quorate.doors.http.health import probe
 from quorate.doors.http.metrics import render_metrics
 from quorate.doors.http.overview import Overview
-from quorate.doors.http.request import HttpRequest, Refusal, RequestReader
+from quorate.doors.http.request import DRILLS_PATH, HttpRequest, Refusal, RequestReader
 from quorate.env import Address, Env, Listener, Timer
 from quorate.kernel import SECOND, Duration
+from quorate.kernel.errors import Refused
 from quorate.services import Catalog
 from quorate.store import NodeInfo
 
@@ -24,6 +27,9 @@ _TEXT: Final = "text/plain; charset=utf-8"
 _JSON: Final = "application/json"
 _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
 _POLICY: Final = "default-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+_NOT_FOUND: Final = "not found; available: /, /live, /ready[/KEYSPACE], /health, /status, /metrics, /services"
+_DRILL_DURATION_S: Final = 30
+_LITERAL_HOST: Final = re.compile(rb"(localhost|[\d.]*|\[[\da-f:.]+\])(:\d+)?", re.IGNORECASE)
 _CONSOLE: Final = {
     path: (f"text/{kind}; charset=utf-8", Path(__file__).with_name(name).read_bytes())
     for path, name, kind in (
@@ -42,8 +48,6 @@ class HttpConfig:
     connection_count_max: int = 256
     # Maximum duration of a connection, from accepting it to the last byte of the response.
     timeout: Duration = Duration(5 * SECOND)
-    # A node further behind than this many entries is alive but not ready.
-    ready_lag_count_max: int = 10_000
     # The bearer token with which a client sees the names of users' data; "" if no client does.
     password: str = ""
 
@@ -75,6 +79,9 @@ class HttpServer:
         self._numbers = numbers
         self._overview = overview or (lambda _has_names: Overview(info(), dict(numbers())))
         self._catalog = catalog
+        # Takes the kind of a drill and its duration in seconds, or raises Refused.
+        self.start_drill: Callable[[str, int], None] | None = None
+        self._is_local = False
         self._listeners: list[Listener] = []
         self.connections: dict[_Connection, None] = {}
         self.request_count = 0
@@ -89,6 +96,7 @@ class HttpServer:
         """
         listener = await self.env.streams.listen(address, lambda: _Connection(self), tls=tls)
         self._listeners.append(listener)
+        self._is_local = tls is None and listener.address.host.startswith(("127.", "::1", "localhost"))
         return listener.address
 
     async def stop(self) -> None:
@@ -103,6 +111,9 @@ class HttpServer:
     def answer(self, request: HttpRequest) -> tuple[int, str, bytes]:
         """Return status, content type and body of the response."""
         self.request_count += 1
+        # DNS rebinding: a web page can point its own name at loopback, and then read the responses.
+        if self._is_local and not _LITERAL_HOST.fullmatch(request.host):
+            return _text(403, "this port listens on loopback, so the Host header must be localhost or an IP address")
         if self._catalog is not None and request.path.startswith(PATHS):
             status, content = discover(self._catalog, request)
             return status, _JSON, msgspec.json.encode(content) + b"\n"
@@ -110,82 +121,46 @@ class HttpServer:
             return 200, *_CONSOLE[request.path]
         if request.path in ("/metrics", "/overview"):
             return self._observe(request)
-        info = self._info()
-        match request.path:
-            case "/health":
-                is_short = info.counters.get("disk_is_short", 0)
-                fine = "ok, but the disk is short of space" if is_short else "ok"
-                return self._health(_health_problem(info), fine)
-            case "/ready":
-                lag_count = info.commit_index - info.applied_index
-                slow = f"{lag_count} entries behind" if lag_count > self.config.ready_lag_count_max else None
-                # With a full disk, this node misses committed entries, and linearizable reads wait for them.
-                full = info.write_refusal if info.counters.get("disk_is_full") else None
-                return self._health(_problem(info) or full or slow)
-            case path if path.startswith("/ready/"):
-                return self._health(_keyspace_problem(info, path.removeprefix("/ready/")))
-            case "/status":
-                body = {"node": msgspec.to_builtins(info), "numbers": dict(self._numbers())}
-                return 200, _JSON, msgspec.json.format(msgspec.json.encode(body)) + b"\n"
-            case _:
-                return (
-                    404,
-                    _TEXT,
-                    b"not found; available: /, /health, /ready[/KEYSPACE], /status, /metrics, /services\n",
-                )
+        if request.path.startswith(DRILLS_PATH):
+            return self._drill(request)
+        if request.path == "/status":
+            body = {"node": msgspec.to_builtins(self._info()), "numbers": dict(self._numbers())}
+            return 200, _JSON, msgspec.json.format(msgspec.json.encode(body)) + b"\n"
+        return _text(*(probe(request.path, self._info()) or (404, _NOT_FOUND)))
+
+    def _has_password(self, request: HttpRequest) -> bool | None:
+        """Return whether the bearer token is right; None without one. Other schemes are meant for a proxy."""
+        scheme, _, token = request.authorization.partition(b" ")
+        if scheme.lower() != b"bearer":
+            return None
+        is_right = bool(self.config.password) and hmac.compare_digest(token, self.config.password.encode())
+        self.failed_login_count += not is_right
+        return is_right
 
     def _observe(self, request: HttpRequest) -> tuple[int, str, bytes]:
-        scheme, _, token = request.authorization.partition(b" ")
-        has_token = scheme.lower() == b"bearer"  # other schemes are meant for a proxy
-        if has_token and not (self.config.password and hmac.compare_digest(token, self.config.password.encode())):
-            self.failed_login_count += 1
-            return 401, _TEXT, b"the password is wrong, or this node has no http_password\n"
-        overview = self._overview(has_token)
+        if (has_password := self._has_password(request)) is False:
+            return _text(401, "the password is wrong, or this node has no http_password")
+        overview = self._overview(bool(has_password))
         if request.path == "/metrics":
             return 200, _METRICS, render_metrics(overview)
         return 200, _JSON, msgspec.json.encode(overview)
 
-    @staticmethod
-    def _health(reason: str | None, fine: str = "ok") -> tuple[int, str, bytes]:
-        if reason is None:
-            return 200, _TEXT, fine.encode() + b"\n"
-        return 503, _TEXT, reason.encode() + b"\n"
+    def _drill(self, request: HttpRequest) -> tuple[int, str, bytes]:
+        # A browser never adds a bearer token by itself, so another site cannot forge this request.
+        if not self._has_password(request):
+            return _text(401, "drills need http_password as a bearer token")
+        kind, _, duration = request.path.removeprefix(DRILLS_PATH).partition("/")
+        if request.method != "POST" or (duration and not duration.isdecimal()) or self.start_drill is None:
+            return _text(400, "send POST /drills/KIND[/SECONDS] to a node")
+        try:
+            self.start_drill(kind, int(duration or _DRILL_DURATION_S))
+        except Refused as cause:
+            return _text(409, str(cause))
+        return _text(202, "accepted")
 
 
-def _health_problem(info: NodeInfo) -> str | None:
-    """Return why a node cannot do the work of its role, or None if it can."""
-    if info.role == "witness":
-        return "no space is left on this node's disk" if info.counters.get("disk_is_full") else _quorum_problem(info)
-    return info.write_refusal if info.role == "edge" else _quorum_problem(info) or info.write_refusal
-
-
-def _problem(info: NodeInfo) -> str | None:
-    """Return why a node cannot serve requests now, or None if it can."""
-    if info.role == "edge":
-        return "an edge node serves only multi-leader keyspaces; use /ready/KEYSPACE"
-    return "a witness serves no clients; use /health" if info.role == "witness" else _quorum_problem(info)
-
-
-def _quorum_problem(info: NodeInfo) -> str | None:
-    if info.lacks_quorum:
-        return f"no quorum: nodes {[peer.node for peer in info.peers if not peer.reachable]} are not reachable"
-    if info.leader is None:
-        return f"no leader is known (this node is {info.role} in term {info.term})"
-    if info.role != "leader" and info.peers:
-        leader = next((peer for peer in info.peers if peer.node == info.leader), None)
-        if leader is not None and not leader.reachable:
-            return f"the leader, node {info.leader}, is not reachable from this node"
-    return None
-
-
-def _keyspace_problem(info: NodeInfo, name: str) -> str | None:
-    """Return why a node cannot serve a keyspace now, or None if it can. Leaderless keyspaces need no leader."""
-    keyspace = next((one for one in info.keyspaces if one.name == name), None)
-    if keyspace is None:
-        return f"there is no keyspace {name!r}"
-    if not keyspace.is_leaderless:
-        return _problem(info)
-    return None if keyspace.counters.get("topology_version") else "this node does not yet know which nodes hold it"
+def _text(status: int, line: str) -> tuple[int, str, bytes]:
+    return status, _TEXT, line.encode() + b"\n"
 
 
 class _Connection(asyncio.Protocol):

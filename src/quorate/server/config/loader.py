@@ -85,6 +85,8 @@ def check(config: Config, *, name: str = "configuration") -> None:
     """Raise ConfigError when values contradict each other."""
     if config.node < 1:
         raise ConfigError(f"{name}: node: must be 1 or more")
+    if config.drills and not config.http_password:
+        raise ConfigError(f"{name}: drills: set http_password too, which protects them")
     if config.node not in config.peers:
         raise ConfigError(f"{name}: peers: node {config.node} itself must be listed")
     addresses = config.peer_addresses

@@ -118,6 +118,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # With this password, the HTTP port also shows log events and the names of queues, workflows and locks; "" never
     # shows them. The port is not encrypted, so do not reuse another password.
     http_password: str = ""
+    # Allow failure drills on this node to clients that know `http_password`. Only for test clusters.
+    drills: bool = False
     # Answer reads under the leader's lease, without a round trip; safe only while clock drift stays within its bound.
     lease_reads: bool = False
     # Accept Lua scripts. A malicious one can block the cluster: set false on all nodes unless you trust the clients.

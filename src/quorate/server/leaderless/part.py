@@ -72,6 +72,8 @@ class LeaderlessReplica(KeyspacePart):
             wake=context.turn.ask,
         )
         self.jobs.refusal = _NOT_YET
+        self.jobs.now, self.jobs.on_ended = context.env.clock.now, self._record
+        context.timings.declare(("write", "read"), name)
         self._agreement = Agreement(context, name, lambda: (self.topology, self.settled_version))
         self._dirty: dict[Caller, None] = {}
         self._gathering = Gathering(turn_max=context.config.limits.gather_turn_max)
@@ -377,6 +379,15 @@ class LeaderlessReplica(KeyspacePart):
         if self.machine is None:
             return 0
         return len(self.machine.leaderless.cells) - len(self.machine.leaderless.tombstones)
+
+    def _record(self, command: bytes, is_write: bool, span_ns: int) -> None:  # noqa: FBT001  (a callback)
+        kind = "write" if is_write else "read"
+        self.context.timings.record_batch(kind, 1, (command.decode(),), {"replicas": span_ns}, self.name)
+
+    def request_counters(self) -> dict[str, int]:
+        """Return the numbers of answered, failed and pending requests."""
+        answered = {"requests": self.jobs.reply_count, "requests_failed": self.jobs.outage_count}
+        return answered | {"requests_pending": self.jobs.pending_count}
 
     def counters(self) -> dict[str, int]:
         """Return the counters of this keyspace on this node, by name."""

@@ -13,7 +13,16 @@ from typing import Final
 
 from quorate.client import Indexer
 from quorate.kernel import Malformed, marks
-from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Refused, StorageError, TimedOut, TooLarge
+from quorate.kernel.errors import (
+    OUTAGE_CODES,
+    Conflict,
+    HistoryCollected,
+    OperationError,
+    Refused,
+    StorageError,
+    TimedOut,
+    TooLarge,
+)
 from quorate.protocols.transactions import (
     CATALOG,
     COMMAND,
@@ -62,6 +71,12 @@ class Clients:
         self._answered: list[Caller] = []
         self._queues: dict[Hashable, deque[tuple[range_calls.Call, Caller]]] = {}
         self._is_stopped = False
+        self._reply_count = self._outage_count = 0
+
+    def counters(self) -> dict[str, int]:
+        """Return the numbers of answered, failed and pending requests."""
+        pending_count = len(self._pending)
+        return {"requests": self._reply_count, "requests_failed": self._outage_count, "requests_pending": pending_count}
 
     def execute(self, args: list[bytes], caller: Caller, connection: Hashable) -> None:
         """Begin a request."""
@@ -82,6 +97,8 @@ class Clients:
 
     def _answer(self, caller: Caller, reply: Reply) -> None:
         del self._pending[caller]
+        self._reply_count += 1
+        self._outage_count += isinstance(reply, ReplyError) and reply.code in OUTAGE_CODES
         caller.complete(reply)
         self._answered.append(caller)
         self._shared.context.turn.ask()

@@ -371,6 +371,10 @@ class RangesPart(KeyspacePart):
             "checkpoints": self.checkpoint_count,
         }
 
+    def request_counters(self) -> dict[str, int]:
+        """Return the numbers of answered, failed and pending requests."""
+        return self._clients.counters()
+
     def ranges(self) -> list[Report]:
         """Return the ranges that this node knows."""
         return self.shared.directory.reports

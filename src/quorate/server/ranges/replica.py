@@ -5,6 +5,7 @@ time of its state. The leader also knows it up to the applied ceiling: it stamps
 successor starts above the ceiling. So a deposed leader still answers correctly, without a lease.
 """
 
+import logging
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
@@ -48,6 +49,8 @@ from quorate.server.ranges.claims import Claims
 from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import Changes, Respond, Result, Sleep
 from quorate.server.ranges.host import RangeHost, Shared
+
+log = logging.getLogger("quorate.ranges")
 
 # How far the ceiling is ahead of the wall clock, and at least ahead of the entry. Greater: fewer entries for a range
 # that is only read, but its time jumps further when its leader changes.
@@ -338,6 +341,8 @@ class RangeReplica:
         if not self._proposed:
             self._writing.clear()
         if self.is_leader and before != (self.state.epoch, copy.applied.epoch, copy.applied.configuration):
+            shape = (self._shared.name, self.id, self.state.epoch, list(copy.applied.configuration.voters))
+            log.info("keyspace %s: this node leads range %d in epoch %d, on nodes %s", *shape)
             self._shared.exchange.broadcast(self.report())
         if self._needs_entry:
             self._touch()

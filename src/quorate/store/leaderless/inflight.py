@@ -10,7 +10,7 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorate.kernel.errors import IndefiniteError, from_code
+from quorate.kernel.errors import OUTAGE_CODES, IndefiniteError, from_code
 from quorate.protocols.leaderless import Answered, Delete, Failed, Put, Request, Rule
 from quorate.store.caller import Caller
 from quorate.store.command import find
@@ -37,6 +37,7 @@ class Job:
     caller: Caller
     # The connection whose session is tracked here; None: the caller tracks its own.
     owner: Hashable | None
+    began_at: int = 0
     steps: Steps = ()
     outcomes: list[Outcome] = field(default_factory=list)
     # Both for the current steps.
@@ -77,6 +78,10 @@ class Jobs:
         self.rule = rule
         self.cells = cells
         self.read_count = self.write_count = self.failed_count = self.in_doubt_count = 0
+        self.reply_count = self.outage_count = 0
+        # For metrics: a clock in ns, and what to call when a command ends.
+        self.now: Callable[[], int] = lambda: 0
+        self.on_ended: Callable[[bytes, bool, int], None] = lambda _name, _is_write, _span_ns: None
         # If set: the reply to all commands, or to all writes.
         self.refusal: ReplyError | None = None
         self.write_refusal: ReplyError | None = None
@@ -137,6 +142,7 @@ class Jobs:
         except CommandError as error:
             self._reply(caller, error.reply)
             return
+        job.began_at = self.now()
         if entry.is_write:
             self.write_count += 1
         else:
@@ -297,11 +303,14 @@ class Jobs:
         self._end(job, reply)
 
     def _end(self, job: Job, reply: Reply) -> None:
+        self.on_ended(job.call.args[0], job.entry.is_write, self.now() - job.began_at)
         self._reply(job.caller, reply)
         if job.keys:
             self._start_followers(job)
 
     def _reply(self, caller: Caller, reply: Reply) -> None:
+        self.reply_count += 1
+        self.outage_count += isinstance(reply, ReplyError) and reply.code in OUTAGE_CODES
         caller.complete(reply)
         self._flush(caller)
 

@@ -1,0 +1,74 @@
+"""The probes of a node: is it alive, can it serve requests, and what is wrong with it."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from quorate.store import NodeInfo
+
+_LAG_COUNT_MAX: Final = 10_000
+"""A node that is more entries behind is not ready."""
+
+
+def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
+    """Return the status and text of a probe; None if the path is not a probe."""
+    fine = "ok"
+    if path == "/live":  # never depends on peers: restarting a node does not restore a quorum
+        problem = None
+    elif path == "/health":
+        problem, risks = _health_problem(info), "; ".join(_risks(info))
+        fine += risks and f", but {risks}"
+    elif path == "/ready":
+        lag_count = info.commit_index - info.applied_index
+        slow = f"{lag_count} entries behind" if lag_count > _LAG_COUNT_MAX else None
+        # With a full disk, this node misses committed entries, and linearizable reads wait for them.
+        full = info.write_refusal if info.counters.get("disk_is_full") else None
+        problem = _problem(info) or full or slow
+    elif path.startswith("/ready/"):
+        problem = _keyspace_problem(info, path.removeprefix("/ready/"))
+    else:
+        return None
+    return (503, problem) if problem else (200, fine)
+
+
+def _risks(info: NodeInfo) -> Iterator[str]:
+    if info.counters.get("disk_is_short"):
+        yield "the disk is short of space"
+    yield from (f"node {peer.node} is not reachable" for peer in info.peers if not peer.reachable)
+    yield from (f"node {node} is not in sync, so it cannot take over" for node in info.behind)
+
+
+def _health_problem(info: NodeInfo) -> str | None:
+    """Return why a node cannot do the work of its role, or None if it can."""
+    if info.role == "witness":
+        return "no space is left on this node's disk" if info.counters.get("disk_is_full") else _quorum_problem(info)
+    return info.write_refusal if info.role == "edge" else _quorum_problem(info) or info.write_refusal
+
+
+def _problem(info: NodeInfo) -> str | None:
+    """Return why a node cannot serve requests now, or None if it can."""
+    if info.role == "edge":
+        return "an edge node serves only multi-leader keyspaces; use /ready/KEYSPACE"
+    return "a witness serves no clients; use /health" if info.role == "witness" else _quorum_problem(info)
+
+
+def _quorum_problem(info: NodeInfo) -> str | None:
+    if info.lacks_quorum:
+        return f"no quorum: nodes {[peer.node for peer in info.peers if not peer.reachable]} are not reachable"
+    if info.leader is None:
+        why = info.why_no_leader and f": {info.why_no_leader}"
+        return f"no leader is known (this node is {info.role} in term {info.term}){why}"
+    if info.role != "leader" and info.peers:
+        leader = next((peer for peer in info.peers if peer.node == info.leader), None)
+        if leader is not None and not leader.reachable:
+            return f"the leader, node {info.leader}, is not reachable from this node"
+    return None
+
+
+def _keyspace_problem(info: NodeInfo, name: str) -> str | None:
+    """Return why a node cannot serve a keyspace now, or None if it can. Leaderless keyspaces need no leader."""
+    keyspace = next((one for one in info.keyspaces if one.name == name), None)
+    if keyspace is None:
+        return f"there is no keyspace {name!r}"
+    if not keyspace.is_leaderless:
+        return _problem(info)
+    return None if keyspace.counters.get("topology_version") else "this node does not yet know which nodes hold it"
