@@ -51,11 +51,12 @@ groups:
           summary: Fewer than 99.9 % of requests succeed.
           runbook: docs/runbook.md#quorateslowerrorburn
       - alert: QuoratePeerUnreachable
-        expr: min by (job, peer) (quorate_peer_reachable) == 0
+        # An isolated node reports all its peers, so only nodes that know a leader count.
+        expr: min by (job, peer) (quorate_peer_reachable and on (job, instance) quorate_leader_id > 0) == 0
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: A node does not respond to a peer.
+          summary: Node {{ $labels.peer }} does not respond to a peer.
           runbook: docs/runbook.md#quoratepeerunreachable
       - alert: QuorateDiskShort
         expr: quorate_disk_is_short == 1 or predict_linear(quorate_disk_free_bytes[6h], 86400) < 0
@@ -65,7 +66,7 @@ groups:
           summary: A disk is short of space, or will be full within a day.
           runbook: docs/runbook.md#quoratediskshort
       - alert: QuorateLeaderFlapping
-        expr: increase(quorate_leader_changes_total[15m]) / quorate_groups > 4
+        expr: max by (job) (increase(quorate_leader_changes_total[15m]) / quorate_groups) > 4
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -92,6 +93,49 @@ groups:
         annotations:
           summary: A node is far behind its log.
           runbook: docs/runbook.md#quorateapplylag
+      - alert: QuorateScrapeFailed
+        expr: up{job=~"quorate.*"} == 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: The metrics of {{ $labels.instance }} are missing, so its alerts cannot fire.
+          runbook: docs/runbook.md#quoratescrapefailed
+      - alert: QuorateReplicaBehind
+        expr: max by (job) (quorate_replicas_behind) > 0 or max by (job, peer) (quorate_peer_lag_entries) > 10000
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: A replica lacks writes, so it cannot take over.
+          runbook: docs/runbook.md#quoratereplicabehind
+      - alert: QuorateQueueUnattended
+        expr: >-
+          max by (job, queue) (quorate_queue_jobs{state="ready"}) > 0 and max by (job, queue) (quorate_queue_workers) == 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: The queue {{ $labels.queue }} has jobs and no workers.
+          runbook: docs/runbook.md#quoratequeueunattended
+      - alert: QuorateMixedVersions
+        expr: count by (job) (count by (job, version) (quorate_build_info)) > 1
+        for: 6h
+        labels: {severity: ticket}
+        annotations:
+          summary: An upgrade was not finished.
+          runbook: docs/runbook.md#quoratemixedversions
+      - alert: QuorateAccessDenied
+        expr: increase(quorate_failed_logins_total[5m]) > 20
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: Clients keep sending wrong passwords or forbidden commands.
+          runbook: docs/runbook.md#quorateaccessdenied
+      - alert: QuorateDrill
+        expr: quorate_drill_remaining_seconds > 0
+        for: 0m
+        labels: {severity: info}
+        annotations:
+          summary: A failure drill is in progress.
+          runbook: docs/runbook.md#quoratedrill
       - alert: QuorateDeadLetters
         expr: max by (job, queue) (quorate_queue_jobs{state="failed"}) > 0
         for: 5m

@@ -1,6 +1,7 @@
-"""Monitoring with real nodes. The soak tests need Debian's packages prometheus and chromium."""
+"""Monitoring with real nodes and promtool. Prometheus and Chromium run in tests/acceptance/monitoring."""
 
 import json
+import re
 import signal
 import subprocess
 from pathlib import Path
@@ -29,7 +30,13 @@ CASES = {
     "SlowErrorBurn": ("quorate_requests_failed_total{}", "0+3x60", "0+1x60", {"quorate_requests_total{}": "0+2000x60"}),
     "DiskFull": ("quorate_disk_is_full{}", "1x60", "0x60", {}),
     "DiskShort": ("quorate_disk_free_bytes{}", "1000-1x60", "2000-1x60", {}),
-    "PeerUnreachable": ("quorate_peer_reachable{}", "0x60", "1x57 0x3", {}),
+    "PeerUnreachable": ("quorate_peer_reachable{}", "0x60", "1x57 0x3", {"quorate_leader_id{}": "1x60"}),
+    "ScrapeFailed": ("up{}", "0x60", "1x50 0x10", {}),
+    "ReplicaBehind": ("quorate_replicas_behind{}", "1x60", "0x60", {"quorate_peer_lag_entries{}": "10000x60"}),
+    "QueueUnattended": ("quorate_queue_workers{}", "0x60", "1x60", {'quorate_queue_jobs{state="ready",}': "5x60"}),
+    "MixedVersions": ('quorate_build_info{version="1",}', "1x400", "1x300", {"quorate_build_info{}": "1x400"}),
+    "AccessDenied": ("quorate_failed_logins_total{}", "0+5x60", "0+3x60", {}),
+    "Drill": ("quorate_drill_remaining_seconds{}", "9x60", "9x58 0x2", {}),
     "LeaderFlapping": ("quorate_groups{}", "1x60", "4x60", {"quorate_leader_changes_total{}": "0+1x60"}),
     "ApplyLag": ("quorate_group_unapplied_entries{}", "10001x60", "10000x60", {}),
     "DeadLetters": ('quorate_queue_jobs{state="failed",}', "1x60", "0x60", {}),
@@ -56,7 +63,14 @@ def test_an_incident_file_is_written_without_a_quorum_and_has_no_secrets(make_cl
     cluster.wait(lambda: "leads in term" in first.text(), "a leader", 120)
     cluster.nodes[2].end(signal.SIGKILL)
     cluster.wait(lambda: "lost the link" in first.text(), "the event", 120)
-    result = CliRunner().invoke(app, ["incident", str(file), "--at", first.redis, "--admin-password", "tests"])
+    event = {"time": "2999-01-01T00:00:00.000+00:00", "node": 7, "level": "INFO", "source": "", "message": "as JSON"}
+    other = tmp_path / "other.log"
+    other.write_text(f'prefix {json.dumps(event)}\n{{"time": torn\n2001-01-01T00:00:00.000+00:00 INFO old: hidden\n')
+    logs = [f"--log={path}" for path in (first.log, cluster.nodes[2].log, other)]
+    result = CliRunner().invoke(app, ["incident", str(file), "--at", first.redis, "--admin-password", "tests", *logs])
+    for line in ("node 1 of cluster", "node 2 of cluster", "node 7 INFO as JSON"):
+        assert file.read_text().count(line) == 1
+    assert re.search(r"free MiB\n +\d\d:\d\d( +[\d,.]+){6}\n", file.read_text())
     assert f"no report from {cluster.nodes[2].redis}" in result.output
     for part in ("leads in term", "QuoratePeerUnreachable", "voters [1, 2]", "election_timeout_ms", "quorate_term"):
         assert part in file.read_text()
@@ -65,9 +79,11 @@ def test_an_incident_file_is_written_without_a_quorum_and_has_no_secrets(make_cl
         assert http.get("/overview").json()["events"] == []
         assert http.get("/overview", headers={"Authorization": "Bearer hidden"}).json()["events"]
         assert "default-src 'self'" in http.get("/").headers["Content-Security-Policy"]
+        assert http.get("/overview", headers={"Host": "attacker.test"}).status_code == 403
+        promtool("check", "metrics", text=http.get("/metrics").text)
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_each_alert_fires_only_when_it_should(tmp_path):
     rules, tests = MONITORING / "alerts.yml", []
     for name in filter(None, (rule.get("alert") for rule in yaml.safe_load(rules.read_text())["groups"][0]["rules"])):
@@ -76,22 +92,11 @@ def test_each_alert_fires_only_when_it_should(tmp_path):
         for values, expected in ((bad, [{"labels": "{}", "value": 1}]), (good, [])):
             given = {series: values} | others
             inputs = [{"series": one.replace("}", 'job="quorate"}'), "values": given[one]} for one in given]
-            check = {"expr": query, "eval_time": "60m", "exp_samples": expected}
+            check = {"expr": query, "eval_time": "400m" if "x400" in bad else "60m", "exp_samples": expected}
             tests.append({"interval": "1m", "input_series": inputs, "promql_expr_test": [check]})
     for panel in json.loads((MONITORING / "dashboard.json").read_text())["panels"]:
-        query = panel["targets"][0]["expr"].replace("$__rate_interval", "1m")
-        tests[0]["promql_expr_test"].append({"expr": query, "exp_samples": []})
+        for target in panel.get("targets", ()):
+            query = re.sub(r"\$__\w+", "1m", target["expr"])
+            tests[0]["promql_expr_test"].append({"expr": f"({query}) > 0", "exp_samples": []})
     (tmp_path / "tests.yml").write_text(json.dumps({"rule_files": [str(rules)], "tests": tests}))
     promtool("test", "rules", tmp_path / "tests.yml")
-
-
-@pytest.mark.soak
-def test_promtool_accepts_the_metrics_and_chromium_shows_markup_as_text(make_cluster, tmp_path):
-    cluster = make_cluster(1, cluster="<b>")
-    cluster.start()
-    url = f"http://{cluster.wait_for_leader().http}/"
-    promtool("check", "metrics", text=httpx.get(url + "metrics", timeout=120, trust_env=False).text)
-    options = ["--headless", "--no-sandbox", f"--user-data-dir={tmp_path}", "--virtual-time-budget=1000", "--dump-dom"]
-    page = subprocess.check_output([program("chromium", package="chromium"), *options, url], text=True, timeout=120)
-    assert '"place">&lt;b&gt;' in page
-    assert "No locks." in page
