@@ -116,8 +116,9 @@ groups:
           summary: The queue {{ $labels.queue }} has jobs and no workers.
           runbook: docs/runbook.md#quoratequeueunattended
       - alert: QuorateMixedVersions
-        expr: count by (job) (count by (job, version) (quorate_build_info)) > 1
-        for: 6h
+        # Version 0.1.0 has no build_info.
+        expr: count by (job) (count by (job, version) (quorate_build_info or on (job, instance) quorate_term)) > 1
+        for: 2h
         labels: {severity: ticket}
         annotations:
           summary: An upgrade was not finished.

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import httpx
 import pytest
-import yaml
 from typer.testing import CliRunner
 
 from quorate.cli.app import app
@@ -34,7 +33,7 @@ CASES = {
     "ScrapeFailed": ("up{}", "0x60", "1x50 0x10", {}),
     "ReplicaBehind": ("quorate_replicas_behind{}", "1x60", "0x60", {"quorate_peer_lag_entries{}": "10000x60"}),
     "QueueUnattended": ("quorate_queue_workers{}", "0x60", "1x60", {'quorate_queue_jobs{state="ready",}': "5x60"}),
-    "MixedVersions": ('quorate_build_info{version="1",}', "1x400", "1x300", {"quorate_build_info{}": "1x400"}),
+    "MixedVersions": ('quorate_build_info{version="1",}', "1x130", "1x99", {'quorate_term{instance="b",}': "1x130"}),
     "AccessDenied": ("quorate_failed_logins_total{}", "0+5x60", "0+3x60", {}),
     "Drill": ("quorate_drill_remaining_seconds{}", "9x60", "9x58 0x2", {}),
     "LeaderFlapping": ("quorate_groups{}", "1x60", "4x60", {"quorate_leader_changes_total{}": "0+1x60"}),
@@ -85,18 +84,17 @@ def test_an_incident_file_is_written_without_a_quorum_and_has_no_secrets(make_cl
 
 @pytest.mark.slow
 def test_each_alert_fires_only_when_it_should(tmp_path):
-    rules, tests = MONITORING / "alerts.yml", []
-    for name in filter(None, (rule.get("alert") for rule in yaml.safe_load(rules.read_text())["groups"][0]["rules"])):
-        series, bad, good, others = CASES[name.removeprefix("Quorate")]
-        query = f'count(ALERTS{{alertname="{name}",alertstate="firing"}})'
+    """Each case is a job of its own, so this also shows that one cluster does not affect the alerts of another."""
+    rules, inputs, checks = MONITORING / "alerts.yml", [], []
+    for name in re.findall(r"alert: Quorate(\w+)", rules.read_text()):
+        series, bad, good, others = CASES[name]
         for values, expected in ((bad, [{"labels": "{}", "value": 1}]), (good, [])):
-            given = {series: values} | others
-            inputs = [{"series": one.replace("}", 'job="quorate"}'), "values": given[one]} for one in given]
-            check = {"expr": query, "eval_time": "400m" if "x400" in bad else "60m", "exp_samples": expected}
-            tests.append({"interval": "1m", "input_series": inputs, "promql_expr_test": [check]})
+            job, given = f'job="quorate-{len(checks)}"', {series: values} | others
+            inputs += [{"series": one.replace("}", job + "}"), "values": given[one]} for one in given]
+            query = f'count(ALERTS{{alertname="Quorate{name}",alertstate="firing",{job}}})'
+            checks.append({"expr": query, "eval_time": "130m" if "x130" in bad else "60m", "exp_samples": expected})
     for panel in json.loads((MONITORING / "dashboard.json").read_text())["panels"]:
-        for target in panel.get("targets", ()):
-            query = re.sub(r"\$__\w+", "1m", target["expr"])
-            tests[0]["promql_expr_test"].append({"expr": f"({query}) > 0", "exp_samples": []})
+        checks += [{"expr": re.sub(r"\$__\w+", "1m", f"({one['expr']}) > 0")} for one in panel.get("targets", ())]
+    tests = [{"interval": "1m", "input_series": inputs, "promql_expr_test": checks}]
     (tmp_path / "tests.yml").write_text(json.dumps({"rule_files": [str(rules)], "tests": tests}))
     promtool("test", "rules", tmp_path / "tests.yml")
