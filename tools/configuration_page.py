@@ -6,11 +6,11 @@ python tools/configuration_page.py          writes the page
 import inspect
 import textwrap
 from pathlib import Path
-from typing import Any, get_args, get_origin
+from typing import Any, Literal, get_args, get_origin
 
 import msgspec
 
-from quorate.server import Config
+from quorate.server import RELOADABLE, Config
 from quorate.server.config import keyspaces
 from quorate.server.config import schema as config
 
@@ -21,7 +21,8 @@ HEAD = """# Configuration
 <!-- Written by tools/configuration_page.py from the fields themselves: change them there. -->
 
 One node is described by one TOML file: `quorate serve --config node.toml`. Unknown keys are refused with
-a suggestion, and contradictory values are refused with the reason.
+a suggestion, and contradictory values are refused with the reason. Keys marked *Reloadable* change
+[without a restart](upgrades.md#change-settings).
 
 ```toml
 node = 1
@@ -49,6 +50,7 @@ TABLES: tuple[type, ...] = (
     config.Listen,
     config.TLS,
     config.Signing,
+    config.Log,
     config.Limits,
     config.Timing,
     config.Storage,
@@ -59,7 +61,7 @@ TABLES: tuple[type, ...] = (
     keyspaces.Site,
 )
 
-SHOWN_BELOW = ("listen", "tls", "signing", "limits", "timing", "storage")
+SHOWN_BELOW = ("listen", "tls", "signing", "log", "limits", "timing", "storage")
 
 
 def comments_of(kind: type) -> dict[str, str]:
@@ -87,7 +89,7 @@ def shown(value: Any) -> str:
             return f"`{value}` ({value >> 20} MiB)"
         case str():
             return f'`"{value}"`'
-        case dict():
+        case dict() | ():
             return "empty"
         case None:
             return "none"
@@ -100,8 +102,8 @@ def shown(value: Any) -> str:
 def words_of(hint: Any) -> str:
     """Return a type of several parts in the words of TOML."""
     parts = [part for part in get_args(hint) if part is not type(None)]
-    if get_origin(hint) is dict:
-        return "table"
+    if word := {dict: "table", tuple: "list", Literal: "str"}.get(get_origin(hint)):
+        return word
     return " or ".join(part.__name__ if isinstance(part, type) else "table" for part in parts)
 
 
@@ -119,6 +121,8 @@ def table_of(kind: type, *, skipped: tuple[str, ...] = ()) -> list[str]:
         if isinstance(field.type, type) and issubclass(field.type, msgspec.Struct):
             name = "table"
         meaning = comments[field.name].replace("|", "\\|")
+        if f"{kind.__name__.lower()}.{field.name}".removeprefix("config.") in RELOADABLE:
+            meaning += " *Reloadable.*"
         rows.append(f"| `{field.name}` | {name} | {default} | {meaning} |")
     return rows
 

@@ -132,9 +132,9 @@ async def connect(
         user: "admin" for administrative commands.
         password: Password of this user, if the cluster has one.
         timeout: Seconds after which an operation fails. The error says whether it may have happened.
-        certificate: PEM file with this client's certificate, if the Redis ports use TLS.
+        certificate: PEM file with this client's certificate, if the nodes need one.
         key: PEM file with the certificate's key.
-        authority: PEM file of the authority that signed the nodes' certificates.
+        authority: PEM file of the authority that signed the nodes' certificates; turns TLS on.
     """
     if not url.startswith(SCHEME):
         raise UsageError(f"the URL must begin with {SCHEME}, got {url!r}")
@@ -145,9 +145,9 @@ async def connect(
         raise UsageError(f"the URL must contain host:port, got {url!r}")
     if timeout <= 0:
         raise UsageError(f"timeout must be positive, got {timeout}")
-    if any((certificate, key, authority)) and not all((certificate, key, authority)):
+    if (certificate or key) and not all((certificate, key, authority)):
         raise UsageError("certificate, key and authority are needed together")
-    tls = client_context(certificate, key, authority) if certificate else None
+    tls = client_context(certificate, key, authority) if authority else None
     executor = RemoteExecutor(client_env(), addresses, user=user, password=password, timeout=seconds(timeout), tls=tls)
     async with Client(executor) as database:
         yield database

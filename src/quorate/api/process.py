@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import gc
 import logging
+import os
 import secrets
 import shutil
 import signal
@@ -21,10 +22,12 @@ import msgspec
 from rich.console import Console
 
 from quorate import __version__
+from quorate.api.lifecycle import Lifecycle, open_certificates
 from quorate.env import Address
 from quorate.kernel import GroupId
 from quorate.kernel.errors import ConfigError, StorageError
 from quorate.runtime import (
+    Certificates,
     client_context,
     fitting_connection_count,
     free_address,
@@ -34,7 +37,6 @@ from quorate.runtime import (
     raise_file_limit,
     read_formats,
     real_env,
-    server_context,
     worker,
     write_identity,
 )
@@ -99,7 +101,7 @@ def _fit_files(config: Config) -> Config:
     return msgspec.structs.replace(config, limits=msgspec.structs.replace(config.limits, client_count_max=count))
 
 
-async def serve_real(config: Config) -> Server:
+async def serve_real(config: Config, certificates: Certificates | None = None) -> Server:
     """Start a server on this machine: real clock, sockets and files.
 
     Raises:
@@ -116,19 +118,20 @@ async def serve_real(config: Config) -> Server:
         if config.storage.free_bytes_min >= total_bytes:
             raise ConfigError(f"storage.free_bytes_min: the disk of {directory} has only {total_bytes} bytes")
         _check_group_count(directory, config)
-        files = (config.tls.certificate, config.tls.key, config.tls.authority)
-        server_tls, client_tls = (server_context(*files), client_context(*files)) if files[0] else (None, None)
+        certificates = certificates or open_certificates(config)
+        tls = {port: certificates.context(port) for port in ("peer", "dial", *config.tls.ports)} if certificates else {}
 
         def make_base(group: GroupId) -> LMDBBase:
             kind = "keyspace" if is_leaderless(group) else "ranges" if is_in_ranges(group) else "group"
             kind = "audit" if group == AUDIT_GROUP else kind
             return LMDBBase(directory / "state" / f"{kind}-{group}", worker(f"state-{group}"))
 
-        node = Node(env, config, make_base=make_base, server_tls=server_tls, client_tls=client_tls)
+        node = Node(env, config, make_base=make_base, server_tls=tls.get("peer"), client_tls=tls.get("dial"))
         node.version = __version__
         node.formats.initial, node.formats.required = read_formats(directory)
         node.formats.save = partial(write_identity, directory, config.node_id, config.cluster)
-        server = Server(node, redis_tls=server_tls if config.tls.redis else None)
+        server = Server(node, tls=tls.get)
+        server.tls_numbers = certificates.numbers if certificates else {}
         server.on_stopped = lock.close
         server.process_usage = process_usage
         await server.start()
@@ -138,19 +141,14 @@ async def serve_real(config: Config) -> Server:
     return server
 
 
-async def _serve_until_stopped(config: Config) -> int:
+async def _serve_until_stopped(config: Config, path: Path) -> int | None:
+    """Return the exit status; None if the node must start again."""
     raise_file_limit(config.limits.client_count_max + _OTHER_FILE_COUNT)
-    server = await serve_real(config)
+    certificates = open_certificates(config)
+    server = await serve_real(config, certificates)
     # Exclude imported modules from garbage collection; scanning them takes some 25 ms per full collection.
     gc.freeze()
-    stop: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-    def ask_to_stop() -> None:
-        if not stop.done():
-            stop.set_result(None)
-
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, ask_to_stop)
+    lifecycle = Lifecycle(server, certificates, partial(_read_again, path))
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: _on_loop_error(server, context))
     log.info(
         "node %d of cluster %r is up: redis %s, http %s, peers %s",
@@ -160,12 +158,9 @@ async def _serve_until_stopped(config: Config) -> int:
         server.http_address,
         server.node.peer_address,
     )
-    server.node.failed.add_done_callback(lambda _failed: ask_to_stop())
-    await stop
-    status = 1 if server.node.failed.done() else 0
-    await server.stop()
+    await lifecycle.run()
     log.info("node %d has stopped", config.node)
-    return status
+    return 1 if server.node.failed.done() else None if lifecycle.wants_restart else 0
 
 
 def _on_loop_error(server: Server, context: dict[str, Any]) -> None:
@@ -180,10 +175,21 @@ def _on_loop_error(server: Server, context: dict[str, Any]) -> None:
         log.error("%s", context.get("message"), exc_info=cause)
 
 
-def run_node(config: Config) -> int:
-    """Run one node until SIGINT or SIGTERM; return the exit status."""
+def run_node(config: Config, path: Path) -> int:
+    """Run one node until SIGINT or SIGTERM; return the exit status. SIGHUP reads the file at `path` again."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the node has started
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        return runner.run(_serve_until_stopped(config))
+        status = runner.run(_serve_until_stopped(config, path))
+    if status is None:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
+    return status
+
+
+def _read_again(path: Path) -> Config:
+    config = load_config(path)
+    raise_file_limit(config.limits.client_count_max + _OTHER_FILE_COUNT)
+    return _fit_files(config)
 
 
 def write_local_configs(node_count: int, directory: Path, first_port: int, *, tables: str = "") -> list[Path]:
@@ -277,7 +283,9 @@ def run_local_cluster(
     def interrupt(_number: int, _frame: FrameType | None) -> None:
         raise KeyboardInterrupt
 
-    former = signal.signal(signal.SIGTERM, interrupt)
+    # Nodes do not stop at SIGHUP, so this process stops them when its terminal closes.
+    numbers = [number for number in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(number) != signal.SIG_IGN]
+    former = {number: signal.signal(number, interrupt) for number in numbers}
     try:
         for path in paths:
             processes.append(_start_node(path))  # noqa: PERF401  (after an error, the ones already started are stopped)
@@ -289,7 +297,8 @@ def run_local_cluster(
         return 0
     finally:
         _stop_nodes(processes)
-        signal.signal(signal.SIGTERM, former)
+        for number, handler in former.items():
+            signal.signal(number, handler)
 
 
 def _watch_nodes(processes: list[subprocess.Popen[bytes]], paths: list[Path], console: Console) -> int:
@@ -333,11 +342,16 @@ def _wait_until_healthy(configs: list[Config], processes: list[subprocess.Popen[
                 lines = path.with_suffix(".log").read_text(errors="replace").strip().splitlines()
                 raise StorageError(f"node {config.node} did not start: {lines[-1] if lines else 'no output'}")
             with contextlib.suppress(OSError):
-                urllib.request.urlopen(f"http://{config.listen.http}/health", timeout=1).close()
+                tls = client_context(*config.tls.files) if config.tls.http else None
+                urllib.request.urlopen(f"{_url(config)}/health", timeout=1, context=tls).close()
                 break
             if time.monotonic() > deadline:
                 raise StorageError(f"node {config.node} is not healthy after 30 s; see {path.with_suffix('.log')}")
             time.sleep(0.1)
+
+
+def _url(config: Config) -> str:
+    return f"{'https' if config.tls.http else 'http'}://{config.listen.http}"
 
 
 def _print_addresses(configs: list[Config], directory: Path, console: Console) -> None:
@@ -348,8 +362,8 @@ def _print_addresses(configs: list[Config], directory: Path, console: Console) -
     console.print(f"[bold green]{nodes} up[/]; data, configuration and logs in {directory}/")
     console.print(f"  redis-cli -p {port}", highlight=False)
     console.print(f"  python: async with quorate.connect({url!r}) as db: …", highlight=False, soft_wrap=True)
-    console.print(f"  health: http://{configs[0].listen.http}/health", highlight=False)
-    console.print("  console:", *(f"http://{one.listen.http}/" for one in configs), highlight=False, soft_wrap=True)
+    console.print(f"  health: {_url(configs[0])}/health", highlight=False)
+    console.print("  console:", *(f"{_url(one)}/" for one in configs), highlight=False, soft_wrap=True)
     console.print(f"  quorate status --at {','.join(addresses)}", highlight=False, soft_wrap=True)
     if configs[0].listen.dns:
         host, _, port = configs[0].listen.dns.rpartition(":")

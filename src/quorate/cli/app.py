@@ -21,6 +21,8 @@ _SECTIONS: Final = {
         "status": "cluster:status",
         "members": "cluster:members",
         "transfer-leader": "cluster:transfer_leader",
+        "reload": "rollout:reload",
+        "rollout": "rollout:app",
         "keyspaces": "keyspaces:keyspaces",
         "ranges": "keyspaces:ranges",
         "incident": "incident:incident",

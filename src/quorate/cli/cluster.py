@@ -23,14 +23,14 @@ def serve(
     verbose: Annotated[bool, typer.Option("--verbose", help="Write debug messages to standard error.")] = False,
     log_json: Annotated[bool, typer.Option("--log-json", help="Write each log line as a JSON object.")] = False,
 ) -> None:
-    """Run one node until SIGINT or SIGTERM."""
+    """Run one node until SIGINT or SIGTERM. SIGHUP reloads its configuration."""
     from quorate.api import load_config, run_node
     from quorate.server import EventLog
 
     loaded = load_config(config)
     handler = EventLog(sys.stderr, loaded.node, as_json=log_json)
-    logging.basicConfig(level=logging.DEBUG if verbose else logging.INFO, handlers=[handler])
-    raise typer.Exit(run_node(loaded))
+    logging.basicConfig(level=logging.DEBUG if verbose else loaded.log.level.upper(), handlers=[handler])
+    raise typer.Exit(run_node(loaded, config))
 
 
 def up(

@@ -65,11 +65,13 @@ def certs(
     names: Annotated[list[str], typer.Argument(help="One certificate each, such as node-1 node-2 client.")],
     directory: Annotated[Path, typer.Option("--dir", help="Output directory.")] = Path("certs"),
     hosts: Annotated[
-        str, typer.Option(help="Host names and addresses for which the certificates are valid.")
-    ] = "127.0.0.1,localhost",
+        str, typer.Option(help="Host names and addresses of the certificates. Default: 127.0.0.1,localhost.")
+    ] = "",
+    days: Annotated[int, typer.Option(help="How long they are valid.", min=1, max=3_650)] = 825,
+    renew: Annotated[bool, typer.Option("--renew", help="Renew existing ones; keys and hosts stay.")] = False,
 ) -> None:
     """Make certificates for development (mutual TLS), and an authority if the directory has none."""
     from quorate.runtime import make_certificates
 
-    make_certificates(directory, names, hosts=hosts.split(","))
+    make_certificates(directory, names, hosts=hosts.replace(",", " ").split(), day_count=days, renews=renew)
     typer.echo(f"{directory}/ca.pem and {len(names)} certificates with keys; for development only")

@@ -10,6 +10,7 @@ from quorate.client.ranges.indexes import Catalog, Indexer, entry_of, entry_span
 from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, to_time, transactional
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
+from quorate.client.rollout import Rollout
 from quorate.client.watch import Watch
 from quorate.client.wire import Connection
 
@@ -35,6 +36,7 @@ __all__ = [
     "RangeKeyspace",
     "RangeTransaction",
     "RemoteExecutor",
+    "Rollout",
     "SessionForgotten",
     "Siblings",
     "Transaction",

@@ -21,6 +21,7 @@ from quorate.env import Address, Env
 from quorate.kernel import Duration, Instant, seconds
 from quorate.kernel.errors import (
     Conflict,
+    ConnectionLost,
     DiskFull,
     Fenced,
     IndefiniteError,
@@ -281,6 +282,9 @@ class RemoteExecutor:
                 connection = await Connection.open(
                     self.env.streams, address, user=self._user, password=self._password, tls=self._tls
                 )
+        except ConnectionLost:
+            hint = "a valid client certificate" if self._tls else "TLS (give `authority`)"
+            raise Unreachable(f"{address} closed the connection; it may need {hint}; nothing was sent") from None
         except (TimeoutError, IndefiniteError):  # only the login was sent
             raise Unreachable(f"no answer from {address}; nothing was sent") from None
         if self._is_closed:

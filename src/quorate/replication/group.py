@@ -15,6 +15,7 @@ requests, which callers need to match them.
 
 import logging
 from collections.abc import Callable, Iterator
+from itertools import takewhile
 from typing import Any, Final
 
 from quorate.kernel import GroupId, Instant, NodeId, Output
@@ -556,7 +557,8 @@ class Group:
 
     def _expire(self, now: Instant) -> None:
         """Fail requests after their deadline, oldest first; the error tells whether they may have been executed."""
-        for token in [token for token, waiting in self._waiting.items() if now > waiting.deadline]:
+        # Replies keep their order even if a reload has given later batches earlier deadlines.
+        for token in list(takewhile(lambda token: now > self._waiting[token].deadline, self._waiting)):
             self.counters.timed_out_count += len(self._waiting[token].callers)
             self._end(token, "TIMEDOUT", "no majority answered in time; the request may still be executed")
         if self._commands and not self._waiting and self._oldest_deadline is not None and now > self._oldest_deadline:

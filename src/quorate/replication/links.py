@@ -98,6 +98,8 @@ class Links:
         self._strangers: dict[_Connection, None] = {}
         # Logged reasons and the time of logging, so that a peer that keeps reconnecting does not fill the log.
         self._logged_at: dict[str, Instant] = {}
+        # The peers that refused the latest connection. They greet first, so each attempt looks like a new link.
+        self.refused_by: set[NodeId] = set()
         self._dialers: dict[NodeId, asyncio.Task[None]] = {}
         self._handlers: dict[int, Callable[[NodeId, bytes], None]] = {}
         self._on_lost: list[Callable[[NodeId], None]] = []
@@ -352,7 +354,11 @@ class Links:
             elif kind == Kind.COMPRESSED:
                 self.received(node, decompress(payload))
             elif kind == Kind.REFUSAL and node in self._connections:
+                self.refused_by.add(node)
                 self._connections[node].refused(payload)
+            elif kind == Kind.PING and node in self.refused_by:
+                self.refused_by.remove(node)
+                log.info("node %d: connected to node %d", self.env.node, node)
 
     def lost(self, connection: "_Connection") -> None:
         """Remove a closed connection."""

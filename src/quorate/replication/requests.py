@@ -84,7 +84,7 @@ class StateMachine(Protocol):
         """Return the time at which the next key expires; None if no key does."""
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(kw_only=True)
 class GroupConfig:
     """Bounds of one group on one node."""
 

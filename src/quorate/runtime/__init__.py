@@ -1,5 +1,6 @@
 """`Env` on a real machine: clocks, sockets, files. Only this package uses the operating system directly."""
 
+from quorate.runtime.certificates import Certificates
 from quorate.runtime.clock import RealClock
 from quorate.runtime.directory import DirectoryLock, lock_directory, read_formats, read_identity, write_identity
 from quorate.runtime.disk import RealDisk
@@ -11,6 +12,7 @@ from quorate.runtime.tls import client_context, make_certificates, server_contex
 from quorate.runtime.usage import process_usage
 
 __all__ = [
+    "Certificates",
     "DirectoryLock",
     "RealClock",
     "RealDisk",

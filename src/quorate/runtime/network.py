@@ -9,6 +9,7 @@ from collections.abc import Callable
 from quorate.env import Address, Endpoint, Listener
 
 DATAGRAM_BYTES_MAX = 65_507
+_HANDSHAKE_TIMEOUT_S = 10.0
 
 
 class _Datagrams(asyncio.DatagramProtocol):
@@ -112,7 +113,13 @@ class RealStreams:
         """Accept connections; raise an OSError with the address if it cannot be bound."""
         try:
             server = await asyncio.get_running_loop().create_server(
-                factory, address.host, address.port, ssl=tls, backlog=1024, reuse_address=True
+                factory,
+                address.host,
+                address.port,
+                ssl=tls,
+                backlog=1024,
+                reuse_address=True,
+                ssl_handshake_timeout=_HANDSHAKE_TIMEOUT_S if tls else None,
             )
         except OSError as cause:
             raise _with_address(cause, address) from cause

@@ -2,6 +2,7 @@
 
 from quorate.server.config import (
     AUDIT_GROUP,
+    RELOADABLE,
     Config,
     Index,
     Keyspace,
@@ -13,6 +14,7 @@ from quorate.server.config import (
     Site,
     Storage,
     Timing,
+    changed_keys,
     check,
     check_keyspaces,
     group_of,
@@ -23,6 +25,7 @@ from quorate.server.config import (
     parse,
     parse_address,
     to_keyspaces,
+    with_reloadable,
 )
 from quorate.server.event_log import EventLog
 from quorate.server.journals import Logged, replayable, written_by
@@ -50,6 +53,7 @@ from quorate.server.status import design_of
 
 __all__ = [
     "AUDIT_GROUP",
+    "RELOADABLE",
     "Config",
     "EventLog",
     "Index",
@@ -71,6 +75,7 @@ __all__ = [
     "Storage",
     "Timing",
     "apply_tail",
+    "changed_keys",
     "check",
     "check_cells",
     "check_keyspaces",
@@ -100,5 +105,6 @@ __all__ = [
     "replayable",
     "share_chunks",
     "to_keyspaces",
+    "with_reloadable",
     "written_by",
 ]

@@ -70,7 +70,7 @@ class Administration:
         match name:
             case b"MEMBERS":
                 return self._members.describe()
-            case b"DRAIN" | b"FINALIZE" | b"RELOAD" | b"RESTART":
+            case b"DRAIN" | b"FINALIZE" | b"RELOAD" | b"RESTART" | b"SETTLE":
                 if name not in self.actions:
                     raise Refused(f"this kind of node does not support {name.decode()}")
                 return await self.actions[name]()

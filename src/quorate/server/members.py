@@ -232,7 +232,7 @@ class Members:
             role="edge" if self._is_edge else first.role,
             leader=leader,
             leader_address=self.redis_addresses.get(leader) if leader is not None else None,
-            term=first.group.epoch,
+            term=max(first.group.epoch, first.machine.epoch),
             commit_index=LogIndex(first.group.commit_index),
             applied_index=first.state.applied_index,
             peers=[

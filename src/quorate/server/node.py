@@ -10,6 +10,7 @@ import contextlib
 import logging
 import ssl
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -23,6 +24,7 @@ from quorate.server.administration import Administration
 from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
 from quorate.server.formats import Formats
+from quorate.server.handover import Handover
 from quorate.server.kinds import open_keyspaces, settle_undeclared
 from quorate.server.members import REPLACED, Members
 from quorate.server.part import KeyspacePart, Part, PartContext
@@ -69,6 +71,7 @@ class Node:
         self.turn = Turn(env.clock)
         self.started_ms = env.clock.wall_ns() // 1_000_000
         self.timings = Timings(env.clock)
+        self.timings.slow_us = max(-1, config.log.slow_request_ms * 1_000)
         self.timings.declare(("write", "read", "replication", "apply", "sync", "turn", "pause", "checkpoint"))
         self.turn.on_ended = partial(self.timings.record, "turn")
         # Nodes with different designs refuse each other, like nodes of different clusters.
@@ -117,6 +120,8 @@ class Node:
     async def start(self) -> None:
         """Recover the node and join the cluster. The message of a StorageError or OSError says what to do."""
         context = self._context = await self._open_log()
+        self.handover = Handover(context, self.parts.values())
+        self.actions |= {b"DRAIN": self.handover.drain, b"SETTLE": self.handover.settle}
         for number in range(1, self.config.group_count + 1):
             group = GroupId(number)
             self.parts[group] = self.replicas[group] = self._replica_class(context, group, self._make_base(group))
@@ -187,6 +192,18 @@ class Node:
             fail=self.fail,
             replaced=self._on_replaced,
         )
+
+    def reconfigure(self, config: Config) -> None:
+        """Use a configuration that differs only in reloadable keys."""
+        if config.log.slow_request_ms != self.config.log.slow_request_ms:  # otherwise CONFIG SET stays in effect
+            self.timings.slow_us = max(-1, config.log.slow_request_ms * 1_000)
+        self.config = self.context.config = config
+        self.links.config = replace(self.links.config, compress=config.compress)
+        for group in [self.audit.group] if self.audit else [replica.group for replica in self.replicas.values()]:
+            group.config.request_timeout = config.request_timeout
+            group.config.pending_count_max = config.limits.pending_count_max
+            group.config.inflight_batch_max = config.limits.inflight_batch_max
+        self._look_at_space()  # a witness must refuse requests under the new limit too
 
     async def checkpoint_quietly(self) -> None:
         """Write checkpoints before a clean shutdown, so that the next start has nothing to replay."""
@@ -275,12 +292,14 @@ class Node:
             part.on_frame(kind, sender, payload)
 
     def _on_lost(self, peer: NodeId) -> None:
-        log.info("node %d: lost the link to node %d", self.env.node, peer)
+        if peer not in self.links.refused_by:
+            log.info("node %d: lost the link to node %d", self.env.node, peer)
         for part in self.parts.values():
             part.peer_lost(peer)
 
     def _on_found(self, peer: NodeId) -> None:
-        log.info("node %d: connected to node %d", self.env.node, peer)
+        if peer not in self.links.refused_by:
+            log.info("node %d: connected to node %d", self.env.node, peer)
         for part in self.parts.values():
             part.peer_found(peer)
 
@@ -354,6 +373,9 @@ class Node:
             **self.context.space.counters(),
         }
         info.version, info.format = self.version, self.formats.current
+        info.counters["format_version"] = info.format_max
+        if info.role not in ("witness", "edge"):  # they apply no entries
+            info.counters["cluster_format_version"] = info.format
         info.keyspaces = keyspace_infos(self.config, self.keyspaces)
         if self.audit is not None:
             self.audit.describe(info)

@@ -7,13 +7,14 @@ only its `PartContext`, not the node.
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from quorate.env import Env
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import QuorateError, TimedOut
+from quorate.protocols.raft import Raft
 from quorate.replication import Host, Kind, Links, Timings, Turn
 from quorate.server.config import Config, Keyspace, group_of
 from quorate.server.space import DiskSpace
@@ -57,11 +58,21 @@ class Lanes(NamedTuple):
     read_local: Send
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+class Seat(NamedTuple):
+    """The membership of this node in a group or range whose leadership can move."""
+
+    name: str
+    raft: Raft
+    # Begins to transfer the leadership to a node.
+    transfer: Callable[[NodeId], None]
+
+
+@dataclass(slots=True, kw_only=True)
 class PartContext:
     """What a part may use of its node."""
 
     env: Env
+    # Replaced by a reload.
     config: Config
     turn: Turn
     timings: Timings
@@ -183,6 +194,10 @@ class Part(ABC):
 
     async def remove_member(self, node: NodeId) -> None:
         """Remove a node."""
+
+    def seats(self) -> Iterable[Seat]:
+        """Return the groups of this part whose leadership can move."""
+        return ()
 
     async def transfer_leadership(self, to: NodeId) -> None:
         """If this node leads the part, transfer leadership to another node."""

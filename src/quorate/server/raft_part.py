@@ -41,7 +41,7 @@ from quorate.replication import (
 )
 from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
-from quorate.server.part import Lanes, Part, PartContext
+from quorate.server.part import Lanes, Part, PartContext, Seat
 from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
 from quorate.server.reconfiguration import Reconfiguration
 from quorate.server.space import DISK_FULL, MAJORITY_SHORT
@@ -395,6 +395,11 @@ class Replica(Part):
     async def remove_member(self, node: NodeId) -> None:
         """Remove a voter or learner."""
         await self._reconfiguration.remove(node)
+
+    def seats(self) -> Iterator[Seat]:
+        """Yield this group, if its design can transfer leadership."""
+        if isinstance(self.machine, Raft):
+            yield Seat(f"group {self.group_id}", self.machine, lambda to: self.host.call(TransferLeadership(to, 0)))
 
     async def transfer_leadership(self, to: NodeId) -> None:
         """If this node leads the group, transfer leadership."""

@@ -4,13 +4,14 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
+from dataclasses import replace
 
 from quorate.client import LocalExecutor
 from quorate.doors.dns import DNSServer
 from quorate.doors.http import HttpConfig, HttpServer, Overview
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
-from quorate.server.config import parse_address
+from quorate.server.config import Config, parse_address
 from quorate.server.drills import Drills
 from quorate.server.history import History
 from quorate.server.monitor import overview_of, report_of
@@ -25,10 +26,10 @@ class Server:
 
     Args:
         node: The node, not started yet.
-        redis_tls: For the Redis port; None for plain connections.
+        tls: Returns the context of a port by its name in [listen]; None for plain connections.
     """
 
-    def __init__(self, node: Node, *, redis_tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, node: Node, *, tls: Callable[[str], ssl.SSLContext | None] = lambda _port: None) -> None:
         self.node = node
         self.redis_address: Address | None = None
         self.http_address: Address | None = None
@@ -39,7 +40,12 @@ class Server:
         self.process_usage: Callable[[], dict[str, int | float]] = dict
         self.drills = Drills(node)
         self.history = History(node)
-        self._redis_tls = redis_tls
+        self.tls = tls
+        # Called with the new configuration after a reload; they must not fail.
+        self.on_reload: list[Callable[[Config], None]] = []
+        # Metrics of the certificates and of the last reload.
+        self.tls_numbers: dict[str, int] = {}
+        self.reload_numbers = {"config_reload_failed": 0, "config_keys_awaiting_restart": 0}
         self._resp: RespServer | None = None
         self._http: HttpServer | None = None
         self._dns: DNSServer | None = None
@@ -60,35 +66,35 @@ class Server:
     async def _start(self) -> None:
         await self.node.start()
         env, config = self.node.env, self.node.config
-        listen, limits = config.listen, config.limits
+        listen = config.listen
         self.node.on_missed[self._changes_missed] = None
         if listen.redis:
-            self._resp = RespServer(
-                env,
-                self.node,
-                RespConfig(
-                    password=config.password or None,
-                    users={"admin": config.admin_password} if config.admin_password else {},
-                    connection_count_max=limits.client_count_max,
-                    client_bytes_max=limits.client_bytes_max,
-                    all_clients_bytes_max=limits.all_clients_bytes_max,
-                ),
-                self.node.timings,
-            )
-            self._resp.report = lambda: report_of(self.overview(has_names=True), config, self.history)
-            self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self._redis_tls)
+            self._resp = RespServer(env, self.node, _resp_config(config), self.node.timings)
+            self._resp.report = lambda: report_of(self.overview(has_names=True), self.node.config, self.history)
+            self._resp.is_witness = lambda: self.node.first.is_witness
+            self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self.tls("redis"))
         catalog = Catalog(LocalExecutor(self.node, env))
         if listen.http or listen.dns:
             self._following = asyncio.create_task(catalog.run_on_node(), name="follow the registry")
         if listen.dns:
             self._dns = DNSServer(env, catalog)
-            self.dns_address = await self._dns.start(parse_address(listen.dns, "listen.dns"))
+            self.dns_address = await self._dns.start(parse_address(listen.dns, "listen.dns"), self.tls("dns"))
         if listen.http:
             http = HttpConfig(password=config.http_password)
             self._http = HttpServer(env, self.node.info, http, self._numbers, overview=self.overview, catalog=catalog)
             self._http.start_drill = self.drills.start
             self.history.start()
-            self.http_address = await self._http.start(parse_address(listen.http, "listen.http"))
+            self.http_address = await self._http.start(parse_address(listen.http, "listen.http"), self.tls("http"))
+
+    def reconfigure(self, config: Config) -> None:
+        """Use a checked configuration that differs only in reloadable keys."""
+        self.node.reconfigure(config)
+        if self._resp is not None:
+            self._resp.reconfigure(_resp_config(config))
+        if self._http is not None:
+            self._http.config = replace(self._http.config, password=config.http_password)
+        for listener in self.on_reload:
+            listener(config)
 
     def _changes_missed(self) -> None:
         """Check blocked clients again, and close the connections of watches, because they have missed changes."""
@@ -106,6 +112,8 @@ class Server:
         node, resp = self.node, self._resp
         found: dict[str, int | float] = {
             **self.process_usage(),
+            **self.tls_numbers,
+            **self.reload_numbers,
             "link_sent_bytes": node.links.sent_bytes,
             "link_received_bytes": node.links.received_bytes,
             "log_blocks": node.wal.block_count,
@@ -135,3 +143,14 @@ class Server:
             await self.node.stop()
         finally:
             self.on_stopped()
+
+
+def _resp_config(config: Config) -> RespConfig:
+    limits = config.limits
+    return RespConfig(
+        password=config.password or None,
+        users={"admin": config.admin_password} if config.admin_password else {},
+        connection_count_max=limits.client_count_max,
+        client_bytes_max=limits.client_bytes_max,
+        all_clients_bytes_max=limits.all_clients_bytes_max,
+    )

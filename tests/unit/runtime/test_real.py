@@ -220,7 +220,7 @@ def test_tls_admits_only_certificates_of_the_same_authority(tmp_path: Path) -> N
     with pytest.raises(UsageError, match="exists"):
         make_certificates(tmp_path / "ours", ["node-1"])
     (tmp_path / "ours" / "ca.key").unlink()
-    with pytest.raises(UsageError, match=r"ca\.key is missing or not an authority key"):
+    with pytest.raises(UsageError, match=r"ca\.key is missing or not a key"):
         make_certificates(tmp_path / "ours", ["node-3"])
     with pytest.raises(ConfigError, match=r"nothing\.pem"):
         server_context("nothing.pem", "nothing.key", "ca.pem")

@@ -1,7 +1,8 @@
-"""DNS over UDP and TCP, on the same port."""
+"""DNS over UDP and TCP, on the same port, or only over TLS (RFC 7858)."""
 
 import asyncio
 import contextlib
+import ssl
 from typing import Final
 
 from quorate.doors.dns.messages import respond
@@ -23,14 +24,15 @@ class DNSServer:
         self._connections: dict[asyncio.StreamWriter, asyncio.Task[None]] = {}
         self._zone: Zone | None = None
 
-    async def start(self, address: Address) -> Address:
+    async def start(self, address: Address, tls: ssl.SSLContext | None = None) -> Address:
         """Listen; return the address in use. Raise OSError if it cannot be bound."""
         listener = await self._env.streams.listen(
-            address, lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._accept)
+            address, lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._accept), tls=tls
         )
         self._sockets.callback(listener.close)
-        self._endpoint = await self._env.network.listen(listener.address, self._on_datagram)
-        self._sockets.callback(self._endpoint.close)
+        if tls is None:
+            self._endpoint = await self._env.network.listen(listener.address, self._on_datagram)
+            self._sockets.callback(self._endpoint.close)
         self._zone = Zone(self._catalog, listener.address.host)
         return listener.address
 

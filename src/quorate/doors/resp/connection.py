@@ -166,7 +166,7 @@ class Connection(asyncio.Protocol):
         self._is_half_closed = True
         self._is_reading = False
         self._end_turn()
-        return True
+        return self.transport is not None and self.transport.can_write_eof()  # TLS cannot stay half open
 
     def data_received(self, data: bytes) -> None:
         """Process received bytes. Every complete request is in flight, waiting or answered when this returns."""

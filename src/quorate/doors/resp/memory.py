@@ -19,7 +19,7 @@ class ClientMemory:
     """
 
     def __init__(self, config: "RespConfig") -> None:
-        self._config = config
+        self.config = config
         self._held: dict[Connection, int] = {}
         self._is_making_room = False
         self.used_bytes = 0
@@ -39,14 +39,14 @@ class ClientMemory:
         self.used_bytes += held_bytes - self._held.pop(connection, 0)
         if held_bytes:
             self._held[connection] = held_bytes
-        is_scarce = self.used_bytes > self._config.all_clients_bytes_max // 2
+        is_scarce = self.used_bytes > self.config.all_clients_bytes_max // 2
         self.unanswered_bytes_max = 0 if is_scarce else _UNANSWERED_BYTES_MAX
-        if held_bytes > self._config.client_bytes_max:
+        if held_bytes > self.config.client_bytes_max:
             self.client_limit_count += 1
             self._end(
-                connection, f"this client uses more than {self._config.client_bytes_max} bytes of the node's memory"
+                connection, f"this client uses more than {self.config.client_bytes_max} bytes of the node's memory"
             )
-        elif self.used_bytes > self._config.all_clients_bytes_max and not self._is_making_room:
+        elif self.used_bytes > self.config.all_clients_bytes_max and not self._is_making_room:
             self._make_room()
 
     def recount(self) -> None:
@@ -57,7 +57,7 @@ class ClientMemory:
     def _make_room(self) -> None:
         self._is_making_room = True
         self.recount()
-        while self.used_bytes > self._config.all_clients_bytes_max:
+        while self.used_bytes > self.config.all_clients_bytes_max:
             self.node_limit_count += 1
             largest = max(self._held, key=self._held.__getitem__)
             self._end(largest, "clients use too much of the node's memory, and this one uses the most")

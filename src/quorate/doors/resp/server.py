@@ -56,6 +56,7 @@ class RespServer:
         self.timings = timings or Timings(env.clock)
         # Returns the reply to QUORATE.REPORT; None if the backend is not a node.
         self.report: Callable[[], bytes] | None = None
+        self.is_witness: Callable[[], bool] = lambda: False
         self.settings = Settings(self.config, Notifications(backend, self.pubsub), self.timings)
         self.tracking = Tracking(self)
         self.memory = ClientMemory(self.config)
@@ -126,6 +127,10 @@ class RespServer:
             deadline.cancel()
         for connection in list(self.connections.values()):
             connection.abort()
+
+    def reconfigure(self, config: RespConfig) -> None:
+        """Use other limits and passwords. Open connections stay."""
+        self.config = self.memory.config = self.settings.config = config
 
     def _make_connection(self) -> Connection:
         self._last_id += 1

@@ -73,6 +73,7 @@ class Settings:
     """The parameters of one node. They are not replicated and are lost on restart."""
 
     def __init__(self, config: RespConfig, notifications: Notifications, timings: Timings) -> None:
+        self.config = config
         self._timings = timings
         self._notifications = notifications
         self.database_count = Limits().database_count
@@ -80,9 +81,10 @@ class Settings:
         self.idle_timeout = config.idle_timeout
         self._values = {**_WITHOUT_EFFECT, _EVENTS: ""}
         self._values["proto-max-bulk-len"] = str(config.bulk_bytes_max)
-        self._fixed = dict(_FIXED)
-        self._fixed["databases"] = str(self.database_count)
-        self._fixed["maxclients"] = str(config.connection_count_max)
+
+    @property
+    def _fixed(self) -> dict[str, str]:
+        return _FIXED | {"databases": str(self.database_count), "maxclients": str(self.config.connection_count_max)}
 
     def get(self) -> dict[str, str]:
         """Return all parameters with their values, sorted by name."""

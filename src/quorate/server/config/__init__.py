@@ -14,12 +14,14 @@ from quorate.server.config.keyspaces import (
     replica_counts,
 )
 from quorate.server.config.loader import check, check_keyspaces, load, parse, to_keyspaces
+from quorate.server.config.reload import RELOADABLE, changed_keys, with_reloadable
 from quorate.server.config.schema import Config, Limits, Listen, Storage, Timing, parse_address
 from quorate.server.config.signing import AUDIT_GROUP, Signing
 
 __all__ = [
     "AUDIT_GROUP",
     "DATABASE_COUNT",
+    "RELOADABLE",
     "STICKY",
     "Config",
     "Index",
@@ -32,6 +34,7 @@ __all__ = [
     "Site",
     "Storage",
     "Timing",
+    "changed_keys",
     "check",
     "check_keyspaces",
     "group_of",
@@ -44,4 +47,5 @@ __all__ = [
     "parse_address",
     "replica_counts",
     "to_keyspaces",
+    "with_reloadable",
 ]

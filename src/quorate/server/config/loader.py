@@ -113,16 +113,17 @@ def check(config: Config, *, name: str = "configuration") -> None:
         raise ConfigError(f"{name}: group_count: must be from 1 to 1024")
     _check_design(config, name)
     check_keyspaces(config, name=name)
-    files = (config.tls.certificate, config.tls.key, config.tls.authority)
-    if any(files) and not all(files):
+    if any(config.tls.files) and not all(config.tls.files):
         raise ConfigError(f"{name}: tls: certificate, key and authority are needed together")
     for table in (config.limits, config.timing, config.storage):
         for key, value in msgspec.structs.asdict(table).items():
             least, most = _RANGES.get(key, (1, 1 << 40))
             if not least <= value <= most:
                 raise ConfigError(f"{name}: {key}: must be from {least} to {most}, got {value}")
-    if config.tls.redis and not config.tls.certificate:
-        raise ConfigError(f"{name}: tls.redis: certificate, key and authority are needed")
+    if config.limits.all_clients_bytes_max < config.limits.client_bytes_max:
+        raise ConfigError(f"{name}: limits: all_clients_bytes_max must be at least client_bytes_max")
+    if config.tls.ports and not config.tls.certificate:
+        raise ConfigError(f"{name}: tls.{config.tls.ports[0]}: certificate, key and authority are needed")
 
 
 def _check_design(config: Config, name: str) -> None:

@@ -1,5 +1,7 @@
 """The configuration of one node, as a TOML file contains it."""
 
+from typing import Literal
+
 import msgspec
 
 from quorate.env import Address
@@ -31,10 +33,37 @@ class TLS(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     certificate: str = ""
     # Its private key.
     key: str = ""
-    # The authority whose certificates are accepted.
+    # The authorities whose certificates are accepted.
     authority: str = ""
     # Use TLS on the Redis port too; clients then need a certificate of the same authority.
     redis: bool = False
+    # The same for the HTTP port.
+    http: bool = False
+    # The same for the DNS port, which then serves DNS over TLS and no UDP.
+    dns: bool = False
+    # The same for the etcd port.
+    etcd: bool = False
+    # The ports on which clients need no certificate, such as ["http", "dns"].
+    optional_on: tuple[Literal["redis", "http", "dns", "etcd"], ...] = ()
+
+    @property
+    def files(self) -> tuple[str, str, str]:
+        """Certificate, key and authority."""
+        return self.certificate, self.key, self.authority
+
+    @property
+    def ports(self) -> list[str]:
+        """The client ports that use TLS."""
+        return [port for port in ("redis", "http", "dns", "etcd") if getattr(self, port)]
+
+
+class Log(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """[log]: what `quorate serve` writes to standard error."""
+
+    # The lowest level that is written: debug, info, warning or error.
+    level: Literal["debug", "info", "warning", "error"] = "info"
+    # Slower requests are logged and kept for SLOWLOG; negative: none.
+    slow_request_ms: int = 100
 
 
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -116,7 +145,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # through the Redis port (AUTH admin PASSWORD). "" refuses these commands to all clients.
     admin_password: str = ""
     # With this password, the HTTP port also shows log events and the names of queues, workflows and locks; "" never
-    # shows them. The port is not encrypted, so do not reuse another password.
+    # shows them. Without `tls.http` it is sent unencrypted, so do not reuse another password.
     http_password: str = ""
     # Allow failure drills on this node to clients that know `http_password`. Only for test clusters.
     drills: bool = False
@@ -131,6 +160,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     redis: dict[int, str] = {}
     tls: TLS = TLS()
     signing: Signing = Signing()
+    log: Log = Log()
     limits: Limits = Limits()
     timing: Timing = Timing()
     storage: Storage = Storage()

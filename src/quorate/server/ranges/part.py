@@ -16,7 +16,7 @@ from quorate.protocols.ordering import PeerLost, Read
 from quorate.protocols.raft import AppendEntries, RequestVote
 from quorate.protocols.transactions import expired_keys
 from quorate.server.config import Keyspace
-from quorate.server.part import KeyspacePart, PartContext
+from quorate.server.part import KeyspacePart, PartContext, Seat
 from quorate.server.ranges.balancer import plan
 from quorate.server.ranges.clients import Clients
 from quorate.server.ranges.copies import FIRST_RANGE, Copies
@@ -283,9 +283,13 @@ class RangesPart(KeyspacePart):
         """Transfer leadership to nodes with enough disk space, if this one is short of it."""
         if self.context.space.hands_over:
             for upkeep in self.upkeeps.values():
-                voters = upkeep.replica.raft.configuration.voters
-                if successors := self._usable(voters):
-                    upkeep.order(Move(voters, voters, successors[0]))
+                if successors := self._usable(upkeep.replica.raft.configuration.voters):
+                    upkeep.hand_over(successors[0])
+
+    def seats(self) -> Iterator[Seat]:
+        """Yield the ranges that this node holds."""
+        for range_id, upkeep in self.upkeeps.items():
+            yield Seat(f"range {range_id} of {self.name}", upkeep.replica.raft, upkeep.hand_over)
 
     def _usable(self, nodes: tuple[NodeId, ...]) -> list[NodeId]:
         return [node for node in nodes if self.exchange.is_up(node) and not self.context.space.is_short_at(node)]

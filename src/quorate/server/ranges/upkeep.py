@@ -263,6 +263,11 @@ class Upkeep:
 
     # -- moves --------
 
+    def hand_over(self, to: NodeId) -> None:
+        """Begin to transfer the leadership, if this node has it."""
+        voters = self.replica.raft.configuration.voters
+        self.order(Move(voters, voters, to))
+
     def order(self, move: Move) -> None:
         """Accept an order of the balancer, unless it is outdated or another one is in progress."""
         replica = self.replica

@@ -177,6 +177,10 @@ def _transfer(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
 
 @_declare_admin("QUORATE.SNAPSHOT", 1, "Creates a checkpoint now, so that the log before it can be deleted.")
 @_declare_admin("QUORATE.FINALIZE", 1, "Raises the cluster to the newest format; older versions can then not return.")
+@_declare_admin("QUORATE.RELOAD", 1, "Reads the configuration file and the certificates of this node again.")
+@_declare_admin("QUORATE.SETTLE", 1, "Waits for the followers of this node; returns a group that needs this node.")
+@_declare_admin("QUORATE.DRAIN", 1, "Transfers the leadership of all groups and ranges to other nodes.")
+@_declare_admin("QUORATE.RESTART", 1, "Stops this node cleanly and executes its program again.")
 def _action(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, args[0].upper().removeprefix(b"QUORATE."), [])
 

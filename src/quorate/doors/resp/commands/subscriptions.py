@@ -11,6 +11,8 @@ from quorate.store import SHARD_MARK, Glob, ReplyError
 
 # To translate them takes up to 8 µs a byte; other connections get their turn between two commands.
 _PATTERN_BYTES_MAX: Final = 8_192
+# It applies no entries, so its subscribers would miss keyspace events and the messages of scripts.
+_WITNESS: Final = ReplyError("UNREACHABLE", "this node is a witness; nothing was done. Connect to another node")
 
 Kind: TypeAlias = Literal["", "p", "s"]
 """Channels, patterns or shard channels: the letter before SUBSCRIBE."""
@@ -39,7 +41,7 @@ _declare = partial(
 def _subscribe(connection: Connection, args: list[bytes], *, kind: Kind) -> ReplyError | NoReply:
     if kind == "p" and sum(map(len, args)) > _PATTERN_BYTES_MAX:
         return ReplyError("TOOLARGE", f"the patterns of one command may have {_PATTERN_BYTES_MAX} bytes together")
-    refusal = connection.get_session().name_limit_error()
+    refusal = _WITNESS if connection.server.is_witness() else connection.get_session().name_limit_error()
     if refusal is not None:
         return refusal
     for name in args[1:]:
@@ -77,7 +79,7 @@ def _unsubscribe(connection: Connection, args: list[bytes], *, kind: Kind) -> No
     mark=SHARD_MARK,
 )
 def _publish(connection: Connection, args: list[bytes], *, mark: bytes) -> DoorReply:
-    return connection.server.backend.publish(mark + args[1], args[2])
+    return _WITNESS if connection.server.is_witness() else connection.server.backend.publish(mark + args[1], args[2])
 
 
 pubsub = Container("PUBSUB", "Returns information about subscriptions on this node.", "pubsub loading stale")

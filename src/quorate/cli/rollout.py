@@ -1,0 +1,89 @@
+"""Commands that change a running cluster: reload its settings, restart its nodes, finalize an upgrade."""
+
+import asyncio
+import shlex
+import subprocess
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, TypeVar
+
+import typer
+
+from quorate.cli.access import Access, for_admin
+from quorate.kernel import seconds
+from quorate.kernel.errors import QuorateError, Refused, UsageError
+
+if TYPE_CHECKING:
+    from quorate.client import Rollout
+    from quorate.env import Address
+
+T = TypeVar("T")
+
+app = typer.Typer(help="Restart or upgrade the nodes of a cluster without downtime.", no_args_is_help=True)
+
+
+@for_admin
+def reload(access: Access) -> None:
+    """Make each given node read its configuration file and its certificates again, as SIGHUP does."""
+    for address in access.at.split(","):
+        try:
+            typer.echo(f"{address}: {access._replace(at=address).ask(b'RELOAD', timeout=5.0).decode()}")
+        except QuorateError:
+            typer.echo(f"{address}: failed; later nodes were not asked", err=True)
+            raise
+
+
+@app.command()
+@for_admin
+def restart(
+    access: Access,
+    command: Annotated[
+        str,
+        typer.Option(
+            help="Restarts one node, such as 'ssh {host} systemctl restart quorate'. {node} is its id, {index} the id "
+            "minus 1. Default: each node executes itself again."
+        ),
+    ] = "",
+    node: Annotated[list[int] | None, typer.Option(help="Only this node; may be repeated.")] = None,
+    timeout: Annotated[float, typer.Option(help="Seconds that each step may take.", min=1, max=86_400)] = 120,
+    allow_downtime: Annotated[
+        bool, typer.Option("--allow-downtime", help="Also restart nodes without which there is no quorum.")
+    ] = False,
+) -> None:
+    """Restart one node at a time, while all others are healthy. Stop at the first problem."""
+    try:
+        words = shlex.split(command)
+    except ValueError as cause:
+        raise UsageError(f"--command is not valid: {cause}, got {command!r}") from cause
+    if command and len(node or ()) != 1 and not any(field in command for field in ("{node}", "{index}", "{host}")):
+        raise UsageError(f"--command must name the node with {{node}}, {{index}} or {{host}}, got {command!r}")
+    run = partial(_execute, words, timeout) if words else None
+    _run(access, timeout, lambda rollout: rollout.restart(run, only=node or (), allows_downtime=allow_downtime))
+
+
+@app.command()
+@for_admin
+def finalize(access: Access) -> None:
+    """Enable the features of the version that all nodes run. After this, no node can be downgraded."""
+    typer.echo(f"the cluster has format {_run(access, 0, lambda rollout: rollout.finalize())}")
+
+
+def _run(access: Access, timeout_s: float, work: "Callable[[Rollout], Awaitable[T]]") -> T:
+    from quorate.api import connect
+    from quorate.client import RemoteExecutor, Rollout
+
+    async def go() -> T:
+        async with connect(f"quorate://{access.at}", **access.login) as db:
+            assert isinstance(db.executor, RemoteExecutor), "`connect` uses the network"
+            return await work(Rollout(db.executor, typer.echo, seconds(timeout_s)))
+
+    return asyncio.run(go())
+
+
+async def _execute(words: list[str], timeout_s: float, node: int, address: "Address") -> None:
+    for field, value in {"{node}": node, "{index}": node - 1, "{host}": address.host}.items():
+        words = [word.replace(field, str(value)) for word in words]
+    try:
+        await asyncio.to_thread(subprocess.run, words, check=True, timeout=timeout_s)
+    except (OSError, subprocess.SubprocessError) as cause:
+        raise Refused(f"cannot restart node {node}: {str(cause).rstrip('.')}") from cause

@@ -1,0 +1,177 @@
+"""Rollout: restarts the members of a cluster one at a time, and stops at the first problem.
+
+It keeps no state in the cluster, so it can be interrupted and run again. It also works with nodes of version 0.1.0,
+for which it checks and transfers only what TRANSFER and STATUS cover.
+"""
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Collection
+from typing import Any, Final
+
+import msgspec
+
+from quorate.client.remote import RemoteExecutor, to_address
+from quorate.env import Address
+from quorate.kernel import SECOND, Duration, Instant
+from quorate.kernel.errors import QuorateError, Refused, UsageError
+from quorate.store import NodeInfo
+
+_INTERVAL_S: Final = 0.2
+_UPTIME_S_MIN: Final = 2
+"""A healthy node has run for this long. Uptimes are whole seconds, so a shorter one would look like a restart."""
+
+
+class _Status(NodeInfo, kw_only=True):
+    version: str = "0.1.0"
+    format: int = 1
+    format_max: int = 1
+
+
+class Rollout:
+    """Changes a cluster node by node.
+
+    Args:
+        executor: Logged in as an administrator.
+        report: Gets a line for each step.
+        timeout: How long to wait for a node to return, or for the cluster to become healthy.
+    """
+
+    def __init__(self, executor: RemoteExecutor, report: Callable[[str], None], timeout: Duration) -> None:
+        self._executor = executor
+        self._clock = executor.env.clock
+        self._report = report
+        self._timeout = timeout
+        self._addresses: dict[int, Address] = {}
+        # As of the last check: the status of each node, and the group that has no quorum without it.
+        self._infos: dict[int, _Status] = {}
+        self._needed_by: dict[int, bytes | None] = {}
+
+    async def restart(
+        self,
+        command: Callable[[int, Address], Awaitable[None]] | None = None,
+        *,
+        only: Collection[int] = (),
+        allows_downtime: bool = False,
+    ) -> None:
+        """Restart all members or only some, the leader last. Without a command, each node executes itself again.
+
+        Raises:
+            Refused: The message names the problem, and the nodes that remain.
+        """
+        await self._find_members()
+        if unknown := sorted(set(only) - set(self._addresses)):
+            raise UsageError(f"node {unknown[0]} is not a member; the members are {list(self._addresses)}")
+        left = sorted(set(only or self._addresses))
+        try:
+            await self._until_healthy()
+            for node in left:
+                if command is None and self._infos[node].format_max == 1:
+                    raise Refused(f"node {node} runs version 0.1.0, which cannot restart itself; give --command")
+            while left:
+                node = min(left, key=lambda node: self._infos[node].role == "leader")
+                if (group := self._needed_by[node]) and not allows_downtime:
+                    raise Refused(f"{group.decode()} has no quorum without node {node}; see --allow-downtime")
+                await self._restart_one(node, command)
+                left.remove(node)
+        except QuorateError as cause:
+            raise Refused(f"the rollout stopped: {cause}. Nodes that remain: {left}") from cause
+
+    async def finalize(self) -> int:
+        """Raise the cluster to the newest format; return it when every node that holds data has reached it."""
+        await self._find_members()
+        infos = [await self._status(node) for node in self._addresses]
+        newest = max(2, *(info.format_max for info in infos))
+        for info in infos:
+            if info.format_max < newest:
+                raise Refused(f"node {info.node} still runs version {info.version}; upgrade it first")
+        for info in infos:
+            if info.role != "witness":
+                await self._ask(info.node, b"QUORATE.FINALIZE")
+        return newest
+
+    async def _restart_one(self, node: int, command: Callable[[int, Address], Awaitable[None]] | None) -> None:
+        info = self._infos[node]
+        followers = [other for other, one in self._infos.items() if one.role == "follower"]
+        if info.format_max > 1:
+            await self._ask(node, b"QUORATE.DRAIN")
+        elif info.role == "leader" and info.design == "raft" and followers:
+            await self._ask(node, b"QUORATE.TRANSFER", b"%d" % followers[0])
+        await self._until_healthy()
+        self._report(f"node {node}: restarting")
+        began_at = self._clock.now()
+        await (self._ask(node, b"QUORATE.RESTART") if command is None else command(node, self._addresses[node]))
+        await self._until(lambda: self._require_restart(node, began_at))
+        await self._until_healthy()
+        self._report(f"node {node}: caught up, version {self._infos[node].version}")
+
+    async def _require_restart(self, node: int, since: Instant) -> None:
+        elapsed = self._clock.now() - since
+        if await self._uptime_s(node) * SECOND > elapsed:
+            raise Refused(f"node {node} has not restarted")
+
+    async def _until_healthy(self) -> None:
+        target = 0
+
+        async def check() -> None:
+            nonlocal target
+            self._infos = {node: await self._status(node) for node in self._addresses}
+            target = target or max(info.commit_index for info in self._infos.values())
+            for node, info in self._infos.items():
+                if problem := self._problem(info, target):
+                    raise Refused(f"node {node} {problem}")
+                if await self._uptime_s(node) < _UPTIME_S_MIN:
+                    raise Refused(f"node {node} has just started")
+                if info.format_max > 1:
+                    self._needed_by[node] = await self._ask(node, b"QUORATE.SETTLE")
+                else:
+                    voter_count = sum(one.role != "learner" for one in self._infos.values())
+                    self._needed_by[node] = b"the cluster" if voter_count < 3 else None
+
+        await self._until(check)
+
+    def _problem(self, info: _Status, target_index: int) -> str | None:
+        if away := [peer.node for peer in info.peers if not peer.reachable and peer.node in self._addresses]:
+            return f"cannot reach node {away[0]}"
+        if info.counters.get("disk_is_short") or info.counters.get("disk_is_full"):
+            return "is short of disk space"
+        if info.role == "witness":
+            return None
+        if info.leader is None:
+            return "knows no leader"
+        is_outside_view = info.in_sync and info.role != "learner" and info.node not in info.in_sync
+        return "has not caught up" if info.applied_index < target_index or is_outside_view else None
+
+    async def _until(self, check: Callable[[], Awaitable[None]]) -> None:
+        """Repeat a check until it passes; raise its last error after the timeout."""
+        began_at, is_reported = self._clock.now(), False
+        while True:
+            try:
+                return await check()
+            except QuorateError as cause:
+                waited = self._clock.now() - began_at
+                if waited > self._timeout:
+                    raise
+                if waited > 5 * SECOND and not is_reported:
+                    is_reported = True
+                    self._report(f"waiting: {cause}")
+            await asyncio.sleep(_INTERVAL_S)
+
+    async def _find_members(self) -> None:
+        for member in await self._executor.admin([b"MEMBERS"]):
+            if address := to_address(member[b"redis"].decode()):
+                self._addresses[member[b"node"]] = address
+            elif member[b"part"] != b"edge":
+                raise Refused(f"the Redis address of node {member[b'node']} is unknown; add it to the [redis] table")
+
+    async def _ask(self, node: int, *args: bytes) -> Any:
+        return await self._executor.ask_node(self._addresses[node], list(args))
+
+    async def _status(self, node: int) -> _Status:
+        info = msgspec.json.decode(await self._ask(node, b"QUORATE.STATUS"), type=_Status)
+        if info.node != node:
+            raise Refused(f"node {info.node} answers at {self._addresses[node]}, the address of node {node}")
+        return info
+
+    async def _uptime_s(self, node: int) -> int:
+        return int(re.findall(rb"uptime_in_seconds:(\d+)", await self._ask(node, b"INFO", b"server"))[0])

@@ -1,0 +1,85 @@
+"""The development certificate authority: a directory with NAME.pem and NAME.key, where the authority is `ca`."""
+
+import datetime as dt
+import ipaddress
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
+
+from quorate.kernel.errors import UsageError
+
+_AUTHORITY: Final = "Quorate development authority"
+_AUTHORITY_DAY_COUNT: Final = 3_650
+# Only key_cert_sign and crl_sign. Python 3.13 refuses an authority without this extension.
+_AUTHORITY_USAGE: Final = x509.KeyUsage(*(bit in (5, 6) for bit in range(9)))
+
+
+def create_authority(directory: Path) -> None:
+    """Write a new authority."""
+    directory.mkdir(parents=True, exist_ok=True)
+    key = _new_key(directory / "ca.key")
+    draft = _draft(_AUTHORITY, key, _AUTHORITY_DAY_COUNT).add_extension(_AUTHORITY_USAGE, critical=True)
+    _sign(draft.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True), key, directory / "ca.pem")
+
+
+def issue(directory: Path, name: str, hosts: Sequence[str], day_count: int) -> None:
+    """Write a certificate, or renew it if it exists."""
+    signer, path = _read_key(directory / "ca.key"), directory / f"{name}.pem"
+    key = (_read_key if path.exists() else _new_key)(path.with_suffix(".key"))
+    names = x509.SubjectAlternativeName(map(_host_name, hosts or ("127.0.0.1", "localhost")))
+    if path.exists() and not hosts:
+        try:
+            names = (
+                x509.load_pem_x509_certificate(path.read_bytes()).extensions.get_extension_for_class(type(names)).value
+            )
+        except (ValueError, x509.ExtensionNotFound) as cause:
+            raise UsageError(f"cannot read the hosts of {path}; give them with --hosts") from cause
+    _sign(_draft(name, key, day_count).add_extension(names, critical=False), signer, path)
+
+
+def _host_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)
+
+
+def _draft(name: str, key: ec.EllipticCurvePrivateKey, day_count: int) -> x509.CertificateBuilder:
+    now = dt.datetime.now(dt.UTC)  # noqa: TID251  (certificates use wall time)
+    issuer, subject = (x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, one)]) for one in (_AUTHORITY, name))
+    return (
+        x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number())
+        .not_valid_before(now - dt.timedelta(days=1))
+        .not_valid_after(now + dt.timedelta(days=day_count))
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _sign(draft: x509.CertificateBuilder, signer: ec.EllipticCurvePrivateKey, path: Path) -> None:
+    # The identifier tells two authorities with the same name apart, while one replaces the other.
+    draft = draft.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
+    partial = path.with_suffix(".new")
+    partial.write_bytes(draft.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM))
+    partial.replace(path)  # a running node may read it at any time
+
+
+def _new_key(path: Path) -> ec.EllipticCurvePrivateKey:
+    key = ec.generate_private_key(ec.SECP256R1())
+    path.touch(mode=0o600)
+    path.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    return key
+
+
+def _read_key(path: Path) -> ec.EllipticCurvePrivateKey:
+    try:
+        key = load_pem_private_key(path.read_bytes(), None)
+    except (FileNotFoundError, ValueError, TypeError):
+        key = None
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise UsageError(f"{path} is missing or not a key of `quorate certs`; use an empty directory")
+    return key

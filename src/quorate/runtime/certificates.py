@@ -1,0 +1,106 @@
+"""The certificates of a running node, which can be replaced without closing a port."""
+
+import contextlib
+import logging
+import ssl
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import Any, Final
+
+from quorate.kernel.errors import ConfigError
+from quorate.runtime.tls import client_context, server_context
+
+log = logging.getLogger("quorate.tls")
+
+_PROTOCOLS: Final = {"peer": [], "redis": [], "http": ["http/1.1"], "dns": ["dot"], "etcd": ["h2", "http/1.1"]}
+"""What each port offers through ALPN."""
+
+
+class _Switch(ssl.SSLContext):
+    """Begins each connection with the newest context. A context cannot forget an authority, so it is replaced."""
+
+    newest: Callable[[], ssl.SSLContext]
+
+    def wrap_bio(self, *args: Any, **options: Any) -> ssl.SSLObject:
+        return self.newest().wrap_bio(*args, **options)
+
+
+class Certificates:
+    """The TLS contexts of all ports of a node.
+
+    Args:
+        identity: The common name and the host that peers expect; None for a node without peers.
+    """
+
+    def __init__(self, identity: tuple[str, str] | None) -> None:
+        # Metrics by name.
+        self.numbers: dict[str, int] = {}
+        # Why peers would refuse the first certificate; later ones with a problem are not loaded.
+        self.problem = ""
+        self._identity = identity
+        self._contexts: dict[str, ssl.SSLContext] = {}
+        # What the contexts were made from.
+        self._source: object = None
+
+    def context(self, port: str) -> ssl.SSLContext:
+        """Return the context of a port, or with "dial" the one for connecting to peers. It follows every `load`."""
+        switch = _Switch(self._contexts[port].protocol)
+        switch.newest = lambda: self._contexts[port]
+        return switch
+
+    def load(self, files: tuple[str, str, str], optional_ports: Collection[str]) -> bool:
+        """Use a certificate, key and authority for new connections; return whether anything has changed.
+
+        Raises:
+            ConfigError: The files are not usable; the previous ones stay in use.
+        """
+        self.numbers["tls_reload_failed"] = 1
+        try:
+            source = [Path(file).read_bytes() for file in files], optional_ports
+        except OSError as cause:
+            raise ConfigError(f"tls: cannot read {cause.filename}: {cause.strerror}") from cause
+        if is_changed := source != self._source:
+            self._replace(files, optional_ports)
+            self._source = source
+        self.numbers["tls_reload_failed"] = 0
+        return is_changed
+
+    def _replace(self, files: tuple[str, str, str], optional_ports: Collection[str]) -> None:
+        contexts = {"dial": client_context(*files)}
+        for port, protocols in _PROTOCOLS.items():
+            contexts[port] = server_context(*files, needs_certificate=port not in optional_ports)
+            contexts[port].set_alpn_protocols(protocols)
+        try:
+            expiry = self._verify(files)
+        except ConfigError as cause:
+            if self._contexts:
+                raise
+            log.warning("%s", cause)  # at the start there is nothing better to use
+            expiry, self.problem = 0, str(cause)
+        self._contexts = contexts
+        ends = [_expiry_of(authority) for authority in contexts["dial"].get_ca_certs()]
+        self.numbers["certificate_expiry_time_seconds"] = min([expiry, *ends])
+
+    def _verify(self, files: tuple[str, str, str]) -> int:
+        """Connect to this node in memory, as a peer would; return when its certificate expires."""
+        name, host = self._identity or (None, None)
+        dialing = client_context(*files) if name else client_context("", "", files[2])
+        dialing.check_hostname = host is not None
+        there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client = dialing.wrap_bio(back, there, server_hostname=host)
+        server = server_context(*files, needs_certificate=False).wrap_bio(there, back, server_side=True)
+        try:
+            for side in (client, server) * 3:
+                with contextlib.suppress(ssl.SSLWantReadError):
+                    side.do_handshake()
+        except ssl.SSLError as cause:
+            reason = getattr(cause, "verify_message", cause)
+            raise ConfigError(f"tls: {files[0]} is not valid under {files[2]}: {reason}") from cause
+        certificate: Any = client.getpeercert()
+        if name and not any(("commonName", name) in part for part in certificate["subject"]):
+            raise ConfigError(f"tls: the common name of {files[0]} must be {name}")
+        return _expiry_of(certificate)
+
+
+def _expiry_of(certificate: Any) -> int:
+    return int(ssl.cert_time_to_seconds(certificate["notAfter"]))

@@ -1,0 +1,50 @@
+"""Which keys of a configuration can change while the node runs."""
+
+from typing import Final, TypeVar
+
+import msgspec
+
+S = TypeVar("S", bound=msgspec.Struct)
+
+RELOADABLE: Final = (
+    "admin_password",
+    "compress",
+    "http_password",
+    "limits.all_clients_bytes_max",
+    "limits.client_bytes_max",
+    "limits.client_count_max",
+    "limits.inflight_batch_max",
+    "limits.pending_count_max",
+    "log.level",
+    "log.slow_request_ms",
+    "password",
+    "storage.checkpoint_entry_count",
+    "storage.checkpoint_log_bytes",
+    "timing.request_timeout_ms",
+    "tls.authority",
+    "tls.certificate",
+    "tls.key",
+    "tls.optional_on",
+)
+
+
+def changed_keys(old: S, new: S, prefix: str = "") -> list[str]:
+    """Return the keys whose values differ, such as `limits.client_count_max`."""
+    keys = []
+    for name, value in msgspec.structs.asdict(new).items():
+        if isinstance(value, msgspec.Struct):
+            keys += changed_keys(getattr(old, name), value, f"{prefix}{name}.")
+        elif value != getattr(old, name):
+            keys.append(prefix + name)
+    return keys
+
+
+def with_reloadable(old: S, new: S, prefix: str = "") -> S:
+    """Return the old configuration with the new values of the reloadable keys."""
+    values = {}
+    for name, value in msgspec.structs.asdict(new).items():
+        if isinstance(value, msgspec.Struct):
+            values[name] = with_reloadable(getattr(old, name), value, f"{prefix}{name}.")
+        elif prefix + name in RELOADABLE:
+            values[name] = value
+    return msgspec.structs.replace(old, **values)

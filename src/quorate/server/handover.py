@@ -1,0 +1,87 @@
+"""What makes a planned restart harmless: all copies are current before it, and other nodes lead during it."""
+
+import asyncio
+import contextlib
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+from quorate.kernel import NodeId
+from quorate.kernel.errors import TimedOut
+from quorate.protocols.raft import Raft
+from quorate.server.part import Part, PartContext, Seat
+from quorate.store import OK, Reply
+
+_INTERVAL_S: Final = 0.05
+_TRANSFER_COUNT_MAX: Final = 50
+"""Per interval, so that thousands of ranges do not hold their elections at once."""
+_STOP_TIMEOUT_S: Final = 5.0
+
+
+class Handover:
+    """Acts on all groups and ranges of one node."""
+
+    def __init__(self, context: PartContext, parts: Iterable[Part]) -> None:
+        self._context = context
+        self._parts = parts
+        self._node = context.env.node
+
+    def _seats(self) -> Iterator[Seat]:
+        return (seat for part in self._parts for seat in part.seats() if seat.raft.configuration.is_voter(self._node))
+
+    def _followers(self, raft: Raft) -> list[NodeId]:
+        """Return the other voters that hold data, if this node leads them."""
+        voters = raft.configuration.voters if raft.leader == self._node else ()
+        return [node for node in voters if node != self._node and node not in raft.witnesses]
+
+    async def settle(self) -> Reply:
+        """Wait until every group has a leader, and the followers of this node hold what is committed now.
+
+        Returns:
+            The name of a group that has no quorum without this node; None if there is none.
+        """
+        config, clock = self._context.config, self._context.env.clock
+        deadline = clock.now() + config.request_timeout
+        targets: dict[str, int] = {}
+        while problems := list(self._problems(targets)):
+            if clock.now() > deadline:
+                raise TimedOut(problems[0])
+            await asyncio.sleep(_INTERVAL_S)
+        for seat in self._seats():
+            if len(seat.raft.configuration.voters) < 3:
+                return seat.name.encode()
+        design = config.design
+        is_needed = not design.machine.CHANGES_MEMBERS and not design.promises(config.node_ids).crash_count
+        return design.name.encode() if is_needed else None
+
+    def _problems(self, targets: dict[str, int]) -> Iterator[str]:
+        for name, raft, _transfer in self._seats():
+            if raft.leader is None:
+                yield f"{name} has no leader"
+            for node in self._followers(raft):
+                if raft.match_index_of(node) < targets.setdefault(name, raft.commit_index):
+                    yield f"node {node} is behind in {name}"
+
+    async def drain(self) -> Reply:
+        """Transfer every leadership that a reachable node can take. Raise TimedOut if some remain."""
+        await self._context.until(lambda: not self._maybe_transfer(), "this node still leads", interval_s=_INTERVAL_S)
+        return OK
+
+    async def drain_quietly(self) -> None:
+        """Drain before a shutdown, which must not wait for long."""
+        with contextlib.suppress(TimedOut, TimeoutError):
+            async with asyncio.timeout(_STOP_TIMEOUT_S):
+                await self.drain()
+
+    def _maybe_transfer(self) -> bool:
+        transfers = list(islice(self._successors(), _TRANSFER_COUNT_MAX))
+        for seat, successor in transfers:
+            seat.transfer(successor)
+        self._context.turn.ask()
+        return bool(transfers)
+
+    def _successors(self) -> Iterator[tuple[Seat, NodeId]]:
+        for seat in self._seats():
+            if nodes := [node for node in self._followers(seat.raft) if self._context.links.is_up(node)]:
+                self._context.env.rng.shuffle(nodes)  # spreads the ranges, and avoids a node that has just hung
+                yield seat, max(nodes, key=seat.raft.match_index_of)

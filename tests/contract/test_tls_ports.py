@@ -1,0 +1,110 @@
+"""TLS on the ports of a real node: whom it refuses, and how its certificates change."""
+
+import asyncio
+import contextlib
+import shutil
+import ssl
+
+import pytest
+
+import quorate
+from quorate.api import serve_real
+from quorate.api.lifecycle import open_certificates
+from quorate.kernel.errors import ConfigError
+from quorate.runtime import Certificates, client_context, make_certificates, new_loop
+from quorate.server import Config, Listen
+from quorate.server.config.schema import TLS
+
+pytestmark = pytest.mark.real
+EXPIRY = "certificate_expiry_time_seconds"
+# A request, and a part of the response.
+TALKS = {
+    "peer": (b"\0" * 9, b"quorate"),
+    "redis": (b"PING\r\n", b"PONG"),
+    "http": (b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n", b"200 OK"),
+    "dns": (b"\0\x19id\1\0\0\1\0\0\0\0\0\0\7quorate\0\0\6\0\1", b"\7quorate"),
+}
+
+
+@pytest.fixture
+def files(tmp_path):
+    for owner in ("ours", "theirs"):
+        make_certificates(tmp_path / owner, ["node-1", "client"], hosts=["127.0.0.1", "::1", "1st.example"])
+    make_certificates(tmp_path / "ours", ["expired"], day_count=-0.5)
+    return lambda name: (f"{tmp_path}/{name}.pem", f"{tmp_path}/{name}.key", f"{tmp_path}/ours/ca.pem")
+
+
+@pytest.fixture
+def node(tmp_path, files):
+    tls = TLS(*files("ours/node-1"), redis=True, http=True, dns=True, optional_on=("http",))
+    config = Config(1, str(tmp_path / "data"), {1: "127.0.0.1:1"}, listen=Listen(*["127.0.0.1:0"] * 4), tls=tls)
+    certificates = open_certificates(config)
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        server = runner.run(serve_real(config, certificates))
+        yield runner.run, server, certificates
+        runner.run(server.stop())
+
+
+async def open_ports(server, context):
+    found = []
+    for port, (request, response) in TALKS.items():
+        address = getattr(server.node if port == "peer" else server, f"{port}_address")
+        with contextlib.suppress(OSError, EOFError):
+            reader, writer = await asyncio.open_connection(*address, ssl=context)
+            try:
+                writer.write(request)
+                await reader.readuntil(response)
+                found.append(port)
+            finally:
+                writer.transport.abort()
+    return found
+
+
+def test_every_port_refuses_plain_text_old_tls_and_missing_foreign_or_expired_certificates(node, files):
+    run, server, _certificates = node
+    old = client_context(*files("ours/client"))
+    old.minimum_version = old.maximum_version = ssl.TLSVersion.TLSv1_2
+    for context in (None, old, client_context(*files("theirs/client")), client_context(*files("ours/expired"))):
+        assert run(open_ports(server, context)) == []
+    assert run(open_ports(server, client_context("", "", files("")[2]))) == ["http"]
+    assert run(open_ports(server, client_context(*files("ours/client")))) == list(TALKS)
+    run(server.node.env.network.listen(server.dns_address, print)).close()  # the node has no UDP socket
+
+
+def test_a_removed_authority_is_refused_without_a_restart(node, files, tmp_path):
+    run, server, certificates = node
+    shutil.copy(tmp_path / "theirs/ca.pem", tmp_path / "ours/ca.pem")
+    assert certificates.load(files("theirs/node-1"), ["redis"])
+    assert run(open_ports(server, client_context(*files("ours/client")))) == []
+    assert run(open_ports(server, client_context(*files("theirs/client")))) == list(TALKS)
+
+    async def put():
+        async with quorate.connect(f"quorate://{server.redis_address}", authority=files("")[2], timeout=120) as db:
+            return await db.put("k", "v")
+
+    assert run(put())
+
+
+def test_unusable_files_keep_the_previous_certificate(files, tmp_path):
+    certificates, good = Certificates(("node-1", "1st.example")), files("ours/node-1")
+    assert [certificates.load(good, ()) for _ in range(2)] == [True, False]
+    context, expiry = certificates.context("peer").newest(), certificates.numbers[EXPIRY]
+    make_certificates(tmp_path / "ours", ["elsewhere"])
+    for bad, message in [
+        (files("missing"), "cannot read"),
+        ((good[0], *files("ours/client")[1:]), "mismatch"),
+        ((*good[:2], good[1]), "cannot use"),
+        (files("theirs/node-1"), "not valid under"),
+        (files("ours/elsewhere"), "1st.example"),
+        (files("ours/client"), "must be node-1"),
+    ] * 2:
+        with pytest.raises(ConfigError, match=message):
+            certificates.load(bad, ())
+    make_certificates(tmp_path / "ours", ["node-1"], day_count=-0.5, renews=True)
+    with pytest.raises(ConfigError, match="has expired"):
+        certificates.load(good, ())
+    assert certificates.context("peer").newest() is context
+    assert certificates.numbers == {EXPIRY: expiry, "tls_reload_failed": 1}
+    make_certificates(tmp_path / "ours", ["node-1"], day_count=900, renews=True)
+    assert certificates.load(good, ())
+    assert certificates.numbers == {EXPIRY: pytest.approx(expiry + 75 * 86_400, abs=3_600), "tls_reload_failed": 0}
