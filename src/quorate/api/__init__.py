@@ -11,7 +11,7 @@ from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction,
 from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
 from quorate.api.blocking.streams import SyncEvent
 from quorate.api.blocking.workflows import SyncRun, current_step
-from quorate.api.joining import join_snapshots
+from quorate.api.joining import join_snapshots, member_addresses
 from quorate.api.maintenance import examine
 from quorate.api.process import load_config, read_text, run_local_cluster, run_node, serve_real, write_local_configs
 from quorate.api.range_backup import restore_backup, save_backup
@@ -34,6 +34,7 @@ __all__ = [
     "join_snapshots",
     "join_sync",
     "load_config",
+    "member_addresses",
     "open_",
     "open_sync",
     "read_text",

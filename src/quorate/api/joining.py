@@ -48,6 +48,14 @@ def join_snapshots(
     return asyncio.run(_join_all(joined, rules, at, console, access))
 
 
+def member_addresses(members: Sequence[Mapping[bytes, Any]]) -> dict[int, str]:
+    """Return node → Redis address from the reply to MEMBERS, without edge nodes. Raise UsageError if one is unknown."""
+    found = dict(sorted((int(one[b"node"]), one[b"redis"].decode()) for one in members if one[b"part"] != b"edge"))
+    if unknown := [node for node, address in found.items() if address == "?"]:
+        raise UsageError(f"the Redis addresses of nodes {unknown} are not known; add a [redis] table. Nothing was done")
+    return found
+
+
 async def _join_all(
     joined: Mapping[str, dict[bytes, bytes]],
     rules: Mapping[str, str],
@@ -56,16 +64,15 @@ async def _join_all(
     access: Mapping[str, Any],
 ) -> bool:
     async with connect(f"quorate://{at}", timeout=TIMEOUT_S, **access) as database:
-        members = [one for one in await database.executor.admin([b"MEMBERS"]) if one[b"part"] != b"edge"]
+        members = member_addresses(await database.executor.admin([b"MEMBERS"]))
     is_whole = True
     for name, cells in joined.items():
         large = [key for key, cell in cells.items() if len(cell) > CELL_BYTES_MAX]
         if large:
             is_whole = False
             console.print(f"keyspace {name}: {len(large)} cells are too large to send", soft_wrap=True)
-        for member in members:
-            address = member[b"redis"].decode()
-            line = f"keyspace {name}, node {member[b'node']}: "
+        for node, address in members.items():
+            line = f"keyspace {name}, node {node}: "
             try:
                 held, changed = await _join_one(address, name, rules[name], cells, access)
             except QuorateError as cause:

@@ -12,7 +12,7 @@ from rich.console import Console
 from rich.markup import escape
 
 from quorate.kernel import GroupId, NodeId
-from quorate.kernel.errors import Corrupt, QuorateError, StorageError, UsageError
+from quorate.kernel.errors import Corrupt, ForeignData, QuorateError, StorageError, UsageError
 from quorate.protocols.leaderless import canonical
 from quorate.protocols.ordering import SnapshotMarker
 from quorate.protocols.raft import RECORDS, Append, HardState
@@ -48,7 +48,12 @@ def owned(directory: Path) -> Iterator[dict[str, object]]:
     identity = read_identity(directory) if directory.is_dir() else None
     if identity is None:
         raise UsageError(f"{directory} is not a node's data directory")
-    lock = lock_directory(directory, node=NodeId(int(str(identity["node"]))), cluster=str(identity["cluster"]))
+    try:
+        lock = lock_directory(directory, node=NodeId(int(str(identity["node"]))), cluster=str(identity["cluster"]))
+    except ForeignData as cause:
+        if isinstance(cause.__cause__, BlockingIOError):
+            raise UsageError(f"{cause}. To save a running cluster, use `quorate backup create`") from cause
+        raise
     try:
         yield identity
     finally:

@@ -114,8 +114,9 @@ def repair(
 
 def _addresses(access: Access) -> list[str]:
     """Return the Redis addresses of all members."""
-    found = [one for one in access.ask(b"MEMBERS", timeout=KNOCK_TIMEOUT_S) if one[b"part"] != b"edge"]
-    return [member[b"redis"].decode() for member in sorted(found, key=lambda member: int(member[b"node"]))]
+    from quorate.api import member_addresses
+
+    return list(member_addresses(access.ask(b"MEMBERS", timeout=KNOCK_TIMEOUT_S)).values())
 
 
 def _row(report: dict[bytes, Any]) -> list[str]:

@@ -18,6 +18,9 @@ from quorate.store import Answer, Command, MemberInfo, NodeInfo, PeerInfo, Reply
 _KEY: Final = b"members"
 _DIRECTORIES: Final = b"directories"
 """Node → random number of its data directory."""
+_LISTENING: Final = b"members:redis"
+"""Node → the Redis address that it reported, because it is not in the [redis] table."""
+_LOOPBACK: Final = ("127.", "localhost", "[::1]")
 _REMOVED: Final = "-"
 """The address of a removed node, whose id cannot be used again."""
 
@@ -51,7 +54,7 @@ class Members:
         # Directories that the log records after the last checkpoint. After a restart they are not applied yet, but must
         # be known: otherwise this node could help to elect a peer that forgot its votes.
         self._logged_directories: dict[int, int] = {}
-        # Whether a directory is being recorded.
+        # Whether a directory or an address is being recorded.
         self._is_recording = False
 
     @property
@@ -131,6 +134,27 @@ class Members:
             self.changed()
         if self.is_leader and not self._is_recording and self.peers():
             self._record_directory()
+        if self._env.node not in self.redis_addresses and not self._is_recording:
+            self._record_redis_address()
+
+    def redis_address(self, node: NodeId) -> str:
+        """Return where an administrator reaches a node; empty if that is not known."""
+        reported = self.query([b"HGET", _LISTENING, b"%d" % node])
+        return self.redis_addresses.get(node) or (reported.decode() if isinstance(reported, bytes) else "")
+
+    def _record_redis_address(self) -> None:
+        """Report this node's address. Repairs and backups of leaderless keyspaces must reach every node."""
+        config, group = self._config, self.first.group
+        host, _, port = config.listen.redis.rpartition(":")
+        peer_host = config.peers[config.node].rpartition(":")[0]
+        host = peer_host if host in ("0.0.0.0", "[::]") else host
+        # On another machine, a loopback address would lead to another node.
+        is_usable = port not in ("", "0") and (peer_host.startswith(_LOOPBACK) or not host.startswith(_LOOPBACK))
+        is_needed = any(keyspace.is_leaderless for keyspace in config.keyspaces.values())
+        if is_usable and is_needed and group.leader and self.redis_address(self._env.node) != f"{host}:{port}":
+            self._is_recording = True
+            args = [b"HSET", _LISTENING, b"%d" % config.node, f"{host}:{port}".encode()]
+            group.write(Command(SYSTEM_DB, args), Answer(self._recorded))
 
     # -- data directories --------
 
@@ -191,7 +215,7 @@ class Members:
                 node=member,
                 part=self._part_of(member),
                 peer=str(addresses.get(member, "?")),
-                redis=self.redis_addresses.get(member, "?"),
+                redis=self.redis_address(member) or "?",
                 reachable=member == self._env.node or self._links.is_up(member),
             ).to_reply()
             for member in (*first.configuration.members, *self._edges())

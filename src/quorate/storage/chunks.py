@@ -165,8 +165,7 @@ class ChunkReader:
 
     def _corrupt(self, what: str) -> Corrupt:
         return Corrupt(
-            f"{self.name}: chunk {self._ordinal} {what}. "
-            "Nothing was replaced; fetch the snapshot again from another node."
+            f"{self.name}: chunk {self._ordinal} {what}. Nothing was changed; use another copy of this data."
         )
 
 
