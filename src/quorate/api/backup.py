@@ -102,7 +102,7 @@ def save_snapshot(directory: Path, file: Path, console: Console) -> None:
         if any((directory / "state").glob("audit-*")):
             raise UsageError("a snapshot cannot hold an audit log; copy the directory of the stopped node instead")
         if len(groups) > 1:
-            raise UsageError("a snapshot can hold only one Raft group, but this node has several")
+            raise UsageError("a snapshot can hold only one Raft group, but this node has several; use `quorate backup`")
         node, logged = NodeId(int(str(identity["node"]))), inspect_log(real_env(NodeId(0), directory).disk).groups
         # Each keyspace fits in memory, because it was in memory while the node ran.
         shares = _shares(directory, logged)
@@ -193,7 +193,9 @@ def restore_snapshot(
     snapshots = [read_snapshot(path) for path in files]
     check_files(snapshots)
     loaded = [load_config(path) for path in configs]
-    _check_configs(loaded)
+    check_configs(loaded)
+    if any(config.group_count != 1 for config in loaded):
+        raise UsageError("a snapshot holds one Raft group, so group_count must be 1")
     if any(keyspace.kind == "ranges" for keyspace in loaded[0].keyspaces.values()):
         console.print(_WITHOUT_RANGES, soft_wrap=True)
     joined = _join(snapshots, loaded[0], is_partial=is_partial)
@@ -271,13 +273,12 @@ def check_files(snapshots: Sequence[SnapshotFile]) -> None:
         raise UsageError(f"two files are from the same node; the files are from nodes {sorted(nodes)}")
 
 
-def _check_configs(loaded: Sequence[Config]) -> None:
+def check_configs(loaded: Sequence[Config]) -> None:
+    """Raise ConfigError unless the configurations are those of all nodes of one cluster."""
     if len({config.cluster for config in loaded}) != 1 or len({tuple(sorted(config.peers)) for config in loaded}) != 1:
         raise ConfigError("the configurations name different clusters or different peers")
     if sorted(config.node for config in loaded) != sorted(loaded[0].peers):
         raise ConfigError(f"give one configuration per node, for the nodes {sorted(loaded[0].peers)}")
-    if any(config.group_count != 1 for config in loaded):
-        raise UsageError("a snapshot holds one Raft group, so group_count must be 1")
     first = loaded[0]
     if any((one.keyspaces, one.nodes, one.merges) != (first.keyspaces, first.nodes, first.merges) for one in loaded):
         raise ConfigError("the configurations declare different keyspaces, nodes or merges")
@@ -299,19 +300,29 @@ def _join(snapshots: Sequence[SnapshotFile], config: Config, *, is_partial: bool
     return found
 
 
-async def _found(directory: Path, config: Config, raft: list[bytes], joined: Mapping[str, Joined]) -> int:
-    """Write the directory of one node; return the index of the Raft state, or 0 for a witness."""
+def is_witness(config: Config) -> bool:
+    """Return whether a founder holds no data."""
+    return config.node_id in config.node_ids[::-1][: config.design.promises(config.node_ids).witness_count]
+
+
+async def found_keyspaces(config: Config, joined: Mapping[str, Joined]) -> None:
+    """Write one node's share of each leaderless keyspace."""
     for name, one in joined.items():
         keyspace = config.keyspaces[name]
-        base = LMDBBase(directory / "state" / f"keyspace-{group_of(name)}", worker("restore"))
+        base = LMDBBase(Path(config.data, "state", f"keyspace-{group_of(name)}"), worker("restore"))
         try:
             topology = first_topology(keyspace, config.node_ids, config.sites)
             await found_keyspace(base, name, keyspace, topology, config.node_id, one)
         finally:
             base.close()
+
+
+async def _found(directory: Path, config: Config, raft: list[bytes], joined: Mapping[str, Joined]) -> int:
+    """Write the directory of one node; return the index of the Raft state, or 0 for a witness."""
+    await found_keyspaces(config, joined)
     base = LMDBBase(directory / "state" / "group-1", worker("restore"))
     try:
-        if config.node_id in config.node_ids[::-1][: config.design.promises(config.node_ids).witness_count]:
+        if is_witness(config):
             return 0
         state = await _filled(base, raft)
         # The members come from the new configurations, not from the old cluster.

@@ -99,7 +99,12 @@ def _created(file: Path) -> Iterator[BinaryIO]:
         os.replace(unfinished, file)
     finally:
         Path(unfinished).unlink(missing_ok=True)
-    directory = os.open(file.parent, os.O_RDONLY)
+    sync_directory(file.parent)
+
+
+def sync_directory(path: Path) -> None:
+    """Make the names in a directory durable."""
+    directory = os.open(path, os.O_RDONLY)
     try:
         os.fsync(directory)
     finally:
@@ -130,7 +135,7 @@ def _payloads(file: Path) -> Iterator[bytes]:
     """Yield the header and the blocks of rows. Raise Corrupt."""
     with file.open("rb") as source:
         if source.read(len(MAGIC)) != MAGIC:
-            raise Corrupt(f"{file} was not written by this version of `quorate backup save`")
+            raise Corrupt(f"{file} was not written by this version of `quorate backup export`")
         crc = 0
         while len(frame := source.read(_FRAME.size)) == _FRAME.size:
             size_bytes, expected = _FRAME.unpack(frame)
@@ -187,8 +192,8 @@ async def restore_backup(keyspace: RangeKeyspace, files: Sequence[str | Path], *
     try:
         for _header, file in chain:
             for payload in islice(_payloads(file), 1, None):
-                await _write(keyspace, attempt, [row for row in _ROWS.decode(payload) if row[1] <= until])
-        await _write(keyspace, attempt, [(MARKER, 0, None)])
+                await write_rows(keyspace, [row for row in _ROWS.decode(payload) if row[1] <= until], attempt)
+        await write_rows(keyspace, [(MARKER, 0, None)], attempt)
     except (OperationError, Corrupt, OSError) as cause:
         raise Stopped(f"the restore may be incomplete; repeat it with the same arguments ({cause})") from cause
     return until
@@ -201,9 +206,11 @@ async def _describe_first_key(tx: RangeTransaction) -> str:
         return str(cause)
 
 
-async def _write(keyspace: RangeKeyspace, attempt: bytes, rows: list[Row]) -> None:
+async def write_rows(keyspace: RangeKeyspace, rows: list[Row], attempt: bytes = b"") -> None:
+    """Write rows in few transactions; with an attempt, only while it is in `MARKER`."""
+
     async def write(tx: RangeTransaction) -> None:
-        if await tx.get(MARKER) != attempt:
+        if attempt and await tx.get(MARKER) != attempt:
             raise Refused("another restore has taken over")
         for key, _time, stored in rows:
             tx.put_stored(key, stored)
@@ -213,5 +220,5 @@ async def _write(keyspace: RangeKeyspace, attempt: bytes, rows: list[Row]) -> No
     except TooLarge:  # together with the entries of global indexes
         if len(rows) == 1:
             raise
-        await _write(keyspace, attempt, rows[: len(rows) // 2])
-        await _write(keyspace, attempt, rows[len(rows) // 2 :])
+        await write_rows(keyspace, rows[: len(rows) // 2], attempt)
+        await write_rows(keyspace, rows[len(rows) // 2 :], attempt)

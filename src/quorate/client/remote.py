@@ -271,6 +271,15 @@ class RemoteExecutor:
             # Randomized, because after a failure many clients connect to a node at the same time.
             await asyncio.sleep(_MEMBERS_INTERVAL_S * (0.5 + self.env.rng.random()))
 
+    @property
+    def addresses(self) -> list[Address]:
+        """The given addresses."""
+        return self._given
+
+    async def connect_to(self, address: Address) -> Connection:
+        """Return a new connection to one node with this client's login. The caller closes it."""
+        return await self._open(address, self._deadline())
+
     def _next_address(self) -> Address:
         self._next += 1
         return self._addresses[self._next % len(self._addresses)]

@@ -33,6 +33,7 @@ from quorate.server.leaderless.backup_shares import (
     Joined,
     Share,
     check_cells,
+    copies_of_all,
     found_keyspace,
     join_known,
     join_shares,
@@ -44,7 +45,7 @@ from quorate.server.leaderless.machine_config import load_merges, machine_config
 from quorate.server.leaderless.topologies import first_topology
 from quorate.server.node import Node
 from quorate.server.raft_part import Replica
-from quorate.server.raft_recovery import founding_mark, initial_records, mark_of, open_state
+from quorate.server.raft_recovery import SYSTEM_DB, founding_mark, initial_records, mark_of, open_state
 from quorate.server.ranges.exchange import Move
 from quorate.server.ranges.part import RangesPart
 from quorate.server.salvage import apply_tail, read_tail
@@ -54,6 +55,7 @@ from quorate.server.status import design_of
 __all__ = [
     "AUDIT_GROUP",
     "RELOADABLE",
+    "SYSTEM_DB",
     "Config",
     "EventLog",
     "Index",
@@ -79,6 +81,7 @@ __all__ = [
     "check",
     "check_cells",
     "check_keyspaces",
+    "copies_of_all",
     "decoded",
     "design_of",
     "first_topology",

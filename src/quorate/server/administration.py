@@ -20,6 +20,8 @@ _HELP: Final = (
 class Administration:
     """Runs administrative commands on one node."""
 
+    back_up: Callable[[list[bytes]], Awaitable[Reply]]
+
     def __init__(
         self, config: Config, members: Members, parts: Mapping[GroupId, Part], keyspaces: Mapping[str, KeyspacePart]
     ) -> None:
@@ -76,6 +78,8 @@ class Administration:
                 return await self.actions[name]()
             case b"REPAIR" | b"ABSORB":
                 return await self._keyspace(args[0].decode(errors="replace"), name).administer(name, args[1:])
+            case b"BACKUP":
+                return await self.back_up(args)
             case b"SNAPSHOT":
                 for part in self._parts.values():
                     await part.checkpoint()

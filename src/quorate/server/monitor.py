@@ -15,6 +15,7 @@ from quorate.server.drills import Drills
 from quorate.server.event_log import recent_events
 from quorate.server.history import History, request_totals
 from quorate.server.node import Node
+from quorate.server.raft_recovery import BACKUP_TIMES
 from quorate.store import queue_counts, tenure_counts
 
 _RANGE_COUNT_MAX: Final = 50
@@ -48,6 +49,9 @@ def overview_of(
         "state_bytes": sum(part.base.usage.used_bytes for part in node.parts.values()),
         "start_time_ms": node.started_ms,
     }
+    for key in BACKUP_TIMES:
+        if isinstance(time := node.members.query([b"GET", key]), bytes) and time.isdigit() and int(time[:19]):
+            totals[f"{key.decode().removeprefix('backup:')}_time_ms"] = int(time[:19])
 
     def table(rows: Iterable[tuple[str, dict[str, int]]]) -> dict[str, dict[str, int]]:
         named = dict(rows)

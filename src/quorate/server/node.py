@@ -11,7 +11,7 @@ import logging
 import ssl
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -37,6 +37,7 @@ from quorate.store import Caller, Change, Command, NodeInfo, key_counters
 
 if TYPE_CHECKING:
     from quorate.server.audit.part import AuditPart
+    from quorate.server.exports import Exports
 
 log = logging.getLogger("quorate.node")
 
@@ -103,6 +104,7 @@ class Node:
         self.actions = self._administration.actions
         if not config.audit:
             self.actions[b"FINALIZE"] = self.formats.finalize
+        self._administration.back_up = lambda args: self._exports.run(args)  # noqa: PLW0108  (created on first use)
 
     @property
     def context(self) -> PartContext:
@@ -114,6 +116,12 @@ class Node:
     def wal(self) -> WriteAheadLog:
         """The write-ahead log of this node."""
         return self.context.wal
+
+    @cached_property
+    def _exports(self) -> "Exports":
+        from quorate.server.exports import Exports
+
+        return Exports(self)
 
     # -- life --------
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -14,6 +14,7 @@ from quorate.protocols.ordering import (
     Committed,
     Compact,
     Configuration,
+    Entry,
     PeerLost,
     Reconfigured,
     Replicator,
@@ -88,6 +89,8 @@ class Replica(Part):
         # The last leader written to the program's log, and its term.
         self._seen_leadership: tuple[NodeId, int] | None = None
         self.leader_change_count = 0
+        # Set while a backup program follows the log.
+        self.on_committed: Callable[[Sequence[Entry]], None] | None = None
         self._log_bytes = 0  # payload bytes committed since the last checkpoint
         self._checkpointed_index = self.state.applied_index
         self._promises = context.config.design.promises(context.config.node_ids)
@@ -246,6 +249,8 @@ class Replica(Part):
         self._tentative.on_output(output)
         if isinstance(output, Committed):
             self._log_bytes += sum(len(entry.payload) for entry in output.entries)
+            if self.on_committed is not None:
+                self.on_committed(output.entries)
         elif isinstance(output, Revoked):
             log.warning("group %d: %d acknowledged batches of writes may be lost", self.group_id, output.entry_count)
         elif isinstance(output, Reconfigured) and output.configuration.view is not None and self.group.is_leader:

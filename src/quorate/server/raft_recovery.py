@@ -15,6 +15,8 @@ from quorate.store import LAST_EPOCH, Command, KeyValueStore, Limits, all_tenure
 
 SYSTEM_DB: Final = DATABASE_COUNT
 """The database with the cluster's own settings, such as its members; clients cannot select it."""
+BACKUP_TIMES: Final = (b"backup:backup", b"backup:backup_log", b"backup:restore_test")
+"""Its keys with the times of the last successes, in ms since 1970."""
 _OF_OLD_CLUSTER: Final = (b"members", b"directories", b"keyspace:", b"ranges:", b"backup:")
 """A restore removes the keys of that database that have these prefixes."""
 _JUMP: Final = 1 << 40

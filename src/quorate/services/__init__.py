@@ -14,6 +14,7 @@ from quorate.services.flags import FlagRule, Flags
 from quorate.services.idempotency import IdempotencyMiddleware
 from quorate.services.once import InDoubt
 from quorate.services.queues.queue import Counts, FailedJob, Queue
+from quorate.services.queues.schedules import Plan
 from quorate.services.queues.worker import Drop, Job, Worker
 from quorate.services.rates import ClusterRate
 from quorate.services.registry.catalog import Catalog
@@ -26,7 +27,7 @@ from quorate.services.running import run_function
 from quorate.services.streams.consumer import Consumer
 from quorate.services.streams.events import Event, StoredEvent
 from quorate.services.streams.stream import GroupCounts, Stream
-from quorate.services.values import Span, decode, encode
+from quorate.services.values import Span, decode, encode, to_seconds
 from quorate.services.workflows import Run, Undo, Workflow, step, workflow
 
 __all__ = [
@@ -53,6 +54,7 @@ __all__ = [
     "InDoubt",
     "Instance",
     "Job",
+    "Plan",
     "Queue",
     "Registration",
     "RemoteError",
@@ -71,6 +73,7 @@ __all__ = [
     "health_check",
     "run_function",
     "step",
+    "to_seconds",
     "workflow",
     "workflows",
 ]

@@ -203,3 +203,8 @@ def _repair(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
 )
 def _absorb(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"ABSORB", args[1:])
+
+
+@_declare_admin("QUORATE.BACKUP", -2, "Streams all data to `quorate backup`.", flags="admin readonly noscript")
+def _backup(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
+    return _admin(connection, b"BACKUP", args[1:])

@@ -1,0 +1,97 @@
+"""Reads from the nodes of a running cluster (see `server.exports`), and repeats failed work on another node."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, Final, TypeVar
+
+from msgspec.msgpack import decode
+
+from quorate.api.backups.repository import Pair
+from quorate.client import Connection, RemoteExecutor
+from quorate.env import Address
+from quorate.kernel import seconds
+from quorate.kernel.errors import (
+    IndefiniteError,
+    NotLeader,
+    OperationError,
+    Overloaded,
+    StorageError,
+    Unreachable,
+)
+from quorate.server import exports, parse_address
+from quorate.storage import ChunkReader, split_chunks
+
+T = TypeVar("T")
+
+_RETRY_FOR: Final = seconds(15)
+_TIMEOUT_S: Final = 20.0
+_CHECKPOINT_TIMEOUT_S: Final = 120.0
+
+
+class Source:
+    """Connections for one task."""
+
+    def __init__(self, executor: RemoteExecutor) -> None:
+        self.executor = executor
+        # The node that answered last comes first.
+        self.addresses = list(executor.addresses)
+        self.history = ""
+        # The metadata of the last view that was read.
+        self.meta: bytes | None = None
+        self._connections: dict[Address, Connection] = {}
+
+    def close(self) -> None:
+        """Close all connections."""
+        while self._connections:
+            self._connections.popitem()[1].close()
+
+    async def ask(self, at: Address, *args: object, timeout_s: float = _TIMEOUT_S) -> Any:
+        """Send a subcommand to one node. Raise Unreachable if another attempt may succeed."""
+        try:
+            if at not in self._connections or not self._connections[at].is_open:
+                self._connections[at] = await self.executor.connect_to(at)
+            request = [b"QUORATE.BACKUP", *(str(arg).encode() for arg in args)]
+            return await self._connections[at].request(request, timeout_s)
+        except (IndefiniteError, NotLeader, Overloaded, StorageError) as cause:
+            raise Unreachable(f"{at}: {cause}") from cause
+
+    async def on_any(self, work: Callable[[Address], Awaitable[T]]) -> T:
+        """Return the result of the first node that completes some work. Wait for an election if necessary."""
+        clock, deadline = self.executor.env.clock, 0
+        while True:
+            failures: list[OperationError] = []
+            for at in list(self.addresses):
+                try:
+                    return await work(at)
+                except OperationError as cause:
+                    failures.append(cause)
+                    self.addresses.append(self.addresses.pop(0))
+            deadline = deadline or clock.now() + _RETRY_FOR
+            refusals = [cause for cause in failures if not isinstance(cause, Unreachable)]
+            if refusals or clock.now() > deadline:
+                raise (refusals or failures)[0]
+            await asyncio.sleep(0.5)
+
+    async def describe(self) -> exports.Description:
+        """Describe the cluster, and add the addresses of its members."""
+        cluster = decode(await self.on_any(lambda at: self.ask(at, "DESCRIBE")), type=exports.Description)
+        members = [parse_address(text, "redis") for text in cluster.members.values() if text]
+        self.addresses = list(dict.fromkeys([self.addresses[0], *self.executor.addresses, *members]))
+        self.history = cluster.history
+        return cluster
+
+    async def open(self, at: Address, part: str, *since: int) -> exports.Opened:
+        """Open the state of a part, or its log after a position."""
+        timeout_s = _TIMEOUT_S if since else _CHECKPOINT_TIMEOUT_S
+        return decode(await self.ask(at, "OPEN", self.history, part, *since, timeout_s=timeout_s), type=exports.Opened)
+
+    async def pairs(self, at: Address, view: exports.Opened) -> AsyncIterator[Pair]:
+        """Yield the content of a view."""
+        reader = ChunkReader(str(at))
+        while data := await self.ask(at, "READ", view.handle):
+            reader = ChunkReader(str(at)) if reader.is_complete else reader
+            for chunk in split_chunks(reader.name, data):
+                for pair in reader.feed(chunk):
+                    yield pair
+        reader.require_complete()
+        self.meta = reader.meta

@@ -1,0 +1,182 @@
+"""Finds the times that a repository can restore, and replays its log up to one of them."""
+
+import math
+from bisect import bisect_left
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from msgspec.msgpack import decode
+
+from quorate.api.backups.repository import Backup, Image, Pair, Repository, Segment, is_group, overlay, to_date
+from quorate.kernel import Malformed
+from quorate.kernel.errors import Corrupt, UsageError
+from quorate.protocols.ordering import Entry
+from quorate.replication import STAMP
+from quorate.server import apply_tail, open_state
+from quorate.storage import Base
+from quorate.store import BATCHES, KeyValueStore
+
+_REPLAY_BYTES: Final = 32 << 20
+_HINT: Final = "nothing was written. `quorate backup list` shows what can be restored"
+
+
+class Point(NamedTuple):
+    """A backup, and how much of the log after it is restored."""
+
+    backup: Backup
+    before_us: float = math.inf
+    # A group and an index, which replaces the time for that group.
+    before_entry: tuple[str, int] = ("", 0)
+
+
+class Timeline:
+    """The backups of a repository, and the log that it had when this object was created."""
+
+    def __init__(self, repository: Repository) -> None:
+        repository.numbers()  # reports a wrong location
+        self.repository = repository
+        self._segments: dict[str, list[Segment]] = {}
+        for segment in repository.segments():
+            self._segments.setdefault(segment.part, []).append(segment)
+
+    def chain(self, image: Image) -> list[Segment]:
+        """Return the segments that continue an image without a gap."""
+        segments, chain, position = self._segments.get(image.part, []), [], image.position
+        for segment in segments[bisect_left(segments, (position,)) :]:
+            if segment.since <= position:
+                chain.append(segment)
+                position = segment.position
+        return chain
+
+    def reach(self, image: Image) -> Image | Segment:
+        """Return the end of an image's chain."""
+        return chain[-1] if (chain := self.chain(image)) else image
+
+    def end_of(self, backup: Backup) -> int:
+        """Return the time up to which a backup and the log have all acknowledged writes."""
+        return min(max(image.time_us, self.reach(image).time_us) for image in backup.logged)
+
+    def date_of(self, point: Point, image: Image) -> str:
+        """Return the time that a part has at a point."""
+        return to_date(max(image.time_us, int(min(point.before_us, self.reach(image).time_us))))
+
+    def _require_no_gap(self, backup: Backup) -> None:
+        for image in backup.logged:
+            end = self.reach(image)
+            if any(segment.position > end.position for segment in self._segments.get(image.part, ())):
+                raise Corrupt(
+                    f"the log of {image.part} has a gap after {to_date(end.time_us)}, and no backup follows it. "
+                    "Create a backup, or restore with --before or --backup"
+                )
+
+    def latest(self) -> Point:
+        """Return the newest backup with all of the log."""
+        self._require_no_gap(backup := next(self.repository.newest_first()))
+        return Point(backup)
+
+    def of_backup(self, number: int) -> Point:
+        """Return a backup without the log."""
+        if number not in self.repository.numbers():
+            raise UsageError(f"there is no backup {number}; {_HINT}")
+        return Point(self.repository.backup(number), 0)
+
+    def before(self, time_us: int, entry: tuple[str, int] = ("", 0)) -> Point:
+        """Return the state before a time. Raise UsageError if the log does not cover it."""
+        for backup in self.repository.newest_first():
+            own = [image for image in backup.logged if image.part == entry[0]]
+            if backup.cluster.time_us <= time_us and all(image.position < entry[1] for image in own):
+                if self.end_of(backup) >= time_us and all(self.reach(one).position + 1 >= entry[1] for one in own):
+                    return Point(backup, time_us, entry)
+                break
+        raise UsageError(f"the archived log does not cover {to_date(time_us)}; {_HINT}")
+
+    def before_index(self, group: int, index: int) -> Point:
+        """Return the state of a group before an entry, and that of other parts before the time of the entry."""
+        part = f"group.{group}"
+        for segment in self._segments.get(part, ()):
+            if segment.since < index <= segment.position:
+                times = (row[1] for _index, row in self.repository.rows([segment], index - 1))
+                return self.before(min(next(filter(None, times), segment.time_us), segment.time_us), (part, index))
+        raise UsageError(f"the archived log does not have index {index} of group {group}; {_HINT}")
+
+    async def load_group(self, point: Point, image: Image, base: Base) -> KeyValueStore:
+        """Write the state of a group at a point to an empty base."""
+        await base.checkpoint(self.repository.pairs(image), image.meta or b"")
+        group = int(image.part.removeprefix("group."))
+        state = open_state(base, group=group, group_count=point.backup.cluster.layout.group_count)
+        (part, stop_index), entries, size_bytes = point.before_entry, list[Entry](), 0
+        for index, (_key, time_us, data) in self.repository.rows(self._needed(point, image), image.position):
+            if index >= stop_index if part == image.part else time_us >= point.before_us:
+                break
+            entries.append(decode(data or b"", type=Entry))
+            if (size_bytes := size_bytes + len(data or b"")) > _REPLAY_BYTES:
+                await apply_tail(state, entries)
+                entries, size_bytes = [], 0
+        if entries:
+            await apply_tail(state, entries)
+        return state
+
+    def range_pairs(self, point: Point, image: Image) -> Iterator[Pair]:
+        """Yield a keyspace in ranges at a point. The keys that changed after the backup are held in memory."""
+        rows = self.repository.rows(self._needed(point, image), image.position)
+        changes = {key: value for _, (key, time_us, value) in rows if time_us < point.before_us}
+        return overlay(self.repository.pairs(image), sorted(changes.items()))
+
+    def _needed(self, point: Point, image: Image) -> Iterator[Segment]:
+        """Yield a chain only as far as necessary, so that damage after the point does not prevent a restore."""
+        reached: Image | Segment = image
+        part, stop_index = point.before_entry
+        for segment in self.chain(image):
+            if reached.position + 1 >= stop_index if part == image.part else reached.time_us >= point.before_us:
+                return
+            yield (reached := segment)
+
+    def describe(self) -> Iterator[str]:
+        """Yield lines about the backups and the times between them."""
+        backups = []
+        for number in self.repository.numbers():
+            try:
+                backups.append(self.repository.backup(number))
+            except Corrupt as cause:
+                yield f"warning: {cause}"
+        for backup, next_us in zip(backups, [*(one.cluster.time_us for one in backups[1:]), None], strict=False):
+            yield str(backup)
+            end_us = max(self.end_of(backup), backup.cluster.time_us)
+            if end_us > backup.cluster.time_us:
+                yield f"  log: any time up to {to_date(min(end_us, next_us or end_us))}"
+            if self._segments and next_us and end_us < next_us:
+                yield f"  gap: no log from {to_date(end_us)} to {to_date(next_us)}"
+        tested_us = self.repository.highest("tested")
+        yield f"last successful restore test: {to_date(tested_us) if tested_us else 'never'}"
+
+    def search(self, word: bytes) -> Iterator[str]:
+        """Yield a line for each archived command of the groups that contains a word, in upper or lower case."""
+        for part in filter(is_group, sorted(self._segments)):
+            for index, (_key, time_us, data) in self.repository.rows(self._segments[part], 0):
+                if time_us and data and word.lower() in data.lower():
+                    with suppress(Malformed):  # replicas ignore such an entry too
+                        for command in BATCHES.decode(decode(data, type=Entry).payload[STAMP.size :]).commands:
+                            if any(word.lower() in arg.lower() for arg in command.args):
+                                text = repr(b" ".join(command.args[:2])[:80])[2:-1]
+                                yield f"{to_date(time_us)}  {part.replace('.', ' ')}  index {index}  {text}"
+
+    def problems(self) -> Iterator[str]:
+        """Read every object that a restore may need once, and yield what is damaged or missing."""
+        repository, sound = self.repository, set[str]()
+        for number in repository.numbers():
+            try:
+                for name in sorted(repository.backup(number).blocks.keys() - sound):
+                    repository.read(f"blocks/{name}", object)
+                    sound.add(name)
+            except Corrupt as cause:
+                yield f"backup {number}: {cause}"
+        for segment in (one for segments in self._segments.values() for one in segments if one.row_count):
+            try:
+                repository.read(str(segment), object)
+            except Corrupt as cause:
+                yield str(cause)
+        try:
+            self.latest()
+        except Corrupt as cause:
+            yield str(cause)

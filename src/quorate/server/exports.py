@@ -1,0 +1,251 @@
+"""QUORATE.BACKUP: streams the state and the committed log of a node's parts to a backup program.
+
+    DESCRIBE                   → `Description`
+    OPEN history part [since]  → `Opened`: a view of a part's state, or of its log after a position
+    READ handle                → the next chunks of a view (see `storage.chunks`); empty at the end
+    DONE history (name ms)*    stores the times that all nodes report as metrics
+
+A part is `group.N` or `keyspace.NAME`. A position is a log index, or a commit time in a keyspace in ranges.
+The history is a random name that a cluster gets with its first backup and loses in a restore.
+"""
+
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import ExitStack, closing
+from typing import TYPE_CHECKING, Any, Final
+from zlib import crc32
+
+import msgspec
+from msgspec.msgpack import encode
+
+from quorate.client import LocalExecutor, RangeKeyspace
+from quorate.kernel import GroupId, Instant, seconds
+from quorate.kernel.errors import Conflict, HistoryCollected, Refused, StorageError, TooLarge, Unreachable
+from quorate.protocols.ordering import COMMAND, Entry
+from quorate.replication import STAMP
+from quorate.server.config import Keyspace, Site
+from quorate.server.part import Part
+from quorate.server.raft_part import Replica
+from quorate.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
+from quorate.storage import chunks_of
+from quorate.store import ARGUMENT_BYTES_MAX, OK, Answer, Command, Reply
+
+if TYPE_CHECKING:
+    from quorate.server.node import Node
+
+_HISTORY: Final = b"backup:history"
+_CHUNK_BYTES: Final = 256 << 10
+_VIEW_COUNT_MAX: Final = 16
+_IDLE_TIMEOUT: Final = seconds(120)
+_RECENT_BYTES_MAX: Final = 64 << 20
+_ENTRY_OVERHEAD_BYTES: Final = 256
+# A restore writes each row of a keyspace in ranges in a transaction.
+_ROW_BYTES_MAX: Final = ARGUMENT_BYTES_MAX - 256
+
+
+class Layout(msgspec.Struct, frozen=True):
+    """The keys of `Config` that a restored cluster needs. None of them is secret."""
+
+    group_count: int
+    replication: dict[str, int | str]
+    keyspaces: dict[str, Keyspace]
+    nodes: dict[int, Site]
+    merges: dict[str, str]
+
+
+class Description(msgspec.Struct, frozen=True):
+    """A cluster at some time."""
+
+    name: str
+    history: str
+    time_us: int
+    layout: Layout
+    # Node → its Redis address; empty if it is not known.
+    members: dict[int, str]
+
+
+class Opened(msgspec.Struct):
+    """A view. It has all writes that were acknowledged before `time_us`."""
+
+    handle: int
+    node: int
+    time_us: int
+    position: int = 0
+    # Of the entries at `position` and at `since`; 0 if there is no such entry on the node.
+    checksum: int = 0
+    since_checksum: int = 0
+
+
+class _Recent:
+    """The newest committed entries of a group, so that a checkpoint between two requests leaves no gap."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._entries: OrderedDict[int, Entry] = OrderedDict()
+        self._free_bytes = _RECENT_BYTES_MAX // replica.context.config.group_count
+        replica.on_committed = self._add
+
+    def _add(self, entries: Sequence[Entry]) -> None:
+        for entry in entries:
+            self._entries[entry.index] = entry
+            self._free_bytes -= len(entry.payload) + _ENTRY_OVERHEAD_BYTES
+        while self._free_bytes < 0 and self._entries:
+            self._free_bytes += len(self._entries.popitem(last=False)[1].payload) + _ENTRY_OVERHEAD_BYTES
+
+    def between(self, since: int, until: int) -> list[Entry] | None:
+        """Return the entries after one committed index up to another; None if one is missing."""
+        held, found = self._replica.machine.held_entries(), []
+        for index in range(since + 1, until + 1):
+            place = index - held[0].index if held else -1
+            entry = held[place] if 0 <= place < len(held) else self._entries.get(index)
+            if entry is None or entry.index != index:
+                return None
+            found.append(entry)
+        return found
+
+    def checksum(self, index: int) -> int:
+        entries = self.between(index - 1, index)
+        return 1 + crc32(entries[0].payload) if entries else 0
+
+
+class Exports:
+    """The open views of one node. It frees views and recent entries that are not used for two minutes."""
+
+    def __init__(self, node: "Node") -> None:
+        self._node = node
+        self._clock = node.env.clock
+        self._views: dict[int, tuple[AsyncIterator[bytes], ExitStack, Instant]] = {}
+        self._recent: dict[GroupId, _Recent] = {}
+        self._used_at = self._clock.now()
+        self._expire()
+
+    async def run(self, args: list[bytes]) -> Reply:
+        """Run a subcommand."""
+        self._used_at = self._clock.now()
+        if self._node.audit:
+            raise Refused("an audit log is backed up by copying the directory of a stopped node; see docs/backups.md")
+        match args:
+            case [b"DESCRIBE"]:
+                return encode(await self._describe())
+            case [b"OPEN", history, part, *since] if len(since) < 2 and all(map(bytes.isdigit, since)):
+                await self._require(history)
+                return encode(await self._open(part.decode(), *map(int, since)))
+            case [b"READ", handle] if handle.isdigit():
+                return await self._read(int(handle))
+            case [b"DONE", history, *times] if all(name in BACKUP_TIMES for name in times[::2]):
+                await self._require(history)
+                await self._node.members.run([b"MSET", *times])
+                return OK
+        raise Refused("QUORATE.BACKUP is for `quorate backup`; its subcommands are DESCRIBE, OPEN, READ and DONE")
+
+    async def _describe(self) -> Description:
+        node, config = self._node, self._node.config
+        while not (history := await _barrier(node.first)):
+            await node.members.run([b"SETNX", _HISTORY, b"%032x" % node.env.rng.getrandbits(128)])
+        layout = Layout(config.group_count, config.replication, config.keyspaces, config.nodes, config.merges)
+        members = {int(one): node.members.redis_address(one) for one in node.first.configuration.voters}
+        return Description(config.cluster, history.decode(), self._clock.wall_ns() // 1_000, layout, members)
+
+    async def _require(self, history: bytes) -> None:
+        if await _barrier(self._node.first) != history:
+            raise Conflict("the repository belongs to another cluster; use a new repository")
+
+    async def _open(self, part: str, since: int | None = None) -> Opened:
+        node, (kind, _, name) = self._node, part.partition(".")
+        opened = Opened(node.env.rng.getrandbits(62), node.env.node, self._clock.wall_ns() // 1_000)
+        stack = ExitStack()
+        if kind == "group" and (replica := node.replicas.get(GroupId(int(name)))):
+            await _barrier(replica)
+            recent = self._recent[replica.group_id] = self._recent.get(replica.group_id) or _Recent(replica)
+            if since is None:
+                opened.position, chunks = await _state(replica, stack)
+            else:
+                opened.position, opened.since_checksum = replica.machine.commit_index, recent.checksum(since)
+                if (entries := recent.between(since, opened.position)) is None:
+                    raise HistoryCollected(f"the entries after index {since} are no longer kept")
+                chunks = _log(entries, self._clock.wall_ns() // 1_000)
+            opened.checksum = recent.checksum(opened.position)
+        elif name not in node.keyspaces:
+            raise Refused(f"node {node.env.node} does not have {part}; declare the same keyspaces on all nodes")
+        elif node.keyspaces[name].keyspace.is_leaderless:
+            _, chunks = await _state(node.keyspaces[name], stack)
+        else:
+            keyspace = RangeKeyspace(LocalExecutor(node, node.env), name)
+            opened.position = opened.time_us = max(await keyspace.now(), since or 0)
+            chunks = _rows(keyspace, since, opened.position)
+        if len(self._views) >= _VIEW_COUNT_MAX:
+            self._views.pop(next(iter(self._views)))[1].close()
+        self._views[opened.handle] = (chunks, stack, self._clock.now())
+        return opened
+
+    async def _read(self, handle: int) -> bytes:
+        if handle not in self._views:
+            raise Unreachable("the node has closed the view of this backup; start it again")
+        chunks, stack, _used_at = self._views.pop(handle)
+        with stack:
+            if data := await anext(chunks, b""):
+                self._views[handle] = (chunks, stack.pop_all(), self._clock.now())
+            return data
+
+    def _expire(self) -> None:
+        if self._node.is_stopped:
+            return
+        limit = self._clock.now() - _IDLE_TIMEOUT
+        for handle in [handle for handle, (_, _, used_at) in self._views.items() if used_at < limit]:
+            self._views.pop(handle)[1].close()
+        while self._recent and self._used_at < limit:
+            self._node.replicas[self._recent.popitem()[0]].on_committed = None
+        self._clock.call_after(seconds(10), self._expire)
+
+
+async def _barrier(replica: Replica) -> bytes | None:
+    """Wait until a replica has all acknowledged writes. For the first group, return the history."""
+    answer = Answer()
+    replica.group.read(Command(SYSTEM_DB, [b"GET", _HISTORY]), answer)
+    history: bytes | None = await answer.result()
+    return history
+
+
+async def _state(part: Part, stack: ExitStack) -> tuple[Any, AsyncIterator[bytes]]:
+    """Return the result of a new checkpoint, and its chunks."""
+    try:
+        index = await part.checkpoint()
+    except StorageError as cause:
+        part.context.fail(cause)
+        raise
+    return index, _each(stack.enter_context(closing(part.base.snapshot())).chunks(_CHUNK_BYTES))
+
+
+def _log(entries: list[Entry], now_us: int) -> AsyncIterator[bytes]:
+    """Return entries in the form of rows: no key, time, entry."""
+
+    def row(entry: Entry) -> bytes:
+        is_stamped = entry.kind == COMMAND and len(entry.payload) >= STAMP.size
+        # Rounded up, so that a restore to a time has no later write. Limited, because a leader's clock may be wrong.
+        time_us = min(STAMP.unpack_from(entry.payload)[0] * 1_000 + 999, now_us) if is_stamped else 0
+        return encode((b"", time_us, encode(entry)))
+
+    return _each(chunks_of(None, ((entry.index.to_bytes(8), row(entry)) for entry in entries), _CHUNK_BYTES))
+
+
+async def _each(chunks: Iterable[bytes]) -> AsyncIterator[bytes]:
+    for chunk in chunks:
+        yield chunk
+
+
+async def _rows(keyspace: RangeKeyspace, since: int | None, until: int) -> AsyncIterator[bytes]:
+    """Yield the pairs of a keyspace, or its numbered rows after a time, as several streams."""
+    pairs: list[tuple[bytes, bytes]] = []
+    size_bytes = 0
+    async for row in keyspace.stored_rows(since, until):
+        key, value = row[0], row[2] or b""
+        if len(key) + len(value) > _ROW_BYTES_MAX:
+            raise TooLarge(
+                f"{key!r} in {keyspace.name} is above {_ROW_BYTES_MAX:,} bytes and cannot be saved; split it"
+            )
+        pairs.append((key, value) if since is None else (len(pairs).to_bytes(8), encode(row)))
+        size_bytes += len(key) + len(value)
+        if size_bytes >= _CHUNK_BYTES:
+            yield b"".join(chunks_of(None, pairs, _CHUNK_BYTES))
+            pairs, size_bytes = [], 0
+    yield b"".join(chunks_of(None, pairs, _CHUNK_BYTES))

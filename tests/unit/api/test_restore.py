@@ -1,0 +1,51 @@
+"""A restore to real directories has every kind of keyspace, and a failed one leaves nothing."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+import quorate
+from quorate.api import Member, backups, serve_real
+from quorate.kernel.errors import Corrupt, UsageError
+
+KEYSPACES = {
+    "shop": {"placement": {"by": "range"}, "indexes": {"by-size": {"field": "size"}}},
+    "carts": {"replication": {"by": "leaderless"}},
+    "notes": {"replication": {"by": "multi-leader"}},
+}
+
+
+async def round_trip(path: Path) -> None:
+    repository = backups.Repository(backups.open_objects(str(path / "backups")))
+    options = {"redis": "127.0.0.1:0", "admin_password": "secret", "keyspaces": KEYSPACES, "ready_timeout": 120}
+    async with quorate.join(path / "old", name="old", node=7, peers={7: "127.0.0.1:0"}, **options) as old:
+        for keyspace in (old, old.keyspace("carts"), old.keyspace("notes"), old.ranges("shop")):
+            await keyspace.put("k", '{"size": 1}')
+        async with quorate.connect(f"quorate://{old.server.redis_address}", user="admin", password="secret") as db:
+            backup = await backups.Archiver(db.executor, repository, print).create()
+    timeline = backups.Timeline(repository)
+    with backups.local_configs(backup.cluster, path / "new", 0) as configs:
+        await backups.restore(timeline, timeline.latest(), configs, print)
+    with pytest.raises(UsageError, match="not empty"):
+        await backups.restore(timeline, timeline.latest(), configs, print)
+    async with Member(await serve_real(configs[0])) as new:
+        for keyspace in (new, new.keyspace("carts"), new.keyspace("notes")):
+            assert await keyspace.get("k") == b'{"size": 1}'
+        assert await new.ranges("shop").find("by-size", 1) == [(b"k", b'{"size": 1}')]
+
+    assert not repository.objects.create("backups/1", b"")
+    backup.images[0].digest = b"wrong"
+    repository.write("backups/2", backup)
+    with pytest.raises(Corrupt), backups.local_configs(backup.cluster, path / "bad", 0) as configs:
+        await backups.restore(timeline, timeline.latest(), configs, print)
+    with pytest.raises(Corrupt, match="differs from what the cluster sent"):
+        await backups.rehearse(timeline, print)
+    assert not repository.highest("tested")
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_a_restore_is_complete_or_leaves_nothing(tmp_path: Path) -> None:
+    asyncio.run(round_trip(tmp_path))
+    assert not list((tmp_path / "bad").iterdir())
