@@ -21,7 +21,10 @@ from quorate.services.registry.catalog import Catalog
 from quorate.services.registry.health import health_check
 from quorate.services.registry.instance import Instance, check_label
 from quorate.services.registry.registration import Registration
+from quorate.services.registry.release import Release
 from quorate.services.registry.service import Service
+from quorate.services.registry.sigterm import leaving_on_sigterm
+from quorate.services.registry.traffic import ReleaseState
 from quorate.services.rpc import RemoteError
 from quorate.services.running import run_function
 from quorate.services.streams.consumer import Consumer
@@ -57,6 +60,8 @@ __all__ = [
     "Plan",
     "Queue",
     "Registration",
+    "Release",
+    "ReleaseState",
     "RemoteError",
     "Run",
     "Service",
@@ -71,6 +76,7 @@ __all__ = [
     "encode",
     "fence_sql",
     "health_check",
+    "leaving_on_sigterm",
     "run_function",
     "step",
     "to_seconds",

@@ -19,6 +19,7 @@ from quorate.services.queues.queue import Queue, queue_names
 from quorate.services.queues.schedules import every, unschedule
 from quorate.services.rates import ClusterRate
 from quorate.services.registry.registration import expose, serve
+from quorate.services.registry.release import Release
 from quorate.services.registry.service import Service
 from quorate.services.streams.stream import Stream
 from quorate.services.values import Span
@@ -90,6 +91,7 @@ class Client(Database):
 
     serve = serve
     expose = expose
+    release = _factory(Release)
 
     def service(self, name: str, *, zone: str = "") -> Service:
         """Return a registered service, the same object every time. Calls prefer the instances in `zone`."""

@@ -1,9 +1,12 @@
 """Leader election: a lock, and a key that names its holder for as long as it holds the lock."""
 
 import asyncio
+import contextlib
+import sys
 
 from quorate.client import Database, Held, Lock
 from quorate.kernel.errors import Fenced
+from quorate.services.registry.sigterm import leaving_on_sigterm
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.values import check_name
 
@@ -20,6 +23,21 @@ class Leadership(Lock):
         super().__init__(db.executor, leader_key(name), lease, releases=db.releases)
         self._db = db
         self._candidate = check_name(candidate, "candidate")
+        self._sigterm = contextlib.ExitStack()
+
+    async def __aenter__(self) -> Held:
+        loop = asyncio.get_running_loop()
+        # Releasing in the handler would let another candidate lead while the block still runs. So the program exits,
+        # between two callbacks of the loop, and leaves the block.
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(leaving_on_sigterm(lambda status: loop.call_soon_threadsafe(sys.exit, status)))
+            held = await super().__aenter__()
+            self._sigterm = stack.pop_all()
+        return held
+
+    async def __aexit__(self, *error: object) -> None:
+        with self._sigterm:
+            await super().__aexit__(*error)
 
     async def _obtain(self) -> tuple[int, float]:
         while True:

@@ -214,3 +214,29 @@ def test_a_restored_key_ends_with_its_instance_and_a_second_load_notices_that(fl
             await copy.load()
         await copy.load()
         assert copy.services == {}
+
+
+@pytest.mark.parametrize("second_port", [80, 81])
+def test_a_restarted_instance_replaces_its_record_but_not_that_of_a_live_one(fleet: Fleet, second_port: int) -> None:
+    class Idle:
+        async def ping(self) -> None: ...
+
+    next_ports, registered = [80, second_port, 82], []
+
+    async def program(db: Client) -> None:
+        options = OPTIONS | {"lease": 600, "host": host.ip if len(next_ports) > 1 else fleet.hosts[1].ip, "id": "only"}
+        async with db.expose("orders", Idle(), port=next_ports.pop(0), **options) as registration:
+            registered.append(registration.is_registered)
+            await asyncio.Event().wait()
+
+    (host,) = fleet.start(program)
+
+    @fleet.run
+    async def _(db: Client) -> None:
+        ports(db)
+        await asyncio.sleep(4)
+        await fleet.strike("crash", host, length_s=1)
+        await asyncio.sleep(1)
+        fleet.start(program)
+        await asyncio.sleep(2)
+        assert (registered, ports(db)) == ([True, True, False], [second_port])

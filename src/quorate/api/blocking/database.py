@@ -13,9 +13,9 @@ from quorate.api.blocking.audit import SyncAuditLog
 from quorate.api.blocking.bridge import Loop, blocking, finished, iterated, spawning, wrapped
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.ranges import SyncRangeKeyspace
-from quorate.api.blocking.registry import SyncRegistration, SyncService, blocking_proxy
+from quorate.api.blocking.registry import SyncRegistration, SyncRelease, SyncService, blocking_proxy
 from quorate.api.blocking.state import SyncStateServices
-from quorate.api.blocking.store import SyncKeyspace, SyncLock, SyncTransaction, SyncWatch
+from quorate.api.blocking.store import SyncKeyspace, SyncLeadership, SyncLock, SyncTransaction, SyncWatch
 from quorate.api.blocking.streams import SyncStream
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
 from quorate.client import (
@@ -56,7 +56,7 @@ class SyncDatabase(SyncStateServices):
     ranges = wrapped(Client.ranges, SyncRangeKeyspace)
     audit = wrapped(Client.audit, SyncAuditLog)
     lock = wrapped(Client.lock, SyncLock)
-    leadership = wrapped(Client.leadership, SyncLock)
+    leadership = wrapped(Client.leadership, SyncLeadership)
     leader = blocking(Client.leader)
     queue = wrapped(Client.queue, SyncQueue)
     queue_names = blocking(Client.queue_names)
@@ -65,6 +65,7 @@ class SyncDatabase(SyncStateServices):
     unschedule = blocking(Client.unschedule)
     serve = wrapped(Client.serve, SyncRegistration)
     expose = wrapped(Client.expose, SyncRegistration)
+    release = wrapped(Client.release, SyncRelease)
     host_actors = wrapped(Client.host_actors, SyncRegistration)
     semaphore = wrapped(Client.semaphore, SyncLock)
     transaction = wrapped(Client.transaction, SyncTransaction)

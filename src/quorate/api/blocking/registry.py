@@ -7,9 +7,9 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
 
-from quorate.api.blocking.bridge import Loop, Twin, blocking
+from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
 from quorate.kernel.errors import Unreachable
-from quorate.services import Client, Instance, Registration, Service
+from quorate.services import Client, Instance, Registration, Release, Service
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -76,6 +76,7 @@ class SyncService(Twin[Service]):
 
         super().__init__(loop, loop.run(find()))
         self.transport = self._inner.sync_transport
+        self.record = self._inner.record
 
     load = blocking(Service.load)
     client = _proxied(Service.client)
@@ -84,3 +85,15 @@ class SyncService(Twin[Service]):
     def instances(self) -> tuple[Instance, ...]:
         """The instances that should get calls, as last seen."""
         return self._inner.instances
+
+
+class SyncRelease(Twin[Release]):
+    """See `Release`."""
+
+    start = blocking(Release.start)
+    run = blocking(Release.run)
+    steps = iterated(Release.steps)
+    state = blocking(Release.state)
+    counts = blocking(Release.counts)
+    rollback = blocking(Release.rollback)
+    clear = blocking(Release.clear)

@@ -1,5 +1,7 @@
 """Synchronous transactions, watches, locks and keyspaces."""
 
+import contextlib
+import sys
 from collections.abc import Iterator
 from types import TracebackType
 from typing import Self
@@ -14,6 +16,7 @@ from quorate.client import (
     Transaction,
     Watch,
 )
+from quorate.services import leaving_on_sigterm
 
 Key = str | bytes
 
@@ -89,6 +92,21 @@ class SyncLock(Twin[Lock]):
         self._loop.run(self._inner.release())
         if is_lost and error is None:
             raise self._inner.lease_lost()
+
+
+class SyncLeadership(SyncLock):
+    """A candidate's lock. In the main thread, SIGTERM raises SystemExit, so that the block ends and releases it."""
+
+    def __enter__(self) -> Held:
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(leaving_on_sigterm(sys.exit))
+            held = super().__enter__()
+            self._sigterm = stack.pop_all()
+        return held
+
+    def __exit__(self, *error: object) -> None:
+        with self._sigterm:
+            super().__exit__(*error)
 
 
 class SyncKeyspace(Twin[Keyspace]):

@@ -11,10 +11,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from quorate.kernel.errors import Unreachable
+from xxhash import xxh3_64_intdigest
+
+from quorate.kernel.errors import BadPayload, Refused, Unreachable
 from quorate.placement import Node, Rendezvous
 from quorate.resilience import Clock, remaining
 from quorate.services.registry.instance import Instance
+from quorate.services.registry.meter import Meter
+from quorate.services.rpc import RemoteError
 
 FAILURE_COUNT_MAX: Final = 5
 EJECTION_S_MIN: Final = 1.0
@@ -39,8 +43,15 @@ class Balancer:
     """The state of the calls to one service. `instances` must return the same tuple until they change."""
 
     def __init__(
-        self, name: str, instances: Callable[[], tuple[Instance, ...]], zone: str, clock: Clock, rng: random.Random
+        self,
+        name: str,
+        instances: Callable[[], tuple[Instance, ...]],
+        zone: str,
+        clock: Clock,
+        rng: random.Random,
+        meter: Meter | None = None,
     ) -> None:
+        self._meter = meter
         self._name, self._instances, self._zone, self._clock, self._rng = name, instances, zone, clock, rng
         self._lock = threading.Lock()
         self._known: tuple[Instance, ...] = ()
@@ -64,10 +75,13 @@ class Balancer:
             target.active_count += 1
         tried.append(target)
         failed: bool | None = False
+        has_raised = False
         try:
             yield target.instance
         except Exception as error:
             failed = is_failure(error)
+            # These do not count against the instance, but against its version.
+            has_raised = isinstance(error, RemoteError | Refused | BadPayload)
             raise
         except BaseException:
             # A cancellation says nothing about the instance, unless the deadline caused it.
@@ -75,6 +89,8 @@ class Balancer:
             failed = True if left_s is not None and left_s < _TIMER_ERROR_S else None
             raise
         finally:
+            if self._meter is not None and failed is not None:
+                self._meter.record(target.instance.version, errors=failed or has_raised)
             with self._lock:
                 target.active_count -= 1
                 if failed:
@@ -94,6 +110,7 @@ class Balancer:
         targets = list(self._targets.values())
         if not targets:
             raise Unreachable(f"no usable instance of {self._name} is known; nothing was sent")
+        targets = self._side(targets, tried, key)
         untried = [one for one in targets if one not in tried] or targets
         ejected = self._ejected(targets)
         candidates = [one for one in untried if one not in ejected] or untried
@@ -104,6 +121,19 @@ class Balancer:
         first = self._draw(candidates)
         second = self._draw([one for one in candidates if one is not first] or candidates)
         return min(first, second, key=lambda one: one.active_count / one.instance.weight)
+
+    def _side(self, targets: list[Target], tried: list[Target], key: str | None) -> list[Target]:
+        """Return the targets of one version during a release; retries go to the old one.
+
+        The version is chosen first. Otherwise load, zones and ejection would change its share and hide its errors.
+        """
+        release = self._meter.release() if self._meter else None
+        if release is None or not 0 < release.percent < 100:
+            return targets
+        draw = self._rng.randrange(100) if key is None else xxh3_64_intdigest(key.encode(), release.id) % 100
+        version = release.new if draw < release.percent and not tried else release.old
+        side = [one for one in targets if one.instance.version == version]
+        return side if any(one not in tried for one in side) else targets
 
     def _ejected(self, targets: list[Target]) -> set[Target]:
         """Return at most half of the targets: if more fail, the rest could not carry the load."""
@@ -117,7 +147,10 @@ class Balancer:
 
     def _owner(self, key: str, candidates: list[Target]) -> Target:
         if self._placement is None:
-            self._placement = Rendezvous(Node(address, one.instance.weight) for address, one in self._targets.items())
+            # Weights reach 10,000 during a release, which is more than a placement accepts.
+            self._placement = Rendezvous(
+                Node(address, one.instance.weight / 16) for address, one in self._targets.items()
+            )
         ranked = self._placement.owners(key, len(self._targets) - len(candidates) + 1)
         return next(target for address in ranked if (target := self._targets[str(address)]) in candidates)
 

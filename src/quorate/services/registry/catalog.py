@@ -10,7 +10,8 @@ from typing import Final, TypeAlias
 
 from quorate.client import Consistency, Executor, KeyChange
 from quorate.kernel.errors import QuorateError
-from quorate.services.registry.instance import KEY, PREFIX, Instance, prefix_of, read_instance, usable
+from quorate.services.registry.instance import KEY, PREFIX, RELEASE_ID, Instance, prefix_of, read_instance
+from quorate.services.registry.traffic import ReleaseState, divide, read_release
 from quorate.services.running import RETRY_S
 from quorate.store import prefix_end
 
@@ -30,6 +31,7 @@ class Catalog:
     def __init__(self, executor: Executor, service: str | None = None) -> None:
         # Service → id → instance.
         self.services: _Services = {}
+        self.releases: dict[str, ReleaseState] = {}
         # Grows with every change.
         self.version = 0
         # Until it is set, a service without instances may just not have been read yet.
@@ -64,13 +66,14 @@ class Catalog:
     async def load(self) -> None:
         """Read all records, then replace the copy."""
         services: _Services = {}
+        releases: dict[str, ReleaseState] = {}
         self._is_incomplete = False
         start = self._prefix
         while page := await self._scan(start, self._end):
             for key, record in page.items():
-                self._put(services, key, record)
+                self._put(services, releases, key, record)
             start = max(page) + b"\0"
-        self.services = services
+        self.services, self.releases = services, releases
         self._usable = {name: self._select(name) for name in services}
         self.version += 1
         self.loaded.set()
@@ -103,7 +106,9 @@ class Catalog:
 
     async def _update(self, keys: list[bytes]) -> None:
         pages = await asyncio.gather(*(self._scan(key, key + b"\0") for key in keys))
-        names = [self._put(self.services, key, page.get(key)) for key, page in zip(keys, pages, strict=True)]
+        names = [
+            self._put(self.services, self.releases, key, page.get(key)) for key, page in zip(keys, pages, strict=True)
+        ]
         for name in filter(None, dict.fromkeys(names)):
             self.version += 1
             self._usable[name] = self._select(name)
@@ -117,14 +122,23 @@ class Catalog:
         return {key: value for key, value, _version in rows}
 
     def _select(self, name: str) -> tuple[Instance, ...]:
-        return usable([instance for _, instance in sorted(self.services.get(name, {}).items())])
+        return divide([one for _, one in sorted(self.services.get(name, {}).items())], self.releases.get(name))
 
-    def _put(self, services: _Services, key: bytes, record: bytes | None) -> str | None:
+    def _put(
+        self, services: _Services, releases: dict[str, ReleaseState], key: bytes, record: bytes | None
+    ) -> str | None:
         """Apply the state of a key; an invalid record counts as absent. Return the service if it has changed."""
         match = KEY.fullmatch(key.decode("latin-1"))
         if match is None:
             return None
         name, instance_id = match.groups()
+        if instance_id == RELEASE_ID:
+            releases.pop(name, None)
+            if len(releases) >= SERVICE_COUNT_MAX:
+                self._is_incomplete = True
+            elif release := read_release(record):
+                releases[name] = release
+            return name
         instances = services.setdefault(name, {})
         before = instances.pop(instance_id, None)
         with contextlib.suppress(ValueError, RecursionError):

@@ -14,7 +14,8 @@ Health: TypeAlias = Literal["healthy", "degraded", "failing"]
 PREFIX: Final = "quorate:service:"
 RECORD_BYTES_MAX: Final = 1_024
 _LABEL: Final = "[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
-KEY: Final = re.compile(rf"{PREFIX}\{{({_LABEL})\}}:({_LABEL})")
+RELEASE_ID: Final = "_release"
+KEY: Final = re.compile(rf"{PREFIX}\{{({_LABEL})\}}:({_LABEL}|{RELEASE_ID})")
 
 
 class Instance(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,6 +31,11 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True):
     weight: Annotated[int, msgspec.Meta(ge=1, le=1_000)] = 1
     # The keys become names of Prometheus labels.
     meta: dict[Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9_]+\Z")], str] = {}
+
+    @property
+    def version(self) -> str:
+        """The version that it runs, for releases."""
+        return self.meta.get("version", "")
 
     @property
     def address(self) -> str:

@@ -19,8 +19,8 @@ import msgspec
 from quorate.client import Database, Held
 from quorate.env import Address
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
-from quorate.services.registry.health import Check, Probe
-from quorate.services.registry.instance import Health, check_label, prefix_of, read_instance
+from quorate.services.registry.health import Check, Probe, health_check
+from quorate.services.registry.instance import Health, Instance, check_label, prefix_of, read_instance
 from quorate.services.registry.sigterm import DelayedSigterm, repeat_sigterm
 from quorate.services.rpc import Call, Interface, RPCServer
 from quorate.services.running import RETRY_S
@@ -181,6 +181,9 @@ class Registration:
 
     async def _renew(self) -> bool:
         db, key = self._db, self._key
+        # Only before the first tenure, so that two live processes do not replace each other forever.
+        if not self._epoch and self.instance.health != "failing":
+            await self._remove_predecessor()
         epoch = await db.execute("QUORATE.TAKE", key, self._holder, round(self._lease_s * 1000), 1, "NOWAIT")
         # The comparison also repairs a key that a client has changed or removed.
         if epoch and (epoch != self._epoch or await db.executor.read([b"MGET", key], "linearizable") != [self._record]):
@@ -189,6 +192,22 @@ class Registration:
                 tx.execute("QUORATE.ATEND", key, epoch, "DEL", key)
             self._epoch = epoch
         return bool(epoch)
+
+    async def _remove_predecessor(self) -> None:
+        """End the tenure of a process with this id if this one has its address, or if only this one's port is open."""
+        for holder, *_ in await self._db.executor.read([b"QUORATE.HOLDERS", self._key], "linearizable"):
+            with contextlib.suppress(ValueError, RecursionError):
+                own, other = self.instance, read_instance("", await self._db.get(self._key) or b"")
+                if own.address == other.address or (await self._is_closed(other) and not await self._is_closed(own)):
+                    await self._db.execute("QUORATE.RELEASE", self._key, holder)
+
+    async def _is_closed(self, instance: Instance) -> bool:
+        try:
+            async with asyncio.timeout(RETRY_S):
+                await health_check("tcp", self._db.executor.env.streams, Address(instance.host, instance.port))()
+        except OSError as cause:
+            return isinstance(cause, ConnectionRefusedError)
+        return False
 
 
 async def _wait(event: asyncio.Event, seconds: float) -> None:

@@ -13,6 +13,7 @@ from quorate.resilience import Budget, Policy, Rejected, remaining
 from quorate.services.registry.balancer import Balancer, Target
 from quorate.services.registry.catalog import Catalog
 from quorate.services.registry.instance import Instance
+from quorate.services.registry.meter import Meter
 from quorate.services.rpc import Call, Channels, EnvClock, Interface
 from quorate.services.telemetry import observe
 from quorate.services.values import Span, to_seconds
@@ -35,7 +36,9 @@ class Service:
         self._catalog = Catalog(db.executor, name)
         self._clock = EnvClock(db.executor.env)
         self._rng = random.Random(db.executor.rng.getrandbits(64))
-        self._balancer = Balancer(name, lambda: self.instances, zone, self._clock, self._rng)
+        meter = Meter(db, name, lambda: self._catalog.releases.get(name))
+        self.record = meter.record
+        self._balancer = Balancer(name, lambda: self.instances, zone, self._clock, self._rng, meter)
         self._budget = Budget(per_second=10)
         self._channels: dict[ssl.SSLContext | None, Channels] = {}
         self._loaded = db.spawn(self._catalog.loaded.wait(), "read a service")
