@@ -69,6 +69,15 @@ def builds(trees: list[Path], clients: int = 64, rounds: int = 7, seconds: float
 
 
 @app.command()
+def tracing(clients: int = 64, rounds: int = 5, seconds: float = 2.0) -> None:
+    """Compare writes without tracing and with 1 % sampling."""
+    from benchmarks.tracing import compare_tracing
+    from quorate.runtime import run
+
+    typer.echo("\n".join(run(compare_tracing(clients, rounds, seconds)) or []))
+
+
+@app.command()
 def queues(
     rounds: int = 5,
     celery: Annotated[Path | None, typer.Option(help="A Python with celery[redis], to compare with Celery.")] = None,

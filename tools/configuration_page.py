@@ -54,6 +54,7 @@ TABLES: tuple[type, ...] = (
     config.Limits,
     config.Timing,
     config.Storage,
+    config.Tracing,
     keyspaces.Keyspace,
     keyspaces.Placement,
     keyspaces.Replication,
@@ -61,7 +62,7 @@ TABLES: tuple[type, ...] = (
     keyspaces.Site,
 )
 
-SHOWN_BELOW = ("listen", "tls", "signing", "log", "limits", "timing", "storage")
+SHOWN_BELOW = ("listen", "tls", "signing", "log", "limits", "timing", "storage", "tracing")
 
 
 def comments_of(kind: type) -> dict[str, str]:

@@ -22,7 +22,7 @@ def test_the_span_of_a_job_links_to_its_put_and_both_are_measured(monkeypatch: p
     # The global providers can be set only once per process.
     monkeypatch.setattr(trace, "get_tracer", tracers.get_tracer)
     monkeypatch.setattr(metrics, "get_meter", MeterProvider([reader]).get_meter)
-    monkeypatch.setattr(telemetry, "_instruments", telemetry._instruments.__wrapped__)
+    monkeypatch.setattr(telemetry, "_durations", telemetry._durations.__wrapped__)
 
     async def main() -> None:
         async with quorate.open(":memory:") as db:
@@ -37,7 +37,8 @@ def test_the_span_of_a_job_links_to_its_put_and_both_are_measured(monkeypatch: p
             await seen.wait()
 
     asyncio.run(main())
-    put, process = spans.get_finished_spans()
+    request, put, process = spans.get_finished_spans()
+    assert (request.name, request.parent) == ("QUORATE.QPUT", put.context)
     assert [link.context.span_id for link in process.links] == [put.context.span_id]
     data: Any = reader.get_metrics_data()
     points = data.resource_metrics[0].scope_metrics[0].metrics[0].data.data_points

@@ -23,7 +23,7 @@ class Member(Client):
     """A database whose node is part of this process."""
 
     def __init__(self, server: Server) -> None:
-        super().__init__(LocalExecutor(server.node, server.node.env), server.stop)
+        super().__init__(LocalExecutor(server.node, server.node.env, server.node.tracer), server.stop)
         self.server = server
 
     @property

@@ -23,6 +23,7 @@ from rich.console import Console
 
 from quorate import __version__
 from quorate.api.lifecycle import Lifecycle, open_certificates
+from quorate.api.tracing import open_tracer
 from quorate.env import Address
 from quorate.kernel import GroupId
 from quorate.kernel.errors import ConfigError, StorageError
@@ -113,6 +114,8 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
     directory = Path(config.data)
     env = real_env(config.node_id, directory)
     lock = lock_directory(directory, node=config.node_id, cluster=config.cluster, is_joining=config.join)
+    held = contextlib.ExitStack()
+    held.callback(lock.close)
     try:
         total_bytes = shutil.disk_usage(directory).total
         if config.storage.free_bytes_min >= total_bytes:
@@ -126,17 +129,20 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
             kind = "audit" if group == AUDIT_GROUP else kind
             return LMDBBase(directory / "state" / f"{kind}-{group}", worker(f"state-{group}"))
 
-        node = Node(env, config, make_base=make_base, server_tls=tls.get("peer"), client_tls=tls.get("dial"))
+        tracer = open_tracer(env, config, held)
+        node = Node(
+            env, config, tracer=tracer, make_base=make_base, server_tls=tls.get("peer"), client_tls=tls.get("dial")
+        )
         node.version = __version__
         node.formats.initial, node.formats.required = read_formats(directory)
         node.formats.save = partial(write_identity, directory, config.node_id, config.cluster)
         server = Server(node, tls=tls.get)
         server.tls_numbers = certificates.numbers if certificates else {}
-        server.on_stopped = lock.close
+        server.on_stopped = held.close
         server.process_usage = process_usage
         await server.start()
     except BaseException:
-        lock.close()
+        held.close()
         raise
     return server
 

@@ -41,6 +41,7 @@ _SECTIONS: Final = {
     "Run applications": {
         "sql": "sql:sql",
         "queues": "queues:queues",
+        "release": "release:app",
         "workflows": "workflows:app",
         "services": "discovery:services",
         "register": "discovery:register",

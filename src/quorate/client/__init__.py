@@ -11,6 +11,7 @@ from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, t
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
+from quorate.client.tracing import is_tracing, operation_name, program_span
 from quorate.client.watch import Watch
 from quorate.client.wire import Connection
 
@@ -46,6 +47,9 @@ __all__ = [
     "entry_of",
     "entry_span",
     "format_time",
+    "is_tracing",
+    "operation_name",
+    "program_span",
     "to_time",
     "transactional",
 ]

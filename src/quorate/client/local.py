@@ -1,12 +1,14 @@
 """Runs commands directly on a node in the same process, without a socket or protocol."""
 
-from collections.abc import Callable
+import contextlib
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
 
 from quorate.client.executor import Consistency, KeyChange
-from quorate.env import Env
+from quorate.client.tracing import is_tracing, operation_name, request_span
+from quorate.env import Env, Tracer, error_type
 from quorate.kernel.errors import NotLeader, from_code
 from quorate.store import (
     Answer,
@@ -52,7 +54,8 @@ def plain(reply: Any) -> Any:
 class LocalExecutor:
     """Runs commands on a node in this process."""
 
-    def __init__(self, node: Backend, env: Env) -> None:
+    def __init__(self, node: Backend, env: Env, tracer: Tracer | None = None) -> None:
+        self._tracer = tracer
         self.node = node
         self.env = env
         self.rng = env.rng
@@ -62,10 +65,8 @@ class LocalExecutor:
     async def write(self, args: list[bytes]) -> Any:
         """Run a command through the log."""
         for attempt in range(_ATTEMPT_COUNT_MAX):
-            answer = Answer()
-            self.node.write(Command(0, args), answer)
             try:
-                return plain(await answer.result())
+                return plain(await self._ask(self.node.write, args))
             except NotLeader:  # certainly not applied: the leader changed
                 if attempt == _ATTEMPT_COUNT_MAX - 1:
                     raise
@@ -73,15 +74,25 @@ class LocalExecutor:
 
     async def read(self, args: list[bytes], consistency: Consistency) -> Any:
         """Run a read-only command."""
-        answer = Answer()
-        (self.node.read_local if consistency == "local" else self.node.read)(Command(0, args), answer)
-        return plain(await answer.result())
+        return plain(await self._ask(self.node.read_local if consistency == "local" else self.node.read, args))
 
     async def send(self, args: list[bytes], *, is_write: bool) -> Any:
         """Run a command in a leaderless keyspace."""
-        answer = Answer()
-        (self.node.write if is_write else self.node.read)(Command(0, args), answer)
-        return plain(await answer.result())
+        return plain(await self._ask(self.node.write if is_write else self.node.read, args))
+
+    def _ask(self, send: Callable[[Command, Answer], None], args: list[bytes]) -> Awaitable[Any]:
+        if is_tracing():
+            return self._ask_traced(send, args)
+        send(Command(0, args), answer := Answer())
+        return answer.result()
+
+    async def _ask_traced(self, send: Callable[[Command, Answer], None], args: list[bytes]) -> Any:
+        with request_span(args) as context:
+            span = self._tracer.serve(operation_name(args) or "unknown", context) if self._tracer else None
+            answer: Answer = Answer(lambda: span.end(error_type(answer.reply)) if span else None)
+            with span.submitting() if span else contextlib.nullcontext():
+                send(Command(0, args), answer)
+            return await answer.result()
 
     async def admin(self, args: list[bytes]) -> Any:
         """Run an administrative command."""

@@ -15,6 +15,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from quorate.client.executor import Consistency, KeyChange
+from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
 from quorate.client.wire import Connection
 from quorate.env import Address, Env
@@ -229,7 +230,8 @@ class RemoteExecutor:
             delay_s = min(delay_s * 2, _DELAY_S_MAX)
 
     def _ask(self, connection: Connection, args: list[bytes], deadline: float) -> Awaitable[Any]:
-        return connection.request(args, max(0.0, deadline - self.env.clock.now()) / 1e9)
+        request = connection.traced_request if is_tracing() and args[0] != b"QUORATE.STATUS" else connection.request
+        return request(args, max(0.0, deadline - self.env.clock.now()) / 1e9)
 
     # -- connections --------
 

@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import hiredis
 
+from quorate.client.tracing import request_span
 from quorate.env import Address, Streams
 from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable, from_code
 
@@ -35,6 +36,9 @@ class Connection(asyncio.Protocol):
         # Called once when the connection ends, unless cleared.
         self.on_lost: Callable[[], None] | None = None
         self.on_push: Callable[[list[Any]], None] | None = None
+        self._address: Address | None = None
+        # The reply to the last QUORATE.TRACE.
+        self._traced: asyncio.Future[Any] | None = None
         self._transport: asyncio.Transport | None = None
         self._waiting: deque[tuple[asyncio.Future[Any], asyncio.TimerHandle | None]] = deque()
         # The newest requests. They are written together, which saves system calls on both sides.
@@ -53,6 +57,7 @@ class Connection(asyncio.Protocol):
     ) -> "Connection":
         """Connect and log in. Raise Unreachable, or the node's error."""
         connection = cls()
+        connection._address = address
         try:
             await streams.connect(address, lambda: connection, tls=tls)
         except OSError as cause:
@@ -75,6 +80,13 @@ class Connection(asyncio.Protocol):
         if isinstance(reply, QuorateError):
             raise reply
         return reply
+
+    async def traced_request(self, args: Sequence[bytes], timeout_s: float) -> Any:
+        """Like `request`, in a span. The node gets its context, unless it has refused one, as version 0.1 does."""
+        with request_span(args, self._address) as context:
+            if not (self._traced and self._traced.done() and isinstance(self._traced.result(), QuorateError)):
+                self._traced = self.send([b"QUORATE.TRACE", *context.to_headers()])
+            return await self.request(args, timeout_s)
 
     def send(self, args: Sequence[bytes], timeout_s: float | None = None) -> asyncio.Future[Any]:
         """Send a request at the end of this turn of the event loop. The future's result is the reply or the error."""

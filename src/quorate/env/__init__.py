@@ -4,5 +4,22 @@ from quorate.env.clock import Clock, Timer
 from quorate.env.disk import Disk, File
 from quorate.env.env import Env
 from quorate.env.network import Address, Endpoint, Listener, Network, Streams
+from quorate.env.trace_context import TraceContext
+from quorate.env.tracer import Span, Tracer, error_type
 
-__all__ = ["Address", "Clock", "Disk", "Endpoint", "Env", "File", "Listener", "Network", "Streams", "Timer"]
+__all__ = [
+    "Address",
+    "Clock",
+    "Disk",
+    "Endpoint",
+    "Env",
+    "File",
+    "Listener",
+    "Network",
+    "Span",
+    "Streams",
+    "Timer",
+    "TraceContext",
+    "Tracer",
+    "error_type",
+]

@@ -17,6 +17,7 @@ from quorate.replication.requests import STAMP, Caller, Gathering, GroupConfig, 
 from quorate.replication.snapshots import PIECES, Sink, Snapshots, Source
 from quorate.replication.tentative import TentativeEntries
 from quorate.replication.timings import BUCKETS_NS, Histogram, SlowBatch, Timings
+from quorate.replication.traced_group import TracedGroup
 from quorate.replication.turn import Turn
 
 __all__ = [
@@ -49,6 +50,7 @@ __all__ = [
     "StateMachine",
     "TentativeEntries",
     "Timings",
+    "TracedGroup",
     "Turn",
     "Versions",
     "Vocabulary",

@@ -43,6 +43,8 @@ class Kind(IntEnum):
     SHORT_OF_SPACE = 9
     # Other frames, compressed with zlib.
     COMPRESSED = 10
+    # The trace context of a batch that follows.
+    TRACE = 11
 
 
 def frame(kind: int, payload: bytes) -> bytes:

@@ -287,11 +287,14 @@ class Group:
         )
         self._inflight_count += 1
         self.counters.batch_count += 1
+        self._submit(self.leader, token, payload)
+
+    def _submit(self, leader: NodeId, token: int, payload: bytes) -> None:
         if self.is_leader:
             self.host.call(Propose((STAMP.pack(self._stamp_ms(), self._origin, token) + payload,), token))
         else:
             head = FORWARD.pack(self.group, self.epoch, self._origin, token)
-            if not self._links.send(self.leader, Kind.FORWARD, head + payload):
+            if not self._links.send(leader, Kind.FORWARD, head + payload):
                 self._take_back(token)
 
     def _stamp_ms(self) -> int:

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.env import Clock
+from quorate.env import Clock, Tracer
 from quorate.kernel import MILLISECOND, SECOND
 
 log = logging.getLogger("quorate.slow")
@@ -60,7 +60,7 @@ class Spikes(msgspec.Struct):
 class Timings:
     """The measurements of one node. The keyspace "" stands for the node, or the groups that all nodes share."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, tracer: Tracer | None = None) -> None:
         # By kind of work and keyspace.
         self.histograms: defaultdict[tuple[str, str], Histogram] = defaultdict(Histogram)
         self.spikes: defaultdict[str, Spikes] = defaultdict(Spikes)
@@ -69,7 +69,7 @@ class Timings:
         self.slow_count = 0
         # Set by CONFIG SET. As in Redis, a negative `slow_us` and a `spike_ms` of 0 turn recording off.
         self.slow_us, self.slow_count_max, self.spike_ms = 100_000, 128, 100
-        self._clock = clock
+        self._clock, self._tracer = clock, tracer
         self._logged_at: int | None = None
 
     def declare(self, kinds: Iterable[str], keyspace: str = "") -> None:
@@ -94,6 +94,9 @@ class Timings:
         """Record answered requests. The names of their commands are read only if the batch was slow."""
         span_ns = sum(stages_ns.values())
         self.record(kind, span_ns, keyspace, count)
+        # Groups sample their writes earlier, so that other nodes can take part.
+        if self._tracer is not None and kind != "write" and self._tracer.pick(count) is not None:
+            self._tracer.record_stages(kind, stages_ns)
         if not 0 <= self.slow_us * 1_000 <= span_ns:
             return
         commands = list(dict.fromkeys(islice(names, _NAMED_COUNT_MAX)))

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from quorate.env import Address, Env
+from quorate.env import Address, Env, Tracer
 from quorate.kernel import Codec, GroupId, NodeId, milliseconds
 from quorate.kernel.errors import ForeignData, QuorateError
 from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
@@ -66,12 +66,14 @@ class Node:
         server_tls: ssl.SSLContext | None = None,
         client_tls: ssl.SSLContext | None = None,
         replica_class: type[Replica] = Replica,
+        tracer: Tracer | None = None,
     ) -> None:
         self.env = env
         self.config = config
         self.turn = Turn(env.clock)
         self.started_ms = env.clock.wall_ns() // 1_000_000
-        self.timings = Timings(env.clock)
+        self.tracer = tracer
+        self.timings = Timings(env.clock, tracer)
         self.timings.slow_us = max(-1, config.log.slow_request_ms * 1_000)
         self.timings.declare(("write", "read", "replication", "apply", "sync", "turn", "pause", "checkpoint"))
         self.turn.on_ended = partial(self.timings.record, "turn")
@@ -152,7 +154,7 @@ class Node:
             self.parts[AUDIT_GROUP] = self.audit = AuditPart(context, self._make_base(AUDIT_GROUP))
             self._lanes = self.audit.lanes
         else:
-            for kind in (Kind.FORWARD, Kind.FORWARD_RESULT, Kind.SNAPSHOT):
+            for kind in (Kind.FORWARD, Kind.FORWARD_RESULT, Kind.SNAPSHOT, Kind.TRACE):
                 self.links.on_frame(kind, partial(self._on_frame, kind))
             self.links.on_frame(Kind.PUBLISH, self._on_published)
         self.links.on_lost(self._on_lost)
@@ -192,6 +194,7 @@ class Node:
             config=self.config,
             turn=self.turn,
             timings=self.timings,
+            tracer=self.tracer,
             links=self.links,
             wal=wal,
             space=DiskSpace(self.env, self.links, wal, self.members.peers),
@@ -282,6 +285,9 @@ class Node:
             part.flush_callers()
 
     def _on_stable(self, ordinal: int) -> None:
+        if self.tracer is not None:
+            for traced in self.tracer.logs:
+                traced.end_spans()
         for part in self.parts.values():
             part.stable(ordinal)
         self.turn.ask()

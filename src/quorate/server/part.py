@@ -11,7 +11,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from quorate.env import Env
+from quorate.env import Env, Tracer
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import QuorateError, TimedOut
 from quorate.protocols.raft import Raft
@@ -76,6 +76,7 @@ class PartContext:
     config: Config
     turn: Turn
     timings: Timings
+    tracer: Tracer | None = None
     links: Links
     wal: WriteAheadLog
     space: DiskSpace

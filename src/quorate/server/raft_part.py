@@ -38,6 +38,7 @@ from quorate.replication import (
     Snapshots,
     Source,
     TentativeEntries,
+    TracedGroup,
     Vocabulary,
 )
 from quorate.server.journals import open_journal
@@ -102,12 +103,14 @@ class Replica(Part):
             self.group.are_clean = DirtyKeys(self.machine, self.state, VOCABULARY).are_clean
         mark = self.mark
         self.group.configuration = mark.configuration if mark is not None else Configuration(context.config.founders)
+        if context.tracer is not None and isinstance(self.group, TracedGroup):
+            self.group.start_tracing(context.tracer, self.machine, context.wal)
         self.host = Host(
             context.env,
             self.machine,
             group=group_id,
             messages=self.machine.MESSAGES,
-            log=context.wal,
+            log=self.group if isinstance(self.group, TracedGroup) else context.wal,
             links=context.links,
             on_output=self._on_output,
             on_persist=self._on_persist,
@@ -131,7 +134,7 @@ class Replica(Part):
 
     def _make_group(self) -> Group:
         context, config = self.context, self.context.config
-        group = Group(
+        group = (Group if context.tracer is None else TracedGroup)(
             context.env,
             context.turn,
             context.links,
@@ -234,6 +237,8 @@ class Replica(Part):
             case Kind.SNAPSHOT:
                 self.snapshots.receive(sender, PIECES.decode(payload))
                 return
+            case Kind.TRACE if isinstance(self.group, TracedGroup):
+                self.group.on_trace(payload)
             case Kind.FORWARD:
                 self.group.on_forward(sender, payload)
             case Kind.FORWARD_RESULT:

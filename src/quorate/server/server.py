@@ -70,6 +70,7 @@ class Server:
         self.node.on_missed[self._changes_missed] = None
         if listen.redis:
             self._resp = RespServer(env, self.node, _resp_config(config), self.node.timings)
+            self._resp.tracer = self.node.tracer
             self._resp.report = lambda: report_of(self.overview(has_names=True), self.node.config, self.history)
             self._resp.is_witness = lambda: self.node.first.is_witness
             self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self.tls("redis"))
@@ -77,11 +78,12 @@ class Server:
         if listen.http or listen.dns:
             self._following = asyncio.create_task(catalog.run_on_node(), name="follow the registry")
         if listen.dns:
-            self._dns = DNSServer(env, catalog)
+            self._dns = DNSServer(env, catalog, self.node.tracer)
             self.dns_address = await self._dns.start(parse_address(listen.dns, "listen.dns"), self.tls("dns"))
         if listen.http:
             http = HttpConfig(password=config.http_password)
             self._http = HttpServer(env, self.node.info, http, self._numbers, overview=self.overview, catalog=catalog)
+            self._http.tracer = self.node.tracer
             self._http.start_drill = self.drills.start
             self.history.start()
             self.http_address = await self._http.start(parse_address(listen.http, "listen.http"), self.tls("http"))
@@ -119,6 +121,8 @@ class Server:
             "log_blocks": node.wal.block_count,
             "log_bytes": node.wal.log_bytes,
         }
+        if node.tracer is not None:
+            found |= {"traces_limited": node.tracer.limited_count, "spans_lost": node.tracer.lost_count}
         if resp is not None:
             found |= resp.numbers()
         if self._http is not None:

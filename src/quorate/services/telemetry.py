@@ -7,41 +7,69 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
+from quorate.client import program_span
+
 _NOTHING: Final = contextlib.nullcontext()
 _BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 60, 600)
+_MESSAGING: Final = ("PRODUCER", "CONSUMER")
+_KINDS: Final = {
+    **dict.fromkeys(("queue.put", "stream.append"), "PRODUCER"),
+    **dict.fromkeys(("queue.process", "stream.process"), "CONSUMER"),
+    **dict.fromkeys(("rpc.call", "actor.call", "http.request"), "CLIENT"),
+    "rpc.serve": "SERVER",
+}
 
 
 def _is_enabled() -> bool:
     return "opentelemetry.trace" in sys.modules
 
 
-def traceparent() -> str:
-    """Return the W3C trace context of the current span, to store with a message; "" if there is no span."""
+def trace_headers() -> dict[str, str]:
+    """Return the `traceparent` and `tracestate` of the current span, if it has them."""
     carrier: dict[str, str] = {}
     if _is_enabled():
-        from opentelemetry import propagate
-
-        propagate.inject(carrier)
-    return carrier.get("traceparent", "")
+        _propagator().inject(carrier)
+    return carrier
 
 
-def observe(operation: str, name: str, *, parent: str = "", link: str = "") -> contextlib.AbstractContextManager[None]:
+def traceparent() -> str:
+    """Return the W3C trace context of the current span, to store with a message; "" if there is no span."""
+    return trace_headers().get("traceparent", "")
+
+
+def tracestate() -> str:
+    """Return the vendors' data that belongs to `traceparent`."""
+    return trace_headers().get("tracestate", "")
+
+
+@functools.cache
+def _propagator() -> Any:
+    # Not the program's own, which may use another format.
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    return TraceContextTextMapPropagator()
+
+
+def observe(
+    operation: str, name: str, *, parent: str = "", state: str = "", link: str = ""
+) -> contextlib.AbstractContextManager[None]:
     """Record a block as a span, and in the histogram `quorate.operation.duration`.
 
     Args:
         operation: Service and verb, such as "queue.process".
         name: Name of the queue, workflow or service. Never an id, because every name is a series of the metric.
         parent: The `traceparent` of a caller that waits for this block.
+        state: Its `tracestate`.
         link: The `traceparent` of a producer that does not wait for it.
     """
-    return _record(operation, name, parent, link) if _is_enabled() else _NOTHING
+    return _record(operation, name, parent, state, link) if _is_enabled() else _NOTHING
 
 
 @functools.cache
-def _instruments() -> tuple[Any, Any]:
-    from opentelemetry import metrics, trace
+def _durations() -> Any:
+    from opentelemetry import metrics
 
-    return trace.get_tracer("quorate"), metrics.get_meter("quorate").create_histogram(
+    return metrics.get_meter("quorate").create_histogram(
         "quorate.operation.duration",
         unit="s",
         description="Duration of operations of Quorate's services.",
@@ -50,22 +78,23 @@ def _instruments() -> tuple[Any, Any]:
 
 
 @contextlib.contextmanager
-def _record(operation: str, name: str, parent: str, link: str) -> Iterator[None]:
-    from opentelemetry import propagate, trace
+def _record(operation: str, name: str, parent: str, state: str, link: str) -> Iterator[None]:
+    from opentelemetry import trace
 
-    tracer, durations = _instruments()
+    extract, kind = _propagator().extract, _KINDS.get(operation, "INTERNAL")
     attributes = {"quorate.operation": operation, "quorate.name": name}
-    context = propagate.extract({"traceparent": parent}) if parent else None
+    context = extract({"traceparent": parent, "tracestate": state}) if parent else None
+    more = {"messaging.system": "quorate", "messaging.destination.name": name} if kind in _MESSAGING else {}
     links = []
     if link:
-        links.append(trace.Link(trace.get_current_span(propagate.extract({"traceparent": link})).get_span_context()))
+        links.append(trace.Link(trace.get_current_span(extract({"traceparent": link})).get_span_context()))
     loop = asyncio.get_running_loop()
     started_at = loop.time()
     try:
-        with tracer.start_as_current_span(f"{operation} {name}", context, attributes=attributes, links=links):
+        with program_span(f"{operation} {name}", kind, context=context, attributes=attributes | more, links=links):
             yield
     except BaseException as error:
         attributes["error.type"] = type(error).__name__
         raise
     finally:
-        durations.record(loop.time() - started_at, attributes)
+        _durations().record(loop.time() - started_at, attributes)

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.doors.dns.zone import CLASS_IN, FORMERR, NEGATIVE, NOERROR, NOTIMP, NXDOMAIN, REFUSED, Records, Zone
+from quorate.env import TraceContext
 
 # This many of the largest records fit into a TCP message.
 ANSWER_COUNT_MAX: Final = 50
@@ -26,6 +27,9 @@ _RESPONSE, _OPCODE, _AUTHORITATIVE, _TRUNCATED, _DNSSEC_OK = 0x8000, 0x7800, 0x0
 # The opcode, "recursion desired" and "checking disabled".
 _COPIED: Final = _OPCODE | 0x0110
 _TRANSFERS: Final = (251, 252)
+# Code and length.
+_OPTION: Final = struct.Struct("!HH")
+_TRACEPARENT: Final = 65_500
 
 
 def respond(zone: Zone, query: bytes, chance: float, *, is_udp: bool) -> bytes | None:
@@ -60,6 +64,22 @@ def respond(zone: Zone, query: bytes, chance: float, *, is_udp: bool) -> bytes |
     if additional and len(complete := body + _rotate(additional, first, count)) <= room:
         body, additional_count = complete, additional_count + count
     return _HEADER.pack(number, flags, 1, count, 0, additional_count) + question + body + opt
+
+
+def trace_of(query: bytes) -> TraceContext | None:
+    """Return the context in PowerDNS's EDNS option: version, a reserved byte, trace, span, flags, then a tracestate."""
+    try:
+        at = _name_end(query) + _QUESTION.size + _OPT.size
+        while at < min(len(query), UDP_BYTES_MAX):
+            code, length = _OPTION.unpack_from(query, at)
+            at += _OPTION.size + length
+            if code == _TRACEPARENT:
+                data = query[at - length : at]
+                fields = (data[:1], data[2:18], data[18:26], data[26:27] or b"\1")  # early versions have no flags
+                return TraceContext.parse("-".join(map(bytes.hex, fields)).encode(), data[27:])
+    except (ValueError, IndexError, struct.error):
+        pass
+    return None
 
 
 def _name_end(query: bytes) -> int:

@@ -5,9 +5,9 @@ import contextlib
 import ssl
 from typing import Final
 
-from quorate.doors.dns.messages import respond
-from quorate.doors.dns.zone import Zone
-from quorate.env import Address, Env
+from quorate.doors.dns.messages import respond, trace_of
+from quorate.doors.dns.zone import NOERROR, NXDOMAIN, Zone
+from quorate.env import Address, Env, Tracer
 from quorate.services import Catalog
 
 CONNECTION_COUNT_MAX: Final = 32
@@ -17,9 +17,9 @@ QUERY_S_MAX: Final = 5.0
 class DNSServer:
     """The DNS port of one node."""
 
-    def __init__(self, env: Env, catalog: Catalog) -> None:
+    def __init__(self, env: Env, catalog: Catalog, tracer: Tracer | None = None) -> None:
         self.query_count = 0
-        self._env, self._catalog = env, catalog
+        self._env, self._catalog, self._tracer = env, catalog, tracer
         self._sockets = contextlib.ExitStack()
         self._connections: dict[asyncio.StreamWriter, asyncio.Task[None]] = {}
         self._zone: Zone | None = None
@@ -45,7 +45,11 @@ class DNSServer:
 
     def _respond(self, query: bytes, *, is_udp: bool) -> bytes | None:
         self.query_count += 1
-        return None if self._zone is None else respond(self._zone, query, self._env.rng.random(), is_udp=is_udp)
+        span = self._tracer.serve("DNS", trace_of(query)) if self._tracer else None
+        response = None if self._zone is None else respond(self._zone, query, self._env.rng.random(), is_udp=is_udp)
+        if span is not None:
+            span.end("" if response and response[3] & 15 in (NOERROR, NXDOMAIN) else "ERR")
+        return response
 
     def _on_datagram(self, sender: Address, query: bytes) -> None:
         if response := self._respond(query, is_udp=True):

@@ -86,6 +86,8 @@ NODE: Final = {
     "command_errors_total": "Error replies on the Redis port, including mistakes of clients.",
     "failed_logins_total": "Wrong passwords on the Redis and HTTP ports.",
     "messages_delivered_total": "Published messages delivered to subscribers.",
+    "traces_limited_total": "Sampled requests that were not traced because of tracing.joined_per_second_max.",
+    "spans_lost_total": "Spans that were sent to the collector, and that it did not accept.",
     "dns_queries_total": "Queries on the DNS port.",
     "audit_records": "Records in the audit log.",
     "audit_blocks": "Blocks in the audit log.",

@@ -7,6 +7,8 @@ import re
 from dataclasses import dataclass, replace
 from typing import Final
 
+from quorate.env import TraceContext
+
 HEAD_BYTES_MAX: Final = 8 * 1024
 # Envoy lists all its extensions in every request.
 BODY_BYTES_MAX: Final = 256 * 1024
@@ -31,6 +33,7 @@ class HttpRequest:
     authorization: bytes = b""
     # The value of the Host header, if a browser may have sent the request.
     host: bytes = b""
+    trace: TraceContext | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +85,10 @@ def _read_head(head: bytes) -> HttpRequest | Refusal:
         header = _HEADER.fullmatch(line)
         if header is None:
             return Refusal(400, "invalid header line")
-        headers[header[1].lower()] = header[2]
+        name = header[1].lower()
+        is_list = name in headers and name in (b"traceparent", b"tracestate")
+        headers[name] = headers[name] + b"," + header[2] if is_list else header[2]
+    trace = TraceContext.parse(headers.get(b"traceparent", b""), headers.get(b"tracestate", b""))
     if found[3] == b"1" and b"host" not in headers:
         return Refusal(400, "HTTP/1.1 requires a Host header")
     host = headers.get(b"host", b"")
@@ -91,10 +97,14 @@ def _read_head(head: bytes) -> HttpRequest | Refusal:
         if b"transfer-encoding" in headers or not re.fullmatch(rb"\d{1,9}", length) or int(length) > BODY_BYTES_MAX:
             return Refusal(400, f"a Content-Length of at most {BODY_BYTES_MAX} is required")
         # Envoy sends the name of a cluster as the host. Browsers add an origin to every POST.
-        return HttpRequest("POST", ENVOY_PATH, body_bytes=int(length), host=host if b"origin" in headers else b"")
+        return HttpRequest(
+            "POST", ENVOY_PATH, body_bytes=int(length), host=host if b"origin" in headers else b"", trace=trace
+        )
     if found[1] not in (b"GET", b"HEAD") and not (found[1] == b"POST" and found[2].decode().startswith(DRILLS_PATH)):
         return Refusal(405, "only GET and HEAD are supported")
     if b"transfer-encoding" in headers or headers.get(b"content-length", b"0") != b"0":
         return Refusal(400, "requests with a body are not supported")
     path = found[2].decode("ascii").partition("?")[0]
-    return HttpRequest(found[1].decode(), path, authorization=headers.get(b"authorization", b""), host=host)
+    return HttpRequest(
+        found[1].decode(), path, authorization=headers.get(b"authorization", b""), host=host, trace=trace
+    )

@@ -17,7 +17,7 @@ from quorate.doors.http.health import probe
 from quorate.doors.http.metrics import render_metrics
 from quorate.doors.http.overview import Overview
 from quorate.doors.http.request import DRILLS_PATH, HttpRequest, Refusal, RequestReader
-from quorate.env import Address, Env, Listener, Timer
+from quorate.env import Address, Env, Listener, Timer, Tracer
 from quorate.kernel import SECOND, Duration
 from quorate.kernel.errors import Refused
 from quorate.services import Catalog
@@ -84,6 +84,7 @@ class HttpServer:
         self._is_local = False
         self._listeners: list[Listener] = []
         self.connections: dict[_Connection, None] = {}
+        self.tracer: Tracer | None = None
         self.request_count = 0
         self.refused_count = 0
         self.failed_login_count = 0
@@ -110,6 +111,16 @@ class HttpServer:
 
     def answer(self, request: HttpRequest) -> tuple[int, str, bytes]:
         """Return status, content type and body of the response."""
+        span = self.tracer.serve(request.method, request.trace) if self.tracer else None
+        status, content_type, body = self._route(request)
+        if span is not None:
+            span.attributes |= {"http.request.method": request.method, "http.response.status_code": status}
+            if status == 200:  # other paths, and the rest of this one, are data of the client
+                span.name += " /" + request.path.split("/")[1]
+            span.end(str(status) if status >= 500 else "")
+        return status, content_type, body
+
+    def _route(self, request: HttpRequest) -> tuple[int, str, bytes]:
         self.request_count += 1
         # DNS rebinding: a web page can point its own name at loopback, and then read the responses.
         if self._is_local and not _LITERAL_HOST.fullmatch(request.host):

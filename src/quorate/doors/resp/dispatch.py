@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.doors.resp.parser import Request, size_bytes
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, DoorCommand, InMulti, find_command
+from quorate.doors.resp.tracing import TRACE, note_context, take_traced
 from quorate.doors.resp.waiters import StreamWaiter
 from quorate.kernel import milliseconds
 from quorate.store import COMMANDS, QUEUED, Command, CommandSpec, ReplyError, leaderless, stream_read, unknown_command
@@ -39,6 +40,10 @@ def take(connection: "Connection", request: Request, spec: CommandSpec | None) -
         connection.reply(_NOAUTH)
         return True
     session = connection.session
+    if spec is TRACE:
+        note_context(connection, request)
+    elif session is not None and session.trace is not None:
+        return take_traced(connection, request, spec, take)
     refusal = _refusal(connection, request, spec)
     if refusal is not None:
         if spec is not None and spec.name == "exec":

@@ -69,6 +69,20 @@ class Pipeline:
         self.count = count + 1
         return True
 
+    def observe_last(self, observe: Callable[[Reply], None]) -> None:
+        """Also pass the reply to the newest request in flight to a function, unless other replies already follow it."""
+        hooks, number = self.hooks or deque(), self._issued_count - 1
+        if hooks and hooks[-1][0] > number:
+            return
+        inner = hooks.pop()[1] if hooks and hooks[-1][0] == number and hooks[-1][1] else None
+
+        def hook(reply: Reply) -> DoorReply | NoReply:
+            observe(reply)
+            return reply if inner is None else inner(reply)
+
+        hooks.append((number, hook, None))
+        self.hooks = hooks
+
     def add_reply(self, reply: DoorReply) -> None:
         """Add a reply that does not come from the backend, after those to all requests in flight."""
         self._add(None, reply)

@@ -15,7 +15,7 @@ from quorate.doors.resp.pubsub import PubSub
 from quorate.doors.resp.settings import Settings
 from quorate.doors.resp.tracking import Tracking
 from quorate.doors.resp.watches import Watches
-from quorate.env import Address, Env, Listener, Timer
+from quorate.env import Address, Env, Listener, Timer, Tracer
 from quorate.kernel import SECOND, Duration, seconds
 from quorate.kernel.errors import UsageError
 from quorate.replication import Timings
@@ -54,6 +54,7 @@ class RespServer:
         self.pubsub = PubSub()
         self.watches = Watches(backend)
         self.timings = timings or Timings(env.clock)
+        self.tracer: Tracer | None = None
         # Returns the reply to QUORATE.REPORT; None if the backend is not a node.
         self.report: Callable[[], bytes] | None = None
         self.is_witness: Callable[[], bool] = lambda: False

@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from quorate.doors.resp.parser import Request
+from quorate.env import Span, TraceContext
 from quorate.store import CommandSpec, ReplyError
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ class Session:
         "queue_db",
         "shard_channels",
         "skips_next",
+        "trace",
         "tracked",
         "user",
         "watch_generation",
@@ -80,6 +82,8 @@ class Session:
         # CLIENT TRACKING: whether it is on / the keys that were read, or the prefixes of BCAST.
         self.is_tracking = False
         self.tracked: dict[bytes, None] = {}
+        # QUORATE.TRACE: the context for the next request, or its span if it has to wait.
+        self.trace: TraceContext | Span | None = None
         # QUORATE.LEVEL: READ and WRITE → how many replicas must answer in leaderless keyspaces.
         self.levels: dict[bytes, bytes] = {}
 
@@ -108,7 +112,7 @@ class Session:
     def is_plain(self) -> bool:
         """Whether commands behave as on a new connection."""
         is_special = self.queue is not None or self.skips_next or self.is_skipping or self.levels or self.is_tracking
-        return not is_special and not self.is_resp2_subscriber
+        return not is_special and self.trace is None and not self.is_resp2_subscriber
 
     def name_limit_error(self) -> ReplyError | None:
         """Return an error if watched keys and subscriptions exceed their memory limit, else None."""

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from quorate.client import Connection, RemoteExecutor
-from quorate.env import Address, Env
+from quorate.env import Address, Env, Tracer
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import QuorateError, StorageError, SyncFailed
 from quorate.protocols.ordering import Design
@@ -51,6 +51,7 @@ class SimCluster:
         self.stopped: dict[NodeId, QuorateError] = {}
         # Whether a node's files were damaged on purpose, so that it may refuse to start.
         self.is_damaged: Callable[[NodeId], bool] = lambda _node: False
+        self.make_tracer: Callable[[Env], Tracer | None] = lambda _env: None
         self._replica_class = replica_class
         self._storage = storage or Storage(
             checkpoint_entry_count=60,
@@ -99,7 +100,8 @@ class SimCluster:
         def make_base(group: GroupId) -> DiskBase:
             return DiskBase(env.disk, f"state/group-{group}")
 
-        server = Server(Node(env, self.config(env.node), make_base=make_base, replica_class=self._replica_class))
+        config, tracer = self.config(env.node), self.make_tracer(env)
+        server = Server(Node(env, config, make_base=make_base, replica_class=self._replica_class, tracer=tracer))
         try:
             await server.start()
         except StorageError as refusal:

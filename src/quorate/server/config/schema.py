@@ -119,6 +119,28 @@ class Storage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     free_bytes_min: int = 64 << 20
 
 
+class Tracing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """[tracing]: OpenTelemetry traces; see [Tracing](tracing.md)."""
+
+    # URL of a collector for OTLP over HTTP. Default: OTEL_EXPORTER_OTLP_ENDPOINT. Without both, tracing is off.
+    endpoint: str = ""
+    # Share of requests for which the node begins a trace of its own. Default: OTEL_TRACES_SAMPLER, or else 0.01.
+    sample: float | None = None
+    # Traces that the node begins per second. Above: not traced. Greater: more CPU time under load.
+    own_per_second_max: int = 5
+    # Requests per second that are traced because their client traces them. Above: executed without spans.
+    joined_per_second_max: int = 100
+
+    def __post_init__(self) -> None:
+        if self.endpoint and (not self.endpoint.startswith(("http://", "https://")) or "@" in self.endpoint):
+            raise ValueError("endpoint must be like http://collector:4318; put passwords in OTEL_EXPORTER_OTLP_HEADERS")
+        if not 0 <= (self.sample or 0) <= 1:
+            raise ValueError(f"sample must be from 0 to 1, got {self.sample}")
+        for key in ("own_per_second_max", "joined_per_second_max"):
+            if not 1 <= getattr(self, key) <= 10_000:
+                raise ValueError(f"{key} must be from 1 to 10000, got {getattr(self, key)}")
+
+
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The configuration of one node. `node`, `data` and `peers` have no default."""
 
@@ -164,6 +186,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     limits: Limits = Limits()
     timing: Timing = Timing()
     storage: Storage = Storage()
+    tracing: Tracing = Tracing()
     # Parts of the data with their own replication settings: name → table, the same on all nodes.
     keyspaces: dict[str, Keyspace] = {}
     # Locations of the nodes: id → table, the same on all nodes.

@@ -11,7 +11,7 @@ from quorate.services.registry.balancer import Target
 from quorate.services.registry.service import Service
 from quorate.services.rpc.channels import CONNECT_S_MAX
 from quorate.services.rpc.wire import TIMEOUT_S_MAX, TIMEOUT_S_MIN
-from quorate.services.telemetry import observe, traceparent
+from quorate.services.telemetry import observe, trace_headers
 
 try:
     import httpx
@@ -62,8 +62,7 @@ class _Exchange:
         if self._has_deadline:
             headers.update(deadline_headers())
             timeouts = {step: min(limit or math.inf, remaining() or TIMEOUT_S_MIN) for step, limit in timeouts.items()}
-        if parent := traceparent():
-            headers["traceparent"] = parent
+        headers.update(trace_headers())
         extensions = {"sni_hostname": self._service.name, **request.extensions, "timeout": timeouts}
         with self._service._balancer.attempt(self._tried, self._key, _is_failure) as instance:
             url = request.url.copy_with(host=instance.host, port=instance.port)

@@ -11,7 +11,7 @@ from quorate.env import Address
 from quorate.kernel.errors import ConnectionLost, Overloaded, TimedOut, Unreachable, from_code
 from quorate.resilience import Rejected, deadline, remaining
 from quorate.services.rpc.wire import TIMEOUT_S_MIN, Call, EnvClock, Framed, Request, Response
-from quorate.services.telemetry import traceparent
+from quorate.services.telemetry import traceparent, tracestate
 
 CONNECT_S_MAX: Final = 2.0
 _SILENCE_S_MAX: Final = 5.0
@@ -90,7 +90,7 @@ class _Channel(Framed[Response]):
         if self.transport.get_write_buffer_size() > _UNSENT_BYTES_MAX:
             raise Overloaded("too many earlier calls wait to be sent; the call was not sent")
         number = self._last_number = self._last_number + 1
-        self.send(Request(number, call, timeout_s, traceparent()))
+        self.send(Request(number, call, timeout_s, traceparent(), tracestate()))
         result: asyncio.Future[bytes] = self._loop.create_future()
         self.calls[number] = result
         try:

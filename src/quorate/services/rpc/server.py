@@ -78,7 +78,7 @@ class RPCServer:
     async def _run(self, call: Call, request: Request) -> bytes:
         with (
             deadline(request.timeout_s, clock=self._clock),
-            observe("rpc.serve", self._name, parent=request.traceparent),
+            observe("rpc.serve", self._name, parent=request.traceparent, state=request.tracestate),
         ):
             try:
                 async with asyncio.timeout(request.timeout_s):

@@ -48,6 +48,7 @@ class Request(msgspec.Struct, array_like=True):
     call: Call | None = None
     timeout_s: Annotated[float, msgspec.Meta(ge=TIMEOUT_S_MIN, le=TIMEOUT_S_MAX)] = TIMEOUT_S_MAX
     traceparent: str = ""
+    tracestate: str = ""
 
 
 class Response(msgspec.Struct, array_like=True):

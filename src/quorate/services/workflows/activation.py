@@ -17,7 +17,7 @@ import msgspec
 from quorate.client import Held, Transaction
 from quorate.kernel.errors import DefiniteError, TooLarge
 from quorate.services.running import OUTAGES, RETRY_S
-from quorate.services.telemetry import traceparent
+from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import decode
 from quorate.services.workflows.definitions import Child
 from quorate.services.workflows.history import NULL, VALUE_BYTES_MAX, Address, Event, Failed, RunInfo
@@ -158,7 +158,13 @@ class Activation:
         operation, key = self._interpreter.pending.get(event.path), key_of(address, event.path)
         if isinstance(operation, Child):
             child = Address(event.name, key, hashlib.blake2b(key.encode(), digest_size=16).hexdigest())
-            info = RunInfo(child, operation.keep_s, parent=(address, event.path), traceparent=traceparent())
+            info = RunInfo(
+                child,
+                operation.keep_s,
+                parent=(address, event.path),
+                traceparent=traceparent(),
+                tracestate=tracestate(),
+            )
             message = Start(info, event.data) if event.type == "started" else Deliver(child, Event("cancelled"))
             queue.put_in(tx, message, turn=child.token)  # the cancellation must not overtake the start
         elif operation and event.delay_s is not None:

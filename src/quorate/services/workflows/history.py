@@ -113,6 +113,7 @@ class RunInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     # The run that waits for this one, and the path of its operation.
     parent: tuple[Address, str] | None = None
     traceparent: str = ""
+    tracestate: str = ""
 
     @property
     def has_ended(self) -> bool:

@@ -10,7 +10,7 @@ import msgspec
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import Overloaded, Refused, Stopped, UsageError
 from quorate.services.running import OUTAGES, RETRY_S
-from quorate.services.telemetry import traceparent
+from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import check_name, decode
 from quorate.services.workflows.definitions import AnyWorkflow, Workflow
 from quorate.services.workflows.history import (
@@ -175,7 +175,9 @@ async def start_run(db: Database, workflow: AnyWorkflow, args: Sequence[object],
     """See `Client.start`."""
     token = f"{db.executor.rng.getrandbits(128):032x}"
     run: Run[Any] = Run(db, check_workflow(workflow), token if run_id is None else run_id)
-    info = RunInfo(Address(workflow.name, run.id, token), workflow.keep_s, traceparent=traceparent())
+    info = RunInfo(
+        Address(workflow.name, run.id, token), workflow.keep_s, traceparent=traceparent(), tracestate=tracestate()
+    )
     message = Start(info, workflow.encode_arguments(args))
     await db.run(lambda tx: run._records.receive(tx, message))
     return run

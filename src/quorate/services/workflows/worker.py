@@ -66,7 +66,7 @@ async def _wake(records: Records, workflow: AnyWorkflow, job: Job[Message], run_
         records.save(job.tx, msgspec.structs.replace(info, status="paused", error=error))
     elif history := await records.history(run_id):
         with (
-            observe("workflow.run", workflow.name, parent=info.traceparent),
+            observe("workflow.run", workflow.name, parent=info.traceparent, state=info.tracestate),
             contextlib.closing(Interpreter(workflow, history)) as interpreter,
         ):
             if interpreter.defect and job.attempt <= _RETURN_COUNT_MAX:
