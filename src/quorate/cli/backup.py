@@ -74,7 +74,7 @@ def search(location: _Location, word: Annotated[str, typer.Argument(help="Such a
 
 @app.command()
 def verify(location: _Location) -> None:
-    """Check all checksums, and that nothing is missing (exit status 1: damaged)."""
+    """Check that all backups are complete and undamaged (exit status 1: damaged)."""
     problems = list(_timeline(location).problems())
     typer.echo("\n".join(problems) or "all backups are complete, and all checksums match")
     raise typer.Exit(1 if problems else 0)
