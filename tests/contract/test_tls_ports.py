@@ -71,6 +71,20 @@ def test_every_port_refuses_plain_text_old_tls_and_missing_foreign_or_expired_ce
     run(server.node.env.network.listen(server.dns_address, print)).close()  # the node has no UDP socket
 
 
+def test_unfinished_handshakes_cannot_use_up_the_files_of_a_node(node, files, monkeypatch):
+    run, server, _certificates = node
+    monkeypatch.setattr("quorate.runtime.network._HANDSHAKE_COUNT_MAX", 2)
+
+    async def attack():
+        idle = [await asyncio.open_connection(*server.redis_address) for _ in range(4)]
+        assert await open_ports(server, client_context(*files("ours/client"))) == list(TALKS)
+        assert [reader.at_eof() for reader, _writer in idle[:3]] == [True] * 3
+        for _reader, writer in idle:
+            writer.close()
+
+    run(attack())
+
+
 def test_a_removed_authority_is_refused_without_a_restart(node, files, tmp_path):
     run, server, certificates = node
     shutil.copy(tmp_path / "theirs/ca.pem", tmp_path / "ours/ca.pem")

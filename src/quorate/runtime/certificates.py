@@ -16,12 +16,13 @@ _PROTOCOLS: Final = {"peer": [], "redis": [], "http": ["http/1.1"], "dns": ["dot
 """What each port offers through ALPN."""
 
 
-class _Switch(ssl.SSLContext):
+class NodeContext(ssl.SSLContext):
     """Begins each connection with the newest context. A context cannot forget an authority, so it is replaced."""
 
     newest: Callable[[], ssl.SSLContext]
 
     def wrap_bio(self, *args: Any, **options: Any) -> ssl.SSLObject:
+        """Begin a connection; event loops use no other method."""
         return self.newest().wrap_bio(*args, **options)
 
 
@@ -44,7 +45,7 @@ class Certificates:
 
     def context(self, port: str) -> ssl.SSLContext:
         """Return the context of a port, or with "dial" the one for connecting to peers. It follows every `load`."""
-        switch = _Switch(self._contexts[port].protocol)
+        switch = NodeContext(self._contexts[port].protocol)
         switch.newest = lambda: self._contexts[port]
         return switch
 

@@ -5,11 +5,14 @@ import contextlib
 import socket
 import ssl
 from collections.abc import Callable
+from functools import partial
+from typing import cast
 
 from quorate.env import Address, Endpoint, Listener
+from quorate.runtime.certificates import NodeContext
 
 DATAGRAM_BYTES_MAX = 65_507
-_HANDSHAKE_TIMEOUT_S = 10.0
+_HANDSHAKE_COUNT_MAX = 256
 
 
 class _Datagrams(asyncio.DatagramProtocol):
@@ -89,8 +92,40 @@ class RealListener:
         self._server.close()
 
 
+class _Detacher(asyncio.Protocol):
+    """Takes the socket of a new connection from the event loop, before anything is read."""
+
+    def __init__(self, receiver: Callable[[socket.socket], None]) -> None:
+        self._receiver = receiver
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        with contextlib.suppress(OSError):
+            self._receiver(transport.get_extra_info("socket").dup())
+        cast("asyncio.Transport", transport).abort()
+
+
 class RealStreams:
     """Connections over TCP, optionally with TLS."""
+
+    def __init__(self) -> None:
+        # Oldest first.
+        self._handshakes: dict[socket.socket, asyncio.Task[None]] = {}
+
+    def _shake_hands(self, factory: Callable[[], asyncio.Protocol], tls: ssl.SSLContext, raw: socket.socket) -> None:
+        """Begin a handshake, and end the oldest if there are too many.
+
+        A port counts a connection only after its handshake, so anyone could otherwise use up the files of the node.
+        """
+
+        async def run() -> None:
+            with contextlib.suppress(OSError):
+                await asyncio.get_running_loop().connect_accepted_socket(factory, raw, ssl=tls)
+            del self._handshakes[raw]
+
+        self._handshakes[raw] = asyncio.create_task(run(), name="TLS handshake")
+        for old in list(self._handshakes)[:-_HANDSHAKE_COUNT_MAX]:
+            with contextlib.suppress(OSError):
+                old.shutdown(socket.SHUT_RDWR)
 
     async def connect(
         self, address: Address, factory: Callable[[], asyncio.Protocol], *, tls: ssl.SSLContext | None = None
@@ -111,15 +146,11 @@ class RealStreams:
         self, address: Address, factory: Callable[[], asyncio.Protocol], *, tls: ssl.SSLContext | None = None
     ) -> Listener:
         """Accept connections; raise an OSError with the address if it cannot be bound."""
+        if isinstance(tls, NodeContext):
+            factory, tls = partial(_Detacher, partial(self._shake_hands, factory, tls)), None
         try:
             server = await asyncio.get_running_loop().create_server(
-                factory,
-                address.host,
-                address.port,
-                ssl=tls,
-                backlog=1024,
-                reuse_address=True,
-                ssl_handshake_timeout=_HANDSHAKE_TIMEOUT_S if tls else None,
+                factory, address.host, address.port, ssl=tls, backlog=1024, reuse_address=True
             )
         except OSError as cause:
             raise _with_address(cause, address) from cause
