@@ -6,6 +6,7 @@ from collections import Counter
 import dns.edns
 import dns.message
 import pytest
+from msgspec.structs import replace
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -19,6 +20,7 @@ from quorate.doors.resp.table import DOOR_COMMANDS
 from quorate.env import Address, TraceContext, Tracer
 from quorate.kernel import seconds
 from quorate.lab.campaigns import SimCluster
+from quorate.server.config.schema import Tracing
 from quorate.services import Catalog
 from quorate.sim import World, make_env
 
@@ -45,14 +47,12 @@ class Traced(SimCluster):
         return " ".join(sorted(texts)).replace("()", "")
 
 
-def traced(*, design="raft", node_count=3, group_count=1, untraced=0, **options):
+def traced(*, design="raft", node_count=3, group_count=1, untraced=0):
     def run(program):
         with World(1) as world:
             cluster = Traced(world, node_count=node_count, design=design, group_count=group_count)
             cluster.spans = []
-            cluster.make_tracer = lambda env: (
-                None if env.node <= untraced else Tracer(env, cluster.spans.append, **options)
-            )
+            cluster.make_tracer = lambda env: None if env.node <= untraced else Tracer(env, cluster.spans.append)
             cluster.start()
             world.run(asyncio.sleep(2), timeout=seconds(3))
             cluster.spans.clear()
@@ -119,8 +119,11 @@ def test_failures_end_all_spans():
 
 
 def test_both_kinds_of_traces_have_their_own_limit():
-    @traced(sample=1, own_per_second=2, joined_per_second=3)
+    @traced()
     async def _(cluster):
+        table = Tracing(sample=1, own_per_second_max=2, joined_per_second_max=3)
+        for server in cluster.servers.values():
+            server.reconfigure(replace(server.node.config, tracing=table))
         await asyncio.sleep(3)
         assert (await cluster.ask(*[TRACE, "INCR n"] * 50, *["GET n"] * 200, *["DEL n", "GET n"] * 5))[99] == 50
         assert Counter(one.parent_id for one in cluster.spans if one.kind == "SERVER") == {9: 3, 0: 2}
@@ -129,7 +132,8 @@ def test_both_kinds_of_traces_have_their_own_limit():
         cluster.spans.clear()
         await cluster.ask("GET n", "INCRBY n x", offset=1)
         assert cluster.tree(0).startswith(f"INCRBY:ERR{AT_FOLLOWER} read(")
-        tracer = Tracer(make_env(cluster.world.lab), print, sample=0.01, own_per_second=10_000)
+        tracer = Tracer(make_env(cluster.world.lab), print)
+        tracer.configure(0.01, own_per_second=10_000, joined_per_second=1)
         assert 340 < sum(tracer.pick(4) is not None for _ in range(10_000)) < 460
 
 

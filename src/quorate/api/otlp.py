@@ -13,8 +13,9 @@ from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
-from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags, TraceState
+from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode
 
+from quorate.client import to_span_context
 from quorate.env import Span
 
 log = logging.getLogger("quorate.tracing")
@@ -36,12 +37,11 @@ class Collector(SpanExporter):
 
     def add(self, span: Span) -> None:
         """Queue a span. The SDK's own tracer would choose other ids, and costs several times as much."""
-        trace_id, span_id, flags, state = span.context
-        members = TraceState.from_header([state]) if state else None
+        trace_id = span.context.trace_id
         self._processor.on_end(
             ReadableSpan(
                 span.name,
-                SpanContext(trace_id, span_id, is_remote=False, trace_flags=TraceFlags(flags), trace_state=members),
+                to_span_context(span.context, is_remote=False),
                 SpanContext(trace_id, span.parent_id, is_remote=span.kind == "SERVER") if span.parent_id else None,
                 self._resource,
                 span.attributes | ({"error.type": span.error} if span.error else {}),

@@ -3,12 +3,15 @@
 import contextlib
 import logging
 import os
+from typing import Final
 
 from quorate.env import Env, Tracer
 from quorate.kernel.errors import ConfigError
 from quorate.server import Config
 
 log = logging.getLogger("quorate.tracing")
+
+_DEFAULT_SAMPLE: Final = 0.01
 
 
 def open_tracer(env: Env, config: Config, stack: contextlib.ExitStack) -> Tracer | None:
@@ -30,20 +33,14 @@ def _open(env: Env, config: Config, stack: contextlib.ExitStack) -> Tracer:
     settings, protocol = config.tracing, _exporter_variable("PROTOCOL")
     if not settings.endpoint and protocol not in ("", "http/protobuf"):
         raise ValueError(f"OTEL_EXPORTER_OTLP_PROTOCOL must be http/protobuf, got {protocol!r}")
-    sample = _sample() if settings.sample is None else settings.sample
+    sample = _sample() if settings.sample is None else _DEFAULT_SAMPLE
     try:
         from quorate.api.otlp import Collector
     except ImportError as cause:
         raise ValueError("OpenTelemetry's exporter is missing: pip install 'quorate-db[tracing]'") from cause
     url = settings.endpoint.rstrip("/").removesuffix("/v1/traces") + "/v1/traces" if settings.endpoint else None
     collector = Collector(url, {"service.name": "quorate", "service.instance.id": f"{config.cluster}-{config.node}"})
-    tracer = Tracer(
-        env,
-        collector.add,
-        sample=sample,
-        own_per_second=settings.own_per_second_max,
-        joined_per_second=settings.joined_per_second_max,
-    )
+    tracer = Tracer(env, collector.add, sample)
     collector.on_lost = tracer.count_lost
     stack.callback(collector.close)
     stack.callback(tracer.expire, 0)
@@ -52,7 +49,7 @@ def _open(env: Env, config: Config, stack: contextlib.ExitStack) -> Tracer:
 
 def _sample() -> float:
     sampler, ratio = _variable("TRACES_SAMPLER"), _variable("TRACES_SAMPLER_ARG") or "1"
-    shares = {"": "0.01", "always_on": "1", "always_off": "0", "traceidratio": ratio}
+    shares = {"": str(_DEFAULT_SAMPLE), "always_on": "1", "always_off": "0", "traceidratio": ratio}
     with contextlib.suppress(KeyError, ValueError):
         if 0 <= (share := float(shares[sampler.removeprefix("parentbased_")])) <= 1:
             return share

@@ -11,7 +11,7 @@ from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, t
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
-from quorate.client.tracing import is_tracing, operation_name, program_span
+from quorate.client.tracing import is_tracing, operation_name, program_span, to_span_context
 from quorate.client.watch import Watch
 from quorate.client.wire import Connection
 
@@ -50,6 +50,7 @@ __all__ = [
     "is_tracing",
     "operation_name",
     "program_span",
+    "to_span_context",
     "to_time",
     "transactional",
 ]

@@ -29,6 +29,18 @@ def operation_name(args: Sequence[bytes]) -> str:
     return known_name(name.upper()).strip("?")
 
 
+def to_span_context(context: TraceContext, *, is_remote: bool = True) -> Any:
+    """Return a context as OpenTelemetry's `SpanContext`."""
+    from opentelemetry import trace
+
+    state = None
+    if context.state:
+        # Its constructor knows only the keys of level 1, and would drop and log other valid ones.
+        state = trace.TraceState()
+        vars(state)["_dict"] = dict(member.split("=") for member in context.state.split(","))
+    return trace.SpanContext(context.trace_id, context.span_id, is_remote, trace.TraceFlags(context.flags), state)
+
+
 @contextlib.contextmanager
 def program_span(name: str, kind: str, **options: Any) -> Iterator[TraceContext]:
     """Record a block as a span. It gets only the type of an error, because the message may contain data."""

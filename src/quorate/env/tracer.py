@@ -108,20 +108,10 @@ class Tracer:
     Args:
         env: The node.
         export: Receives every span that has ended. It must not block.
-        sample: The share of requests for which the node begins a trace of its own.
-        own_per_second: The limit for these traces.
-        joined_per_second: The limit for requests that arrive with a sampled context.
+        default_sample: The share of requests for which the node begins a trace of its own, unless it is configured.
     """
 
-    def __init__(
-        self,
-        env: Env,
-        export: Callable[[Span], None],
-        *,
-        sample: float = 0.0,
-        own_per_second: int = 5,
-        joined_per_second: int = 100,
-    ) -> None:
+    def __init__(self, env: Env, export: Callable[[Span], None], default_sample: float = 0.0) -> None:
         self.node, self.clock, self.export = env.node, env.clock, export
         self.rng = random.Random(env.rng.getrandbits(128))
         self.logs: list[TracedLog] = []
@@ -129,9 +119,14 @@ class Tracer:
         self.open: dict[Span, None] = {}
         # Requests with a sampled context above the limit; spans that the collector did not accept.
         self.limited_count = self.lost_count = 0
-        self._own = _Allowance(own_per_second, env.clock.now())
-        self._joined = _Allowance(joined_per_second, env.clock.now())
-        self._sample = sample
+        self._default_sample = default_sample
+        self.configure(None, own_per_second=1, joined_per_second=1)
+
+    def configure(self, sample: float | None, *, own_per_second: int, joined_per_second: int) -> None:
+        """Set the share and the limit of own traces, and the limit for requests with a sampled context."""
+        self._own = _Allowance(own_per_second, self.clock.now())
+        self._joined = _Allowance(joined_per_second, self.clock.now())
+        self._sample = self._default_sample if sample is None else sample
         self._skip_count = self._draw_gap()
 
     def serve(self, name: str, parent: TraceContext | None) -> Span | None:

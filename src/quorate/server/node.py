@@ -73,6 +73,7 @@ class Node:
         self.turn = Turn(env.clock)
         self.started_ms = env.clock.wall_ns() // 1_000_000
         self.tracer = tracer
+        self._configure_tracer()
         self.timings = Timings(env.clock, tracer)
         self.timings.slow_us = max(-1, config.log.slow_request_ms * 1_000)
         self.timings.declare(("write", "read", "replication", "apply", "sync", "turn", "pause", "checkpoint"))
@@ -215,6 +216,14 @@ class Node:
             group.config.pending_count_max = config.limits.pending_count_max
             group.config.inflight_batch_max = config.limits.inflight_batch_max
         self._look_at_space()  # a witness must refuse requests under the new limit too
+        self._configure_tracer()
+
+    def _configure_tracer(self) -> None:
+        if self.tracer is not None:
+            table = self.config.tracing
+            self.tracer.configure(
+                table.sample, own_per_second=table.own_per_second_max, joined_per_second=table.joined_per_second_max
+            )
 
     async def checkpoint_quietly(self) -> None:
         """Write checkpoints before a clean shutdown, so that the next start has nothing to replay."""

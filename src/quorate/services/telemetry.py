@@ -7,7 +7,8 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
-from quorate.client import program_span
+from quorate.client import program_span, to_span_context
+from quorate.env import TraceContext
 
 _NOTHING: Final = contextlib.nullcontext()
 _BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 60, 600)
@@ -81,13 +82,12 @@ def _durations() -> Any:
 def _record(operation: str, name: str, parent: str, state: str, link: str) -> Iterator[None]:
     from opentelemetry import trace
 
-    extract, kind = _propagator().extract, _KINDS.get(operation, "INTERNAL")
+    kind = _KINDS.get(operation, "INTERNAL")
     attributes = {"quorate.operation": operation, "quorate.name": name}
-    context = extract({"traceparent": parent, "tracestate": state}) if parent else None
+    caller, producer = TraceContext.parse(parent.encode(), state.encode()), TraceContext.parse(link.encode())
+    context = trace.set_span_in_context(trace.NonRecordingSpan(to_span_context(caller))) if caller else None
     more = {"messaging.system": "quorate", "messaging.destination.name": name} if kind in _MESSAGING else {}
-    links = []
-    if link:
-        links.append(trace.Link(trace.get_current_span(extract({"traceparent": link})).get_span_context()))
+    links = [trace.Link(to_span_context(producer))] if producer else []
     loop = asyncio.get_running_loop()
     started_at = loop.time()
     try:

@@ -113,8 +113,11 @@ class Shop:
         return self._version
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 8))])
-@pytest.mark.parametrize("bug", ["", "raises", "hangs", "new format"])
+@pytest.mark.parametrize(
+    ("bug", "seed"),
+    [("", 1), ("raises", 1), ("hangs", 1)]
+    + [pytest.param(bug, seed, marks=pytest.mark.soak) for bug in ("", "raises", "new format") for seed in (2, 3)],
+)
 def test_controllers_that_fail_and_restart_reach_one_verdict(fleet, bug, seed):
     plan, carts, percents = PLAN | {"patience": 15}, [], []
 

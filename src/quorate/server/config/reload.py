@@ -25,6 +25,9 @@ RELOADABLE: Final = (
     "tls.certificate",
     "tls.key",
     "tls.optional_on",
+    "tracing.joined_per_second_max",
+    "tracing.own_per_second_max",
+    "tracing.sample",
 )
 
 
