@@ -49,6 +49,7 @@ http = "127.0.0.1:7180"
 TABLES: tuple[type, ...] = (
     config.Listen,
     config.TLS,
+    config.Access,
     config.Signing,
     config.Log,
     config.Limits,

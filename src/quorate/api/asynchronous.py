@@ -129,7 +129,7 @@ async def connect(
 
     Args:
         url: "quorate://host:port,host:port": Redis addresses of some nodes; the client gets the others from them.
-        user: "admin" for administrative commands.
+        user: The user that logs in; see docs/security.md.
         password: Password of this user, if the cluster has one.
         timeout: Seconds after which an operation fails. The error says whether it may have happened.
         certificate: PEM file with this client's certificate, if the nodes need one.

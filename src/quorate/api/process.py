@@ -48,6 +48,7 @@ log = logging.getLogger("quorate.process")
 
 _OTHER_FILE_COUNT = 632
 """Files of a node besides its clients: log, state, peers, new peers (256), HTTP (256) and DNS (32) connections."""
+HTTP_PASSWORD_FILE = "http-password"
 ADMIN_PASSWORD_FILE = "admin-password"
 """File in the directory of a local cluster, from which the command line reads the password."""
 
@@ -218,7 +219,7 @@ def write_local_configs(node_count: int, directory: Path, first_port: int, *, ta
     directory.mkdir(parents=True, exist_ok=True)
     peers = [free_address() for _ in paths]
     redis = [f"127.0.0.1:{first_port + place}" for place in range(node_count)]
-    password = _admin_password(directory / ADMIN_PASSWORD_FILE)
+    password = _stored_password(directory / ADMIN_PASSWORD_FILE)
     for node, path in enumerate(paths, 1):
         path.touch(mode=0o600)  # contains the password
         path.write_text(
@@ -227,7 +228,7 @@ node = {node}
 cluster = "local"
 data = "{directory / f"node-{node}"}"
 admin_password = "{password}"
-http_password = "{password}"
+http_password = "{_stored_password(directory / HTTP_PASSWORD_FILE)}"
 drills = true
 
 [listen]
@@ -252,7 +253,7 @@ def _lines(addresses: Iterable[Address | str]) -> str:
     return "\n".join(f'{node} = "{address}"' for node, address in enumerate(addresses, 1))
 
 
-def _admin_password(path: Path) -> str:
+def _stored_password(path: Path) -> str:
     """Return the password from a file that only its owner can read. Create both if the file is missing."""
     if not path.exists():
         path.touch(mode=0o600)
@@ -273,7 +274,7 @@ def _configs_of(node_count: int, directory: Path, first_port: int, tables: str) 
     except ConfigError:
         if is_new:
             # Otherwise the next attempt would treat them as an existing cluster.
-            for path in (*paths, directory / ADMIN_PASSWORD_FILE):
+            for path in (*paths, directory / ADMIN_PASSWORD_FILE, directory / HTTP_PASSWORD_FILE):
                 path.unlink()
         raise
 

@@ -41,13 +41,17 @@ _COMMON: Final = {
         "",
     ),
 }
+_USER = Annotated[str, typer.Option("--user", help="The user that logs in.", envvar="QUORATE_USER")]
 _PASSWORD = Annotated[
-    str, typer.Option("--password", help="The cluster's password, if it has one.", envvar="QUORATE_PASSWORD")
+    str, typer.Option("--password", help="The user's password, if it has one.", envvar="QUORATE_PASSWORD")
 ]
+_ADMIN_USER = Annotated[str, typer.Option("--admin-user", help="The administrator.", envvar="QUORATE_ADMIN_USER")]
 _ADMIN_PASSWORD = Annotated[
     str,
     typer.Option(
-        "--admin-password", help="Password of the user admin, or @FILE that holds it.", envvar="QUORATE_ADMIN_PASSWORD"
+        "--admin-password",
+        help="The administrator's password, or @FILE that holds it.",
+        envvar="QUORATE_ADMIN_PASSWORD",
     ),
 ]
 
@@ -74,12 +78,13 @@ class Access(NamedTuple):
 
 def for_clients(command: Command) -> Command:
     """Add the options of `Access` to a command that any client may run; it gets them as its argument `access`."""
-    return _with_options(command, {**_COMMON, "password": (_PASSWORD, "")})
+    return _with_options(command, {**_COMMON, "user": (_USER, "default"), "password": (_PASSWORD, "")})
 
 
 def for_admin(command: Command) -> Command:
-    """Do the same for a command that only the user admin may run."""
-    return _with_options(command, {**_COMMON, "admin_password": (_ADMIN_PASSWORD, ADMIN_PASSWORD_DEFAULT)})
+    """Do the same for a command that only administrators may run."""
+    login = {"admin_user": (_ADMIN_USER, "admin"), "admin_password": (_ADMIN_PASSWORD, ADMIN_PASSWORD_DEFAULT)}
+    return _with_options(command, {**_COMMON, **login})
 
 
 def _with_options(command: Command, options: dict[str, tuple[Any, str]]) -> Command:
@@ -90,7 +95,7 @@ def _with_options(command: Command, options: dict[str, tuple[Any, str]]) -> Comm
         login = {name: values.pop(name) for name in options}
         at, admin_password = login.pop("at"), login.pop("admin_password", None)
         if admin_password is not None:
-            login |= {"user": "admin", "password": _read_password(admin_password)}
+            login |= {"user": login.pop("admin_user"), "password": _read_password(admin_password)}
         command(access=Access(at, login), **values)
 
     own = [parameter for parameter in signature.parameters.values() if parameter.name != "access"]

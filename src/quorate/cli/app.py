@@ -34,6 +34,8 @@ _SECTIONS: Final = {
         "doctor": "data:doctor",
     },
     "Secure": {
+        "users": "users:app",
+        "trail": "users:trail",
         "certs": "data:certs",
         "keys": "audit:keys",
         "audit": "audit:app",

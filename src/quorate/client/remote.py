@@ -23,6 +23,7 @@ from quorate.kernel import Duration, Instant, seconds
 from quorate.kernel.errors import (
     Conflict,
     ConnectionLost,
+    Denied,
     DiskFull,
     Fenced,
     IndefiniteError,
@@ -219,7 +220,7 @@ class RemoteExecutor:
                     raise
             except QuorateError as cause:
                 # A refusal by this node (disk full, login) says nothing about an earlier attempt on another node.
-                if doubt is not None and (connection is None or isinstance(cause, DiskFull)):
+                if doubt is not None and (connection is None or isinstance(cause, DiskFull | Denied)):
                     raise doubt from cause
                 raise
             if not isinstance(failure, NotLeader):
@@ -316,12 +317,13 @@ class RemoteExecutor:
         """Send an administrative command once, to the leader if it needs the leader, else to any node."""
         if args in ([b"STATUS"], [b"KEYSPACES"]):  # read-only, so they can be retried on another node
             return await self._read([b"QUORATE." + args[0]])
+        name = args[0] if args[0] == b"ACL" else b"QUORATE." + args[0]
         deadline = self._deadline()
         address = self._next_address()
         while True:
             failure: QuorateError
             try:
-                return await self.ask_node(address, [b"QUORATE." + args[0], *args[1:]], deadline)
+                return await self.ask_node(address, [name, *args[1:]], deadline)
             except NotLeader as cause:
                 failure, address = cause, await self._leader() or self._next_address()
             except Unreachable as cause:

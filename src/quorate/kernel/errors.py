@@ -139,6 +139,12 @@ class Refused(DefiniteError):
     code = "ERR"
 
 
+class Denied(Refused):
+    """The user has no permission for a command, key or channel."""
+
+    code = "NOPERM"
+
+
 class TimedOut(IndefiniteError):
     """No response arrived in time."""
 

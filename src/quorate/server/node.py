@@ -86,6 +86,8 @@ class Node:
         self.on_publish: Callable[[bytes, bytes], int] | None = None
         # Called when watchers may have missed changes.
         self.on_missed: dict[Callable[[], None], None] = {}
+        # Called every 200 ms.
+        self.on_look: list[Callable[[], None]] = []
         # Completed with the cause when the node cannot continue.
         self.failed: asyncio.Future[QuorateError] = asyncio.get_running_loop().create_future()
         self.is_stopped = False
@@ -261,6 +263,8 @@ class Node:
         if not self.is_stopped and not self.failed.done():
             if part is self.first:
                 self.members.look()
+                for listener in self.on_look:
+                    listener()
                 if self.members.is_replaced:
                     self.fail(ForeignData(REPLACED))
             part.look()

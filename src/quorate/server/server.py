@@ -4,18 +4,20 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
-from dataclasses import replace
 
 from quorate.client import LocalExecutor
+from quorate.doors.access import Trail
 from quorate.doors.dns import DNSServer
 from quorate.doors.http import HttpConfig, HttpServer, Overview
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
 from quorate.server.config import Config, parse_address
+from quorate.server.config.loader import users_in
 from quorate.server.drills import Drills
 from quorate.server.history import History
 from quorate.server.monitor import overview_of, report_of
 from quorate.server.node import Node
+from quorate.server.user_table import UserTable, users_of
 from quorate.services import Catalog
 
 log = logging.getLogger("quorate.server")
@@ -31,6 +33,7 @@ class Server:
 
     def __init__(self, node: Node, *, tls: Callable[[str], ssl.SSLContext | None] = lambda _port: None) -> None:
         self.node = node
+        self.users = users_of(node)
         self.redis_address: Address | None = None
         self.http_address: Address | None = None
         self.dns_address: Address | None = None
@@ -68,8 +71,13 @@ class Server:
         env, config = self.node.env, self.node.config
         listen = config.listen
         self.node.on_missed[self._changes_missed] = None
+        if not config.audit:
+            self.users.table = UserTable(self.node, self.users)
+        if config.access.trail_key:
+            self.users.trail = Trail(env, config.access.trail_key.encode())
+        self.users.record("start", "", "")
         if listen.redis:
-            self._resp = RespServer(env, self.node, _resp_config(config), self.node.timings)
+            self._resp = RespServer(env, self.node, _resp_config(config), self.node.timings, self.users)
             self._resp.tracer = self.node.tracer
             self._resp.report = lambda: report_of(self.overview(has_names=True), self.node.config, self.history)
             self._resp.is_witness = lambda: self.node.first.is_witness
@@ -78,12 +86,13 @@ class Server:
         if listen.http or listen.dns:
             self._following = asyncio.create_task(catalog.run_on_node(), name="follow the registry")
         if listen.dns:
-            self._dns = DNSServer(env, catalog, self.node.tracer)
+            self._dns = DNSServer(env, catalog, self.node.tracer, config.access.dns_networks)
             self.dns_address = await self._dns.start(parse_address(listen.dns, "listen.dns"), self.tls("dns"))
         if listen.http:
-            http = HttpConfig(password=config.http_password)
+            http = _http_config(config)
             self._http = HttpServer(env, self.node.info, http, self._numbers, overview=self.overview, catalog=catalog)
             self._http.tracer = self.node.tracer
+            self._http.users = self.users
             self._http.start_drill = self.drills.start
             self.history.start()
             self.http_address = await self._http.start(parse_address(listen.http, "listen.http"), self.tls("http"))
@@ -91,10 +100,12 @@ class Server:
     def reconfigure(self, config: Config) -> None:
         """Use a checked configuration that differs only in reloadable keys."""
         self.node.reconfigure(config)
+        self.users.record("reload", "", "")
+        self.users.configure(users_in(config))
         if self._resp is not None:
             self._resp.reconfigure(_resp_config(config))
         if self._http is not None:
-            self._http.config = replace(self._http.config, password=config.http_password)
+            self._http.config = _http_config(config)
         for listener in self.on_reload:
             listener(config)
 
@@ -120,13 +131,12 @@ class Server:
             "link_received_bytes": node.links.received_bytes,
             "log_blocks": node.wal.block_count,
             "log_bytes": node.wal.log_bytes,
+            **self.users.numbers(),
         }
         if node.tracer is not None:
             found |= {"traces_limited": node.tracer.limited_count, "spans_lost": node.tracer.lost_count}
         if resp is not None:
             found |= resp.numbers()
-        if self._http is not None:
-            found["failed_logins"] = found.get("failed_logins", 0) + self._http.failed_login_count
         if self._dns is not None:
             found["dns_queries"] = self._dns.query_count
         return found
@@ -142,6 +152,8 @@ class Server:
         self.drills.stop()
         if self._resp is not None:
             await self._resp.stop()
+        if self.users.trail is not None:
+            self.users.trail.flush()
         try:
             await self.node.checkpoint_quietly()
             await self.node.stop()
@@ -149,11 +161,13 @@ class Server:
             self.on_stopped()
 
 
+def _http_config(config: Config) -> HttpConfig:
+    return HttpConfig(password=config.http_password, closed=config.access.http_login)
+
+
 def _resp_config(config: Config) -> RespConfig:
     limits = config.limits
     return RespConfig(
-        password=config.password or None,
-        users={"admin": config.admin_password} if config.admin_password else {},
         connection_count_max=limits.client_count_max,
         client_bytes_max=limits.client_bytes_max,
         all_clients_bytes_max=limits.all_clients_bytes_max,

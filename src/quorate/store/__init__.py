@@ -1,8 +1,9 @@
 """The replicated state machine: Redis data types, sessions and transactions, in memory over an on-disk checkpoint."""
 
 from quorate.storage import MemoryBase
+from quorate.store import access, leaderless, range_calls
 from quorate.store import commands as _commands  # registers the commands
-from quorate.store import leaderless, range_calls
+from quorate.store.access import User
 from quorate.store.backend import (
     Backend,
     KeyspaceInfo,
@@ -108,7 +109,9 @@ __all__ = [
     "ScanOptions",
     "SimpleString",
     "StreamRead",
+    "User",
     "Watch",
+    "access",
     "all_keys",
     "all_tenures",
     "find",

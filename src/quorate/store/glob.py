@@ -25,16 +25,16 @@ class Glob:
         # Every match starts with this prefix.
         self.prefix = pattern if special is None else pattern[: special.start()]
         self._is_exact = special is None
-        self._is_prefix = special is not None and pattern[special.start() :] == b"*"
+        self.is_prefix = special is not None and pattern[special.start() :] == b"*"
         self._pattern: re.Pattern[bytes] | None = None
-        if not self._is_exact and not self._is_prefix and len(pattern) <= PATTERN_BYTES_MAX:
+        if not self._is_exact and not self.is_prefix and len(pattern) <= PATTERN_BYTES_MAX:
             self._pattern = re.compile(_translate(pattern), re.DOTALL)
 
     def matches(self, name: bytes) -> bool:
         """Return whether the whole name matches."""
         if self._is_exact:
             return name == self.prefix
-        if self._is_prefix:
+        if self.is_prefix:
             return name.startswith(self.prefix)
         return self._pattern is not None and self._pattern.match(name) is not None
 

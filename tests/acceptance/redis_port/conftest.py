@@ -1,6 +1,5 @@
 """A real node for the suites of Redis clients and servers."""
 
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -8,20 +7,14 @@ import pytest
 
 from tests.contract.conftest import RealCluster
 
-# The suites use CONFIG SET and CLIENT KILL, and cannot log in as `admin`. Nothing else differs from `quorate serve`.
-_WITHOUT_ADMIN = """
-import sys, quorate.cli, quorate.doors.resp.table as table
-table.refuse_unless_admin = lambda connection: None
-del sys.argv[1:sys.argv.index("serve")]
-quorate.cli.main()
-"""
+# The suites use CONFIG SET and CLIENT KILL, and cannot log in as `admin`.
+_OPEN = '[access.users]\ndefault = "+@all"'
 
 
 @pytest.fixture
 def port(tmp_path: Path) -> Iterator[str]:
-    cluster = RealCluster(tmp_path / "cluster", 1)
+    cluster = RealCluster(tmp_path / "cluster", 1, extra=_OPEN)
     node = cluster.nodes[1]
-    node.prefix = [sys.executable, "-c", _WITHOUT_ADMIN]
     try:
         cluster.start()
         yield node.redis.partition(":")[2]

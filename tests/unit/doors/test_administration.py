@@ -1,6 +1,7 @@
 """Only the user admin can change the cluster, a node, or other clients."""
 
 import logging
+import re
 
 import pytest
 
@@ -26,9 +27,8 @@ ADMINISTRATIVE = [
 def test_a_data_client_cannot_administer(desk, line):
     """Regression: any client could remove all members of a cluster."""
     client = desk.connect()
-    refusal = b"-NOPERM only the user admin may run this command: AUTH admin <password> first\r\n"
-    assert desk.ask(client, line) == refusal
-    assert refusal.strip() in desk.ask(client, "MULTI", line, "EXEC") or line.startswith("QUORATE")
+    assert re.fullmatch(rb"-NOPERM .*: AUTH admin <password> first\r\n", desk.ask(client, line))
+    assert b"-EXECABORT" in desk.ask(client, "MULTI", line, "EXEC")
     assert not desk.ask(desk.connect_admin(), line).startswith(b"-NOPERM")
 
 
@@ -46,14 +46,14 @@ def test_administration_needs_a_configured_admin_password(make_desk, password):
     client = desk.connect()
     assert desk.ask(client, 'AUTH admin ""', "AUTH admin for-data").count(b"-WRONGPASS") == 2
     desk.ask(client, "AUTH for-data")
-    assert b"set admin_password in the configuration of every node first" in desk.ask(client, "QUORATE.SNAPSHOT")
+    assert b"set admin_password on every node first" in desk.ask(client, "QUORATE.SNAPSHOT")
 
 
 def test_failed_logins_are_counted_and_logged_without_filling_the_disk(desk, caplog):
-    with caplog.at_level(logging.WARNING, "quorate.resp"):
+    with caplog.at_level(logging.WARNING, "quorate.access"):
         answers = desk.ask(desk.connect(), *["AUTH admin guess"] * 100)
     assert answers.count(b"-WRONGPASS") == 100
-    assert desk.server.failed_login_count == 100
+    assert desk.server.users.failed_login_count == 100
     assert len(caplog.records) == 7
     assert "64 failed logins since the start; the last one as user 'admin' from" in caplog.text
     assert "guess" not in caplog.text

@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 import ssl
+from collections.abc import Sequence
+from ipaddress import ip_address, ip_network
 from typing import Final
 
 from quorate.doors.dns.messages import respond, trace_of
@@ -17,7 +19,8 @@ QUERY_S_MAX: Final = 5.0
 class DNSServer:
     """The DNS port of one node."""
 
-    def __init__(self, env: Env, catalog: Catalog, tracer: Tracer | None = None) -> None:
+    def __init__(self, env: Env, catalog: Catalog, tracer: Tracer | None = None, networks: Sequence[str] = ()) -> None:
+        self._networks = [ip_network(network) for network in networks]
         self.query_count = 0
         self._env, self._catalog, self._tracer = env, catalog, tracer
         self._sockets = contextlib.ExitStack()
@@ -51,11 +54,17 @@ class DNSServer:
             span.end("" if response and response[3] & 15 in (NOERROR, NXDOMAIN) else "ERR")
         return response
 
+    def _is_allowed(self, host: str) -> bool:
+        return not self._networks or any(ip_address(host.removeprefix("::ffff:")) in one for one in self._networks)
+
     def _on_datagram(self, sender: Address, query: bytes) -> None:
-        if response := self._respond(query, is_udp=True):
+        if self._is_allowed(sender.host) and (response := self._respond(query, is_udp=True)):
             self._endpoint.send(sender, response)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if not self._is_allowed((writer.get_extra_info("peername") or ["::"])[0]):
+            writer.transport.abort()
+            return
         self._connections[writer] = asyncio.create_task(self._serve(reader, writer), name="DNS over TCP")
         # The oldest ones, so that idle clients cannot keep others out.
         for old in list(self._connections)[:-CONNECTION_COUNT_MAX]:

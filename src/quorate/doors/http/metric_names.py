@@ -84,6 +84,8 @@ NODE: Final = {
     "client_sent_bytes_total": "Bytes sent on the Redis port.",
     "commands_total": "Commands received on the Redis port.",
     "command_errors_total": "Error replies on the Redis port, including mistakes of clients.",
+    "requests_denied_total": "Requests for which the user had no permission.",
+    "trail_lost_total": "Security events that could not be written to the trail.",
     "failed_logins_total": "Wrong passwords on the Redis and HTTP ports.",
     "messages_delivered_total": "Published messages delivered to subscribers.",
     "traces_limited_total": "Sampled requests that were not traced because of tracing.joined_per_second_max.",

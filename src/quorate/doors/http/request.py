@@ -34,6 +34,8 @@ class HttpRequest:
     # The value of the Host header, if a browser may have sent the request.
     host: bytes = b""
     trace: TraceContext | None = None
+    # Set after a login.
+    may_see_names: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,20 +93,18 @@ def _read_head(head: bytes) -> HttpRequest | Refusal:
     trace = TraceContext.parse(headers.get(b"traceparent", b""), headers.get(b"tracestate", b""))
     if found[3] == b"1" and b"host" not in headers:
         return Refusal(400, "HTTP/1.1 requires a Host header")
-    host = headers.get(b"host", b"")
+    host, authorization = headers.get(b"host", b""), headers.get(b"authorization", b"")
     if found[1] == b"POST" and found[2].decode() == ENVOY_PATH:
         length = headers.get(b"content-length", b"")
         if b"transfer-encoding" in headers or not re.fullmatch(rb"\d{1,9}", length) or int(length) > BODY_BYTES_MAX:
             return Refusal(400, f"a Content-Length of at most {BODY_BYTES_MAX} is required")
         # Envoy sends the name of a cluster as the host. Browsers add an origin to every POST.
         return HttpRequest(
-            "POST", ENVOY_PATH, body_bytes=int(length), host=host if b"origin" in headers else b"", trace=trace
+            "POST", ENVOY_PATH, b"", int(length), authorization, host if b"origin" in headers else b"", trace=trace
         )
     if found[1] not in (b"GET", b"HEAD") and not (found[1] == b"POST" and found[2].decode().startswith(DRILLS_PATH)):
         return Refusal(405, "only GET and HEAD are supported")
     if b"transfer-encoding" in headers or headers.get(b"content-length", b"0") != b"0":
         return Refusal(400, "requests with a body are not supported")
     path = found[2].decode("ascii").partition("?")[0]
-    return HttpRequest(
-        found[1].decode(), path, authorization=headers.get(b"authorization", b""), host=host, trace=trace
-    )
+    return HttpRequest(found[1].decode(), path, authorization=authorization, host=host, trace=trace)

@@ -12,7 +12,9 @@ from typing import Final, cast
 
 import msgspec
 
+from quorate.doors.access import Users
 from quorate.doors.http.discovery import PATHS, discover
+from quorate.doors.http.gate import admit
 from quorate.doors.http.health import probe
 from quorate.doors.http.metrics import render_metrics
 from quorate.doors.http.overview import Overview
@@ -50,6 +52,8 @@ class HttpConfig:
     timeout: Duration = Duration(5 * SECOND)
     # The bearer token with which a client sees the names of users' data; "" if no client does.
     password: str = ""
+    # The parts that need a login: "status", "registry".
+    closed: tuple[str, ...] = ()
 
 
 class HttpServer:
@@ -87,7 +91,7 @@ class HttpServer:
         self.tracer: Tracer | None = None
         self.request_count = 0
         self.refused_count = 0
-        self.failed_login_count = 0
+        self.users: Users | None = None
 
     async def start(self, address: Address, tls: ssl.SSLContext | None = None) -> Address:
         """Listen; return the address in use.
@@ -144,14 +148,12 @@ class HttpServer:
         scheme, _, token = request.authorization.partition(b" ")
         if scheme.lower() != b"bearer":
             return None
-        is_right = bool(self.config.password) and hmac.compare_digest(token, self.config.password.encode())
-        self.failed_login_count += not is_right
-        return is_right
+        return bool(self.config.password) and hmac.compare_digest(token, self.config.password.encode())
 
     def _observe(self, request: HttpRequest) -> tuple[int, str, bytes]:
         if (has_password := self._has_password(request)) is False:
             return _text(401, "the password is wrong, or this node has no http_password")
-        overview = self._overview(bool(has_password))
+        overview = self._overview(has_password or request.may_see_names)
         if request.path == "/metrics":
             return 200, _METRICS, render_metrics(overview)
         return 200, _JSON, msgspec.json.encode(overview)
@@ -183,6 +185,7 @@ class _Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._timer: Timer | None = None
         self._is_answered = False
+        self._login: asyncio.Task[None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -202,9 +205,21 @@ class _Connection(asyncio.Protocol):
             self._timer.cancel()
 
     def data_received(self, data: bytes) -> None:
-        if self._is_answered or self._transport is None:
+        if self._is_answered or self._login or self._transport is None:
             return
-        found = self._reader.feed(data)
+        found, users = self._reader.feed(data), self._server.users
+        if users and isinstance(found, HttpRequest) and (found.authorization or self._server.config.closed):
+            address = (self._transport.get_extra_info("peername") or "?")[0]
+            self._login = asyncio.create_task(self._log_in(found, address, users), name="HTTP login")
+        else:
+            self._respond(found)
+
+    async def _log_in(self, request: HttpRequest, address: str, users: Users) -> None:
+        found = await admit(request, address, users, self._server.config.password, self._server.config.closed)
+        if self._transport is not None and not self._transport.is_closing():
+            self._respond(found)
+
+    def _respond(self, found: HttpRequest | Refusal | None) -> None:
         match found:
             case None:
                 return

@@ -15,6 +15,8 @@ class RespConfig:
     # Concurrent connections; further ones get the error "max number of clients reached" and are closed.
     # An idle connection uses about 2 KiB, plus the socket in the kernel.
     connection_count_max: int = 10_000
+    # Those of them that have not logged in; the oldest one is closed first.
+    stranger_count_max: int = 2_000
     # Bytes of one argument: the longest value (1.5 MiB) and some room for framing.
     # A longer one is a protocol error and closes the connection.
     bulk_bytes_max: int = ARGUMENT_BYTES_MAX

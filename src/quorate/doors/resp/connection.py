@@ -23,12 +23,12 @@ from quorate.doors.resp.output import SHORT_BYTES, Output
 from quorate.doors.resp.parser import Request, RequestParser
 from quorate.doors.resp.pipeline import Hook, Pipeline
 from quorate.doors.resp.session import Session
-from quorate.doors.resp.table import STORE_COMMANDS
 from quorate.doors.resp.wire import BULK_HEADERS, DoorReply, encode
 from quorate.kernel import Duration, milliseconds
 from quorate.store import OK, Command, CommandSpec, Reply, ReplyError
 
 if TYPE_CHECKING:
+    from quorate.doors.access import Login
     from quorate.doors.resp.server import RespServer
 
 _OK_BYTES: Final = b"+OK\r\n"
@@ -59,13 +59,16 @@ class Connection(asyncio.Protocol):
         "_is_unread",
         "_pipeline_count_max",
         "_turn_began_ns",
+        "account",
         "blocked_since_ns",
+        "commands",
         "db",
         "defers_reads",
         "id",
         "is_waiting",
         "last_command",
         "last_received_ns",
+        "login",
         "opened_ns",
         "output",
         "parser",
@@ -80,6 +83,10 @@ class Connection(asyncio.Protocol):
         self.server = server
         self.id = connection_id
         self.db = 0
+        # Set by `Accounts`: who the client is, and the commands that it may run without a further check.
+        self.login: Login | None = None
+        self.account = server.accounts.strangers
+        self.commands = self.account.commands
         # None before the connection is accepted and after it is lost.
         self.transport: asyncio.Transport | None = None
         self.parser = RequestParser(
@@ -132,9 +139,8 @@ class Connection(asyncio.Protocol):
             return
         self.output.open(self.transport)
         self.transport.set_write_buffer_limits(high=self.server.config.output_pause_bytes)
-        if self.server.needs_password:
-            self.parser.is_authenticated = False
-            self._is_plain = False
+        self.server.accounts.log_out(self)
+        self.update_plain()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Release everything. Reads in flight are not executed; other replies are dropped."""
@@ -251,7 +257,7 @@ class Connection(asyncio.Protocol):
 
     def _start(self, request: Request) -> bool:
         """Start a request; return False if it must wait for earlier ones."""
-        spec = STORE_COMMANDS.get(request[0])
+        spec = self.commands.get(request[0])
         if spec is None or not self._is_plain:
             return dispatch.take(self, request, spec)
         if not spec.arity_min <= len(request) <= spec.arity_max:
@@ -308,6 +314,11 @@ class Connection(asyncio.Protocol):
         """The number of requests that wait for those in flight."""
         return len(self._backlog) if self._backlog else 0
 
+    @property
+    def _may_parse(self) -> bool:
+        """Whether there is room for another request. Those after a pending login need the limits that it brings."""
+        return self.backlog_count <= (self._pipeline_count_max if self.parser.is_authenticated else 0)
+
     def has_used_turn(self) -> bool:
         """Return whether this connection has used up its turn; it then continues in the next event loop iteration."""
         if self.server.clock.now() - self._turn_began_ns < _TURN_NS:
@@ -325,7 +336,7 @@ class Connection(asyncio.Protocol):
         if self._backlog:
             self._turn_began_ns = self.server.clock.now()
             self._drain_backlog()
-        if self._is_unread and self.backlog_count <= self._pipeline_count_max:
+        if self._is_unread and self._may_parse:
             self._turn_began_ns = self.server.clock.now()
             self._continue_reading()
         self._in_turn = False
@@ -358,7 +369,7 @@ class Connection(asyncio.Protocol):
                 self.last_command = request[0]
                 if self._backlog or not self._start(request):
                     self._enqueue(request)
-            if self.has_used_turn() or self.backlog_count > self._pipeline_count_max:
+            if self.has_used_turn() or not self._may_parse:
                 return
         self._is_unread = False
         if parser.error is not None and self._final is None:

@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING, Final
 
+from quorate.doors.resp import access
 from quorate.doors.resp.parser import Request, size_bytes
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, DoorCommand, InMulti, find_command
 from quorate.doors.resp.tracing import TRACE, note_context, take_traced
@@ -31,6 +32,15 @@ def take(connection: "Connection", request: Request, spec: CommandSpec | None) -
         return True
     if connection.is_waiting or connection.is_congested or connection.has_used_turn():
         return False
+    account = connection.account
+    if not account.rate:
+        return _take(connection, request, spec)
+    if is_started := not account.must_wait(connection) and _take(connection, request, spec):
+        account.charge()
+    return is_started
+
+
+def _take(connection: "Connection", request: Request, spec: CommandSpec | None) -> bool:
     spec = spec or find_command(request[0])
     is_allowed = connection.parser.is_authenticated or (isinstance(spec, DoorCommand) and spec.is_before_auth)
     if (spec is None or not is_allowed) and request[0].upper() in _WEB_WORDS:
@@ -56,6 +66,11 @@ def take(connection: "Connection", request: Request, spec: CommandSpec | None) -
         connection.reply(refusal)
         return True
     assert spec is not None, "an unknown command is refused"
+    if connection.account.confines_scripts:
+        request = access.confine(connection, request, spec)
+        spec = COMMANDS.get(request[0], spec)
+    if connection.server.users.trail is not None and isinstance(spec, DoorCommand):
+        access.record(connection, request, spec)
     if session is not None:
         if not _settle_skip(connection, session):
             return False
@@ -77,7 +92,7 @@ def _refusal(connection: "Connection", request: Request, spec: CommandSpec | Non
     """Return why a request is refused; None if it is valid."""
     if spec is None:
         return unknown_command(request)
-    refusal = spec.refusal(request)
+    refusal = spec.refusal(request) or access.denial(connection, request, spec)
     if refusal is not None:
         return refusal
     session = connection.session

@@ -92,6 +92,6 @@ class Notifications:
         self._last = change  # a command may change a key in several steps
         for letter, event in _events(change):
             if letter in self._letters and "K" in self._letters:
-                self._pubsub.deliver(b"__keyspace@%d__:%b" % (change.db, change.key), event)
+                self._pubsub.deliver(b"__keyspace@%d__:%b" % (change.db, change.key), event, change)
             if letter in self._letters and "E" in self._letters:
-                self._pubsub.deliver(b"__keyevent@%d__:%b" % (change.db, event), change.key)
+                self._pubsub.deliver(b"__keyevent@%d__:%b" % (change.db, event), change.key, change)

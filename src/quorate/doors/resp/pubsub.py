@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from quorate.doors.resp.session import Name, Session
 from quorate.doors.resp.wire import DoorReply, Push, encode
-from quorate.store import SHARD_MARK, Glob
+from quorate.store import SHARD_MARK, Change, Glob
 
 if TYPE_CHECKING:
     from quorate.doors.resp.connection import Connection
@@ -82,8 +82,10 @@ class PubSub:
         for kind in (self.channels, self.patterns, self.shard_channels):
             kind.leave(connection)
 
-    def deliver(self, channel: bytes, payload: bytes) -> int:
+    def deliver(self, channel: bytes, payload: bytes, change: Change | None = None) -> int:
         """Deliver a message to the subscribers on this node; return their number.
+
+        A message about a change reaches only those that may read its key.
 
         Complexity: O(subscribers + patterns); the message is encoded once per RESP version and pattern.
         """
@@ -91,19 +93,21 @@ class PubSub:
             channel = channel[len(SHARD_MARK) :]
             count = push(self.shard_channels.get(channel, {}), [b"smessage", channel, payload])
         else:
-            count = push(self.channels.get(channel, {}), [b"message", channel, payload])
+            count = push(self.channels.get(channel, {}), [b"message", channel, payload], change)
             for pattern, subscribers in self.patterns.items():
                 if self.patterns.globs[pattern].matches(channel):
-                    count += push(subscribers, [b"pmessage", pattern, channel, payload])
+                    count += push(subscribers, [b"pmessage", pattern, channel, payload], change)
         self.delivered_count += count
         return count
 
 
-def push(subscribers: "dict[Connection, None]", items: list[DoorReply]) -> int:
+def push(subscribers: "dict[Connection, None]", items: list[DoorReply], change: Change | None = None) -> int:
     """Send a message to all given connections; return their number."""
     message = Push(items)
     encoded: dict[int, bytes] = {}
     for connection in subscribers:
+        if change is not None and not connection.account.may_see(change):
+            continue
         protocol = connection.output.protocol
         if protocol not in encoded:
             encoded[protocol] = encode(message, protocol)

@@ -5,7 +5,9 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
+from quorate.doors.access import Users, configured_users
 from quorate.doors.resp import commands
+from quorate.doors.resp.access import Accounts
 from quorate.doors.resp.blocking import Blocking
 from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.connection import Connection
@@ -38,6 +40,7 @@ class RespServer:
         env: provides streams and the clock.
         backend: the node.
         config: limits and passwords.
+        users: those of the node; they replace the passwords in `config`.
 
     Example (see tests/contract/test_resp_clients.py for a complete one):
         server = RespServer(env, backend, RespConfig())
@@ -45,12 +48,20 @@ class RespServer:
     """
 
     def __init__(
-        self, env: Env, backend: Backend, config: RespConfig | None = None, timings: Timings | None = None
+        self,
+        env: Env,
+        backend: Backend,
+        config: RespConfig | None = None,
+        timings: Timings | None = None,
+        users: Users | None = None,
     ) -> None:
         self.env = env
         self.clock = env.clock
         self.backend = backend
         self.config = config or RespConfig()
+        passwords = {"default": self.config.password or "", **self.config.users}
+        self.users = users or Users(env, configured_users(passwords, {}))
+        self.accounts = Accounts(self, self.users)
         self.pubsub = PubSub()
         self.watches = Watches(backend)
         self.timings = timings or Timings(env.clock)
@@ -76,7 +87,6 @@ class RespServer:
         self.command_count = 0
         self.error_count = 0
         self.overrun_count = 0
-        self.failed_login_count = 0
         self.received_bytes = 0
         self.sent_bytes = 0
         self._last_id = 0
@@ -130,7 +140,7 @@ class RespServer:
             connection.abort()
 
     def reconfigure(self, config: RespConfig) -> None:
-        """Use other limits and passwords. Open connections stay."""
+        """Use other limits. Open connections stay."""
         self.config = self.memory.config = self.settings.config = config
 
     def _make_connection(self) -> Connection:
@@ -139,6 +149,8 @@ class RespServer:
 
     def admit(self, connection: Connection) -> ReplyError | None:
         """Register a new connection, or return why it is refused."""
+        room_count = self.config.connection_count_max - len(self.connections) + len(self.accounts.strangers.connections)
+        self.accounts.drop_strangers(min(self.config.stranger_count_max, room_count) - 1)
         if len(self.connections) >= self.config.connection_count_max or self._is_stopping:
             self.refused_count += 1
             return _TOO_MANY
@@ -151,6 +163,7 @@ class RespServer:
     def forget(self, connection: Connection) -> None:
         """Remove a closed connection."""
         self.connections.pop(connection.id, None)
+        connection.account.connections.pop(connection, None)
         self.blocked.pop(connection.id, None)
         self._unflushed.pop(connection, None)
         self.memory.update(connection, 0)
@@ -158,11 +171,6 @@ class RespServer:
             self._closed.set()
 
     # -- shared by connections --------
-
-    @property
-    def needs_password(self) -> bool:
-        """Whether clients must authenticate first."""
-        return self.config.password is not None
 
     def database_number(self, text: bytes) -> int | None:
         """Parse a database number; return None if it is invalid."""
@@ -258,7 +266,6 @@ class RespServer:
             "client_sent_bytes": self.sent_bytes,
             "commands": self.command_count,
             "command_errors": self.error_count,
-            "failed_logins": self.failed_login_count,
             "messages_delivered_total": self.pubsub.delivered_count,
         }
 

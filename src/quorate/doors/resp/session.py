@@ -1,12 +1,14 @@
 """Connection state that plain commands do not need: transactions, watched keys, subscriptions, client names."""
 
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from quorate.doors.resp.parser import Request
 from quorate.env import Span, TraceContext
 from quorate.store import CommandSpec, ReplyError
 
 if TYPE_CHECKING:
+    import asyncio
+
     from quorate.doors.resp.connection import Connection
 
 QueuedCommand: TypeAlias = tuple[int, Request, CommandSpec]
@@ -42,11 +44,12 @@ class Session:
         "queue",
         "queue_bytes",
         "queue_db",
+        "recorded",
         "shard_channels",
         "skips_next",
+        "task",
         "trace",
         "tracked",
-        "user",
         "watch_generation",
         "watch_pending_count",
         "watches",
@@ -57,7 +60,9 @@ class Session:
         self.name = b""
         self.library_name = b""
         self.library_version = b""
-        self.user = "default"
+        # Slow work for the current request / the last request that was written to the trail.
+        self.task: asyncio.Task[Any] | None = None
+        self.recorded: Request | None = None
         # CLIENT REPLY: no replies are sent / none for the next request / none for the current request.
         self.is_muted = False
         self.skips_next = False

@@ -6,9 +6,8 @@ from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
-from quorate.doors.resp.access import refuse_unless_admin
 from quorate.doors.resp.wire import DoorReply
-from quorate.store import COMMANDS, CommandSpec, ReplyError
+from quorate.store import COMMANDS, CommandSpec, ReplyError, access
 
 if TYPE_CHECKING:
     from quorate.doors.resp.connection import Connection
@@ -114,6 +113,7 @@ def door_command(
         )
         assert spec.upper_name not in DOOR_COMMANDS, "a command is registered once"
         DOOR_COMMANDS[spec.upper_name] = spec
+        access.PORT_FLAGS[spec.name] = spec.flags
         return handler
 
     return register
@@ -134,13 +134,16 @@ class Container:
         def _id(connection, args): ...
     """
 
-    def __init__(self, name: str, summary: str, flags: str, *, default: bytes = b"") -> None:
+    def __init__(
+        self, name: str, summary: str, flags: str, *, default: bytes = b"", in_multi: InMulti = InMulti.QUEUE
+    ) -> None:
         """Register the command. With a default subcommand, it may be called without arguments."""
         self._name = name
         self._default = default
+        self._is_admin = "admin" in flags.split()
         self._subcommands: dict[bytes, DoorCommand] = {}
         self("HELP", 2, "Prints this help.")(self._help)
-        door_command(name, -1 if default else -2, summary, flags, check=self._check)(self._run)
+        door_command(name, -1 if default else -2, summary, flags, check=self._check, in_multi=in_multi)(self._run)
 
     def __call__(
         self, word: str, arity: int, summary: str, *, needs_admin: bool = False, **variant: object
@@ -149,7 +152,8 @@ class Container:
 
         def register(handler: H) -> H:
             name = f"{self._name}|{word}".lower()
-            flags = ("admin",) if needs_admin else ()
+            flags = ("admin",) if needs_admin or (self._is_admin and word != "HELP") else ()
+            access.PORT_FLAGS[name] = flags
             self._subcommands[word.encode()] = DoorCommand(
                 name=name, summary=summary, arity=arity, flags=flags, handler=partial(handler, **variant)
             )
@@ -167,8 +171,7 @@ class Container:
 
     def _run(self, connection: "Connection", args: list[bytes]) -> "DoorReply | NoReply":
         found = self._subcommands[(args[1] if len(args) > 1 else self._default).upper()]
-        refusal = refuse_unless_admin(connection) if found.flags else None
-        return refusal or found.handler(connection, args)
+        return found.handler(connection, args)
 
     def _help(self, _connection: "Connection", _args: list[bytes]) -> DoorReply:
         lines: list[DoorReply] = [f"{self._name} <subcommand> [<arg> ...]. Subcommands are:".encode()]

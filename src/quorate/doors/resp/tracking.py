@@ -76,7 +76,7 @@ class Tracking:
             self.keys.leave(connection)
             self._invalidate(connection, None)
         for _, args, one in session.queue or [(connection.db, request, spec)]:
-            if one.is_readonly or one.name in ("eval", "evalsha"):
+            if one.is_readonly or one.name.startswith("eval"):
                 for key in keys_of(one, args):
                     self.keys.add(connection, key)
 
@@ -105,7 +105,8 @@ class Tracking:
         for length in self._prefix_lengths:
             connections |= self.prefixes.get(key[:length], {})
         for connection in connections:
-            self._invalidate(connection, [key])
+            if connection.account.may_see(change):
+                self._invalidate(connection, [key])
 
     def _invalidate(self, connection: "Connection", keys: list[bytes] | None) -> None:
         target = self.target_of(connection)

@@ -1,6 +1,7 @@
 """Reads and checks a configuration. Unknown keys are refused with a suggestion."""
 
 import difflib
+import ipaddress
 import re
 import tomllib
 from collections.abc import Mapping
@@ -8,10 +9,12 @@ from typing import Any, Final, get_args, get_type_hints
 
 import msgspec
 
+from quorate.doors.access import configured_users
 from quorate.kernel.errors import ConfigError
 from quorate.server.config.feasibility import MULTI_LEADER_KEYS, NOT_FOR_MULTI_LEADER, keyspace_problems
 from quorate.server.config.keyspaces import Keyspace
 from quorate.server.config.schema import Config, parse_address
+from quorate.store import User
 
 CLUSTER_BYTES_MAX: Final = 200
 _RANGES: Final = {
@@ -112,6 +115,7 @@ def check(config: Config, *, name: str = "configuration") -> None:
     if not 1 <= config.group_count <= 1024:
         raise ConfigError(f"{name}: group_count: must be from 1 to 1024")
     _check_design(config, name)
+    _check_access(config, name)
     check_keyspaces(config, name=name)
     if any(config.tls.files) and not all(config.tls.files):
         raise ConfigError(f"{name}: tls: certificate, key and authority are needed together")
@@ -124,6 +128,29 @@ def check(config: Config, *, name: str = "configuration") -> None:
         raise ConfigError(f"{name}: limits: all_clients_bytes_max must be at least client_bytes_max")
     if config.tls.ports and not config.tls.certificate:
         raise ConfigError(f"{name}: tls.{config.tls.ports[0]}: certificate, key and authority are needed")
+
+
+def users_in(config: Config) -> dict[str, User]:
+    """Return the users of a configuration. Raise ConfigError."""
+    return configured_users({"default": config.password, "admin": config.admin_password}, config.access.users)
+
+
+def _check_access(config: Config, name: str) -> None:
+    access = config.access
+    try:
+        users_in(config)
+        for network in access.dns_networks:
+            ipaddress.ip_network(network)
+    except ConfigError as cause:
+        raise ConfigError(f"{name}: {cause}") from None
+    except ValueError as cause:
+        raise ConfigError(f"{name}: access.dns_networks: {cause}") from None
+    if not {*access.http_login} <= {"status", "registry"}:
+        raise ConfigError(f'{name}: access.http_login: must list "status" or "registry", got {list(access.http_login)}')
+    if 0 < len(access.trail_key) < 16:
+        raise ConfigError(f"{name}: access.trail_key: must have at least 16 characters, got {len(access.trail_key)}")
+    if config.http_password.startswith("scrypt:"):
+        raise ConfigError(f"{name}: http_password: cannot be a hash; remove it, and log in as a user with +@monitor")
 
 
 def _check_design(config: Config, name: str) -> None:

@@ -7,6 +7,8 @@ import msgspec
 S = TypeVar("S", bound=msgspec.Struct)
 
 RELOADABLE: Final = (
+    "access.http_login",
+    "access.users",
     "admin_password",
     "compress",
     "http_password",

@@ -66,6 +66,20 @@ class Log(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     slow_request_ms: int = 100
 
 
+class Access(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """[access]: who may use this node; see docs/security.md."""
+
+    # Users of this node: name → rules as in ACL SETUSER, such as default = "off". Those for `default` and `admin` are
+    # added to what their passwords define. ACL SETUSER cannot change these users.
+    users: dict[str, str] = {}
+    # Parts of the HTTP port that need a user or http_password: "status" (also console and metrics), "registry".
+    http_login: tuple[str, ...] = ()
+    # The DNS port ignores clients outside of these networks, such as "10.0.0.0/8"; empty: it answers all.
+    dns_networks: tuple[str, ...] = ()
+    # A secret of at least 16 characters. With it, the node records security events in the folder `trail`.
+    trail_key: str = ""
+
+
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """[limits]: each entry says what happens above the limit."""
 
@@ -161,10 +175,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     replication: dict[str, int | str] = {}
     # Serve an audit log that tolerates Byzantine members, and nothing else. Needs pbft or honeybadger.
     audit: bool = False
-    # Password that clients must send with AUTH; "" for none.
+    # Password that clients must send with AUTH, or its hash from `quorate users hash`; "" for none.
     password: str = ""
-    # Password of the user `admin`, the same on all nodes. Only this user may change members, leadership and settings
-    # through the Redis port (AUTH admin PASSWORD). "" refuses these commands to all clients.
+    # Password of the user `admin`, or its hash; the same on all nodes. This user may do everything, including changes
+    # of members and users (AUTH admin PASSWORD). "": there is no such user.
     admin_password: str = ""
     # With this password, the HTTP port also shows log events and the names of queues, workflows and locks; "" never
     # shows them. Without `tls.http` it is sent unencrypted, so do not reuse another password.
@@ -181,6 +195,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Redis addresses of all nodes, sent to clients on request: id → host:port.
     redis: dict[int, str] = {}
     tls: TLS = TLS()
+    access: Access = Access()
     signing: Signing = Signing()
     log: Log = Log()
     limits: Limits = Limits()

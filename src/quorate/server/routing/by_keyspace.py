@@ -107,7 +107,7 @@ class Chooser:
         name = command.args[0]
         if name in _ACROSS:
             across = self._across(command)
-            if across is not None:
+            if across is not None or name == b"QUORATE.EXEC":  # its parts have their own databases
                 return across
         claims = self._by_database.get(command.db)
         if claims is None:
@@ -167,6 +167,8 @@ class Chooser:
             return ReplyError("ERR", f"unknown command '{args[0][:128].decode('utf-8', 'replace')}' after the options")
         if command.args[0] == leaderless.ASK and not spec.is_readonly:
             return ReplyError("ERR", f"'{spec.name}' is a write: use QUORATE.DO")
+        if args[0] == COMMAND:  # it names its keyspace
+            return self._to_ranges(args, slot)
         if lane == "local" and not options.level:
             options.level = "ONE"
         if not options.keyspace:

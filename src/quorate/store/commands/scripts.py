@@ -1,6 +1,6 @@
 """EVAL and SCRIPT. Every replica runs a script; the cache of scripts is replicated in the cluster's own database."""
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorate.store.command import command
 from quorate.store.commands.numbers import integer
@@ -11,6 +11,9 @@ from quorate.store.reply import OK, CommandError, Reply, printable
 from quorate.store.state.space import Space
 from quorate.store.state.undo import Undo
 from quorate.store.state.values import List
+
+if TYPE_CHECKING:
+    from quorate.store.access import Guard
 
 _PREFIX: Final = b"script:"
 # The names of all cached scripts, oldest first.
@@ -75,7 +78,7 @@ def _load(space: Space, source: bytes, *, keeps: bool) -> bytes:
 @command("EVALSHA sha1 numkeys [key …] [arg …]", -3, "write denyoom noscript movablekeys", count_at=2)
 @command("EVAL_RO script numkeys [key …] [arg …]", -3, "readonly noscript movablekeys", count_at=2)
 @command("EVALSHA_RO sha1 numkeys [key …] [arg …]", -3, "readonly noscript movablekeys", count_at=2)
-def _eval(space: Space, args: list[bytes]) -> Reply:
+def _eval(space: Space, args: list[bytes], guard: "Guard | None" = None) -> Reply:
     key_count, is_readonly = integer(args[2]), args[0].endswith(b"_RO")
     if not 0 <= key_count <= len(args) - 3:
         problem = "negative" if key_count < 0 else "greater than number of args"
@@ -89,9 +92,17 @@ def _eval(space: Space, args: list[bytes]) -> Reply:
     if b"SHA" not in args[0]:
         _load(space, source, keeps=not is_readonly)
     script, flags = _compile(space, source)
-    calls = Calls(space, is_readonly=is_readonly or b"no-writes" in flags)
+    calls = Calls(space, guard, is_readonly=is_readonly or b"no-writes" in flags)
     with Undo(space.store):
         return _interpreter(space).run(script, args[3 : 3 + key_count], args[3 + key_count :], calls)
+
+
+@command("EVAL.AS scope numkeys …: EVAL with permissions", -3, "write denyoom noscript", count_at=2, since=2)
+@command("EVAL.AS_RO scope numkeys …: EVAL_RO with permissions", -3, "readonly noscript", count_at=2, since=2)
+def _eval_as(space: Space, args: list[bytes]) -> Reply:
+    from quorate.store.access.scopes import opened  # it imports this package
+
+    return _eval(space, *opened(args))
 
 
 @command("SCRIPT LOAD script | EXISTS sha1 … | FLUSH [ASYNC | SYNC] | KILL", -2, "write denyoom noscript")

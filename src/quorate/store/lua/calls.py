@@ -1,7 +1,7 @@
 """The commands that a script calls, and Redis' rules for converting between replies and the values of a script."""
 
 from itertools import chain, count, takewhile
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from quorate.store.command import COMMANDS, Command, keys_of
 from quorate.store.commands.numbers import INT_MAX, INT_MIN
@@ -9,6 +9,7 @@ from quorate.store.lua.libraries import text
 from quorate.store.reply import (
     OK,
     PONG,
+    CommandError,
     KeyedRows,
     NilArray,
     Pairs,
@@ -22,6 +23,9 @@ from quorate.store.reply import (
 from quorate.store.slots import place_of
 from quorate.store.state.space import Space
 
+if TYPE_CHECKING:
+    from quorate.store.access import Guard
+
 SHARD_MARK: Final = b"\x00shard:"
 """Distinguishes shard channels from other channels in published messages."""
 _WHOLE_DATABASE: Final = (b"KEYS", b"SCAN", b"RANDOMKEY", b"DBSIZE", b"FLUSHDB", b"FLUSHALL")
@@ -30,7 +34,8 @@ _WHOLE_DATABASE: Final = (b"KEYS", b"SCAN", b"RANDOMKEY", b"DBSIZE", b"FLUSHDB",
 class Calls:
     """Runs the commands of one script."""
 
-    def __init__(self, space: Space, *, is_readonly: bool) -> None:
+    def __init__(self, space: Space, guard: "Guard | None", *, is_readonly: bool) -> None:
+        self._guard = guard
         self._store = space.store
         self._db = space.db
         self._is_readonly = is_readonly
@@ -44,6 +49,14 @@ class Calls:
         args = [value if type(value) is bytes else b"%.17g" % value for value in values]
         name = args[0] = args[0].upper()
         spec, limits = COMMANDS.get(name), self._store.limits
+        if self._guard is not None and not name.startswith(b"QUORATE."):
+            try:
+                if spec is not None:
+                    self._guard.check(self._db, args, spec)
+                elif name in (b"PUBLISH", b"SPUBLISH", b"SELECT"):
+                    self._guard.check_use(name.decode().lower(), args)
+            except CommandError as denied:
+                return denied.reply
         if spec is None or spec.since > self._store.format:
             return self._run_port_command(args)
         if "noscript" in spec.flags or name.startswith(b"QUORATE."):

@@ -76,7 +76,7 @@ def _describe(connection: Connection) -> bytes:
         "tot-mem": input_bytes + session.kept_bytes + output_bytes,
         "events": "r",
         "cmd": _text(connection.last_command).lower(),
-        "user": session.user,
+        "user": connection.account.user.name,
         "redir": connection.server.tracking.modes[connection].redirect if session.is_tracking else -1,
         "resp": output.protocol,
         "lib-name": session.library_name.decode(),
@@ -197,7 +197,7 @@ def _filter(word: bytes, value: bytes) -> Callable[[Connection], bool] | ReplyEr
                 return ReplyError("ERR", f"Unknown client type '{_text(value)}'")
             return lambda other: type_of(other) == value.lower()
         case b"USER":
-            return lambda other: _session(other).user.encode() == value
+            return lambda other: other.account.user.name.encode() == value
         case _:
             return _SYNTAX
 

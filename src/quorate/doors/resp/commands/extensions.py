@@ -1,11 +1,11 @@
 """QUORATE.*: commands that Redis does not have. The Quorate client uses them on the same port."""
 
 from functools import partial
+from hashlib import blake2b
 from typing import Final
 
 import msgspec
 
-from quorate.doors.resp.access import refuse_unless_admin
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, DoorCommand, InMulti, NoReply, door_command, find_command
 from quorate.doors.resp.wire import DoorReply
@@ -51,6 +51,8 @@ def _once(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
         return spec
     if connection.server.is_paused(is_write=True) or not connection.pipeline.begin(is_write=True):
         return NOT_YET
+    if not (user := connection.account.user).is_unrestricted:  # it must not get the stored reply of another user
+        client = int.from_bytes(blake2b(f"{client} {user.name}".encode(), digest_size=8).digest()) & _CLIENT_MAX
     connection.server.backend.write(Command(connection.db, call, RequestKey(client, sequence)), connection)
     return NO_REPLY
 
@@ -137,13 +139,11 @@ def _report(connection: Connection, _args: list[bytes]) -> DoorReply:
     report = connection.server.report
     if report is None:
         return ReplyError("ERR", "this store is not a member of a cluster")
-    return refuse_unless_admin(connection) or report()
+    return report()
 
 
 def _admin(connection: Connection, name: bytes, args: list[bytes]) -> DoorReply | NoReply:
-    """Send an administrative command to the node. All except MEMBERS need the user admin."""
-    if name != b"MEMBERS" and (refusal := refuse_unless_admin(connection)):
-        return refusal
+    """Send an administrative command to the node."""
     if not connection.pipeline.begin(is_write=True):
         return NOT_YET
     connection.server.backend.admin(name, args, connection)
@@ -200,6 +200,7 @@ def _repair(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     "QUORATE.ABSORB",
     -3,
     "Merges cells of a backup into this node's data: QUORATE.ABSORB keyspace rule [key piece-count piece ...].",
+    flags="admin write noscript",
 )
 def _absorb(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"ABSORB", args[1:])

@@ -29,18 +29,18 @@ def is_name(text: bytes) -> bool:
     return all(0x21 <= byte <= 0x7E for byte in text)
 
 
-@_declare("AUTH", -2, "Authenticates the client.")
-def _auth(connection: Connection, args: list[bytes]) -> DoorReply:
+@_declare("AUTH", -2, "Authenticates the client.", in_multi=InMulti.REFUSE)
+def _auth(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     if len(args) > 3:
         return ReplyError("ERR", "syntax error")
-    if len(args) == 2 and connection.server.config.password is None:
+    if len(args) == 2 and connection.get_session().task is None and connection.server.users.anonymous():
         return _NO_PASSWORD
     user, password = (b"default", args[1]) if len(args) == 2 else (args[1], args[2])
     return authenticate(connection, user, password) or OK
 
 
 @_declare("HELLO", -1, "Selects the RESP version and returns information about the server.", in_multi=InMulti.REFUSE)
-def _hello(connection: Connection, args: list[bytes]) -> DoorReply:
+def _hello(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     protocol = connection.output.protocol
     if len(args) > 1:
         if not args[1].isdigit() or len(args[1]) > 9:
@@ -124,5 +124,5 @@ def _reset(connection: Connection, _args: list[bytes]) -> DoorReply:
     connection.output.mute(is_muted=False)
     connection.output.protocol = 2
     connection.db = 0
-    connection.parser.is_authenticated = not connection.server.needs_password
+    connection.server.accounts.log_out(connection)
     return SimpleString("RESET")

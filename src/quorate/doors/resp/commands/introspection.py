@@ -1,13 +1,9 @@
 """COMMAND: describes the commands of the store and those that the server executes itself."""
 
-from typing import Final
-
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.table import DOOR_COMMANDS, Container, DoorCommand, find_command
 from quorate.doors.resp.wire import DoorReply
-from quorate.store import COMMANDS, NIL_ARRAY, CommandSpec, Glob, ReplyError, SimpleString, keys_of
-
-_CATEGORIES: Final = ("write", "readonly", "fast", "blocking", "admin", "pubsub")
+from quorate.store import COMMANDS, NIL_ARRAY, CommandSpec, Glob, ReplyError, SimpleString, access, keys_of
 
 command = Container("COMMAND", "Describes the available commands.", "loading stale", default=b"INFO")
 
@@ -19,9 +15,6 @@ def _all_commands() -> list[CommandSpec]:
 
 def _entry(spec: CommandSpec) -> DoorReply:
     """Return the COMMAND INFO entry of a command."""
-    categories = [f"@{'read' if word == 'readonly' else word}" for word in _CATEGORIES if word in spec.flags]
-    if "fast" not in spec.flags:
-        categories.append("@slow")
     return [
         spec.name.encode(),
         spec.arity,
@@ -29,7 +22,7 @@ def _entry(spec: CommandSpec) -> DoorReply:
         spec.first_key,
         spec.last_key,
         spec.step,
-        [SimpleString(word) for word in categories],
+        [SimpleString(f"@{title}") for title in sorted(access.classes_of(spec.name))],
         [],
         [],
         [],
@@ -73,8 +66,7 @@ def _list(_connection: Connection, args: list[bytes]) -> DoorReply:
             commands = [spec for spec in commands if glob.matches(spec.name.encode())]
         case [b"FILTERBY", b"ACLCAT", category]:
             word = category.lower().decode("utf-8", "replace")
-            flag = "readonly" if word == "read" else word
-            commands = [spec for spec in commands if flag in spec.flags]
+            commands = [spec for spec in commands if word in access.classes_of(spec.name)]
         case [b"FILTERBY", b"MODULE", _]:
             commands = []
         case _:

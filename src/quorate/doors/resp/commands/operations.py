@@ -28,7 +28,7 @@ def _lolwut(_connection: Connection, _args: list[bytes]) -> DoorReply:
     return Verbatim(f"Redis ver. {REDIS_VERSION}\n".encode())
 
 
-@door_command("DEBUG", -2, "Supports only subcommands that change nothing.", "admin noscript loading stale")
+@door_command("DEBUG", -2, "Supports only subcommands that change nothing.", "noscript loading stale")
 def _debug(_connection: Connection, args: list[bytes]) -> DoorReply:
     word = args[1].upper()
     if word in (b"SET-ACTIVE-EXPIRE", b"JMAP", b"STRINGMATCH-LEN", b"QUICKLIST-PACKED-THRESHOLD", b"LISTPACK"):
@@ -55,7 +55,7 @@ _REFUSED: Final = {
 }
 for _names, _reason in _REFUSED.items():
     for _name in _names.split():
-        door_command(_name, -1, f"Not supported: {_reason}.", "admin noscript loading stale", in_multi=InMulti.REFUSE)(
+        door_command(_name, -1, f"Not supported: {_reason}.", "noscript loading stale", in_multi=InMulti.REFUSE)(
             always(ReplyError("ERR", f"{_name} is not supported: {_reason}"))
         )
 

@@ -27,6 +27,8 @@ def _tracking(connection: Connection, args: list[bytes]) -> DoorReply:
             prefixes.append(value)
         elif value.isdigit() and len(value) < 19 and int(value) in server.connections:
             mode.redirect = int(value)
+            if server.connections[mode.redirect].account is not connection.account:
+                return ReplyError("NOPERM", "invalidations can be redirected only to a client of the same user")
         else:
             return ReplyError("ERR", "The client ID you want redirect to does not exist")
     if args[2].upper() == b"OFF":

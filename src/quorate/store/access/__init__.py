@@ -1,0 +1,26 @@
+"""Permissions: the rules of a user, the classes of commands, and what a call needs.
+
+Replicas evaluate them for the calls of scripts. So a change to what an existing call needs requires a new format.
+"""
+
+from quorate.store.access.classes import CLASS_NAMES, PORT_FLAGS, all_names, classes_of, name_of
+from quorate.store.access.needs import WRAPPERS, Area, DeniedError, Guard, keyspace_of
+from quorate.store.access.scopes import SCRIPTS, confined
+from quorate.store.access.user import NO_PASSWORD, User
+
+__all__ = [
+    "CLASS_NAMES",
+    "NO_PASSWORD",
+    "PORT_FLAGS",
+    "SCRIPTS",
+    "WRAPPERS",
+    "Area",
+    "DeniedError",
+    "Guard",
+    "User",
+    "all_names",
+    "classes_of",
+    "confined",
+    "keyspace_of",
+    "name_of",
+]

@@ -1,0 +1,73 @@
+"""The classes of commands, such as @read and @admin. They follow Redis 7.0; @monitor and @service are new."""
+
+from collections.abc import Sequence
+from functools import cache
+from typing import Final
+
+from quorate.store.command import COMMANDS, CommandSpec
+
+PORT_FLAGS: Final[dict[str, tuple[str, ...]]] = {
+    **dict.fromkeys(("script|load", "script|exists", "script|flush", "script|kill", "quorate.members|list"), ()),
+    # Scripts call these, also where a log is replayed without a port.
+    **dict.fromkeys(("publish", "spublish"), ("pubsub", "fast")),
+    "select": ("fast",),
+    "quorate.ranges|read": ("readonly",),
+    "quorate.ranges|write": ("write",),
+}
+"""The flags of subcommands, and of commands outside of the store. Ports add theirs."""
+
+_FLAGS: Final = {"readonly": "read", **{flag: flag for flag in ("write", "fast", "blocking", "admin", "pubsub")}}
+_REPORTS: Final = "client|list config|get lastsave latency|history latency|latest role slowlog|get slowlog|len"
+# A member is a subcommand, a command with all its subcommands, or a file in `store/commands`.
+_MEMBERS: Final = {
+    "keyspace": "keys.py expire.py",
+    "string": "strings.py counters.py quorate.get quorate.put",
+    "list": "lists.py sort.py blmove blmpop blpop brpop brpoplpush",
+    "set": "sets.py sort.py",
+    "sortedset": "sorted_sets.py sorted_ranges.py sorted_algebra.py sort.py bzmpop bzpopmax bzpopmin",
+    "hash": "hashes.py",
+    "bitmap": "bits.py",
+    "hyperloglog": "hyperloglog.py",
+    "geo": "",
+    "stream": "streams.py stream_groups.py stream_information.py",
+    "service": "events.py queues.py tenures.py throttle.py",
+    "scripting": "scripts.py fcall fcall_ro function script",
+    "transaction": "discard exec multi unwatch watch quorate.exec",
+    "connection": "asking auth client command echo hello ping quit readonly readwrite reset select wait",
+    "pubsub": "pubsub",
+    "read": "quorate.watch",
+    "monitor": f"{_REPORTS} cluster info quorate.members|list time",
+    "admin": f"{_REPORTS} client|unblock",
+    "dangerous": "sort.py flushall flushdb info keys",
+}
+CLASS_NAMES: Final = tuple(sorted({*_MEMBERS, *_FLAGS.values(), "slow"}))
+
+
+def all_names() -> list[str]:
+    """Return the names of all commands and subcommands, sorted."""
+    return sorted({*PORT_FLAGS, *(spec.name for spec in COMMANDS.values())})
+
+
+def name_of(spec: CommandSpec, args: Sequence[bytes]) -> str:
+    """Return the name that rules use for a call, such as `get` or `config|set`."""
+    if len(args) == 1:
+        return "quorate.members|list" if spec.name == "quorate.members" else spec.name
+    name = f"{spec.name}|{args[1][:32].lower().decode('latin-1')}"
+    return name if name in PORT_FLAGS else spec.name
+
+
+@cache
+def classes_of(name: str) -> frozenset[str]:
+    """Return the classes of a command or subcommand. One that was never declared is administrative."""
+    spec = COMMANDS.get(name.upper().encode())
+    flags, labels = PORT_FLAGS.get(name, ("admin",)), {name, name.partition("|")[0]}
+    if spec is not None:
+        flags = spec.flags
+        labels.add(getattr(spec.handler, "func", spec.handler).__module__.rpartition(".")[2] + ".py")
+    found = {_FLAGS[flag] for flag in flags if flag in _FLAGS}
+    found |= {title for title, members in _MEMBERS.items() if labels.intersection(members.split())}
+    if "admin" in found:
+        found = (found | {"dangerous"}) - {"read", "write", "connection"}
+    if "scripting" in found:
+        found -= {"read", "write"}
+    return frozenset(found if "fast" in found else {*found, "slow"})

@@ -1,0 +1,60 @@
+"""Puts the permissions of a script into its command, so that all replicas refuse the same calls of the script."""
+
+from functools import lru_cache
+from typing import Final
+
+import msgspec
+
+from quorate.kernel import Codec, Malformed
+from quorate.kernel.errors import Refused
+from quorate.store.access.needs import DEPTH_MAX, WRAPPERS, Area, Guard
+from quorate.store.access.user import User
+from quorate.store.commands.transactions import transaction_body
+from quorate.store.leaderless.options import unwrap
+from quorate.store.reply import CommandError, ReplyError
+
+SCRIPTS: Final = ("eval", "evalsha", "eval_ro", "evalsha_ro")
+
+
+class _Scope(msgspec.Struct, array_like=True):
+    # The first two arguments of the original call.
+    name: bytes
+    script: bytes
+    rules: tuple[str, ...]
+    areas: tuple[Area, ...]
+
+
+_SCOPES: Final[Codec[_Scope]] = Codec(_Scope)
+_user: Final = lru_cache(256)(User)
+
+
+def confined(args: list[bytes], guard: Guard, depth: int = 0) -> list[bytes]:
+    """Return a call in which every script is restricted by a guard."""
+    if len(args) < 2 or depth > DEPTH_MAX:
+        return args
+    name = args[0][:32].lower().decode("latin-1")
+    if name in SCRIPTS:
+        scope = _Scope(args[0].upper(), args[1], guard.user.permissions, tuple(guard.areas))
+        return [b"EVAL.AS_RO" if name.endswith("_ro") else b"EVAL.AS", _SCOPES.encode(scope), *args[2:]]
+    if name == "quorate.exec" and b"EVAL" in args[1] and (body := transaction_body(args)):
+        for command in body.commands:
+            command.args = confined(command.args, guard, depth + 1)
+        return [args[0], msgspec.msgpack.encode(body), *args[2:]]
+    if name not in WRAPPERS:
+        return args
+    start = {"quorate.once": 3, "quorate.read": 2}.get(name)
+    if start is None:
+        unwrapped = unwrap(args)
+        start = len(args) - (0 if isinstance(unwrapped, ReplyError) else len(unwrapped[1]))
+    return args[:start] + confined(args[start:], guard, depth + 1)
+
+
+def opened(args: list[bytes]) -> tuple[list[bytes], Guard]:
+    """Return the original call of a confined script, and its guard."""
+    try:
+        scope = _SCOPES.decode(args[1])
+        guard = Guard(_user("", scope.rules), scope.areas, is_script=True)
+    except (Malformed, Refused):
+        raise CommandError("ERR", "the permissions of the script cannot be decoded") from None
+    name = scope.name.removesuffix(b"_RO") + args[0].removeprefix(b"EVAL.AS")
+    return [name, scope.script, *args[2:]], guard
