@@ -3,18 +3,30 @@
 All three return the same `Client`. `quorate.sync` is the synchronous version for scripts.
 """
 
-from quorate.api.asynchronous import Member, connect, join, open_
-from quorate.api.backup import restore_snapshot, save_snapshot
-from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
-from quorate.api.blocking.queues import SyncJob
-from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction, restore_backup_sync, save_backup_sync
-from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
-from quorate.api.blocking.streams import SyncEvent
-from quorate.api.blocking.workflows import SyncRun, current_step
-from quorate.api.joining import join_snapshots, member_addresses
-from quorate.api.maintenance import examine
-from quorate.api.process import load_config, read_text, run_local_cluster, run_node, serve_real, write_local_configs
-from quorate.api.range_backup import restore_backup, save_backup
+from typing import TYPE_CHECKING
+
+from quorate.kernel import lazy_exports
+
+if TYPE_CHECKING:
+    from quorate.api.asynchronous import Member, connect, join, open_
+    from quorate.api.backup import restore_snapshot, save_snapshot
+    from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
+    from quorate.api.blocking.queues import SyncJob
+    from quorate.api.blocking.ranges import (
+        SyncRangeKeyspace,
+        SyncRangeTransaction,
+        restore_backup_sync,
+        save_backup_sync,
+    )
+    from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
+    from quorate.api.blocking.streams import SyncEvent
+    from quorate.api.blocking.workflows import SyncRun, current_step
+    from quorate.api.joining import join_snapshots, member_addresses
+    from quorate.api.maintenance import examine
+    from quorate.api.process import load_config, read_text, run_local_cluster, run_node, serve_real, write_local_configs
+    from quorate.api.range_backup import restore_backup, save_backup
+else:
+    __getattr__, __dir__ = lazy_exports(__name__)
 
 __all__ = [
     "Member",

@@ -5,16 +5,17 @@ import contextlib
 import tempfile
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from quorate.api.process import serve_real
 from quorate.client import LocalExecutor, RemoteExecutor
-from quorate.env import Env
+from quorate.env import Env, parse_address
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import ConfigError, Unreachable, UsageError
 from quorate.runtime import client_context, real_env
-from quorate.server import Config, Listen, Node, Server, check_keyspaces, parse_address, to_keyspaces
 from quorate.services import Client
+
+if TYPE_CHECKING:  # `connect` does not load a server
+    from quorate.server import Node, Server
 
 SCHEME = "quorate://"
 
@@ -22,12 +23,12 @@ SCHEME = "quorate://"
 class Member(Client):
     """A database whose node is part of this process."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: "Server") -> None:
         super().__init__(LocalExecutor(server.node, server.node.env, server.node.tracer), server.stop)
         self.server = server
 
     @property
-    def node(self) -> Node:
+    def node(self) -> "Node":
         """The node itself: role, members, counters."""
         return self.server.node
 
@@ -48,6 +49,9 @@ async def open_(directory: str | Path, *, keyspaces: Mapping[str, Any] | None = 
         directory: Data directory; ":memory:" for a temporary one that is removed at the end.
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration.
     """
+    from quorate.api.process import serve_real
+    from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
+
     if not str(directory):
         raise UsageError('a directory is needed, or ":memory:"')
     with contextlib.ExitStack() as stack:
@@ -95,6 +99,9 @@ async def join(
         ready_timeout: Seconds to wait for a leader before the block begins. 0 serves leaderless keyspaces at once.
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration; the same for all members.
     """
+    from quorate.api.process import serve_real
+    from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
+
     if node not in peers:
         raise ConfigError(f"peers: node {node} itself must be listed")
     config = Config(

@@ -3,7 +3,7 @@
 from quorate.env.clock import Clock, Timer
 from quorate.env.disk import Disk, File
 from quorate.env.env import Env
-from quorate.env.network import Address, Endpoint, Listener, Network, Streams
+from quorate.env.network import Address, Endpoint, Listener, Network, Streams, parse_address
 from quorate.env.trace_context import TraceContext
 from quorate.env.tracer import Span, Tracer, error_type
 
@@ -22,4 +22,5 @@ __all__ = [
     "TraceContext",
     "Tracer",
     "error_type",
+    "parse_address",
 ]

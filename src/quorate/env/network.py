@@ -5,6 +5,8 @@ import ssl
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
+from quorate.kernel.errors import ConfigError
+
 
 class Address(NamedTuple):
     """Host and port of a socket."""
@@ -15,6 +17,14 @@ class Address(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port}"
+
+
+def parse_address(text: str, key: str) -> Address:
+    """Return host and port. Raise ConfigError with the key if the text is malformed."""
+    host, colon, port = text.rpartition(":")
+    if not colon or not host or not port.isdigit() or int(port) > 65_535:
+        raise ConfigError(f"{key}: {text!r} is not host:port")
+    return Address(host.strip("[]"), int(port))
 
 
 class Network(Protocol):

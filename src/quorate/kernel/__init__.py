@@ -27,6 +27,7 @@ from quorate.kernel.events import (
     Started,
     TimerFired,
 )
+from quorate.kernel.exports import lazy_exports
 from quorate.kernel.hashing import HASH_COUNT, BadKey, Key, hash_array, hash_key, hash_list, is_array, mix64, mix_array
 from quorate.kernel.ids import GroupId, LogIndex, NodeId, RequestKey
 from quorate.kernel.machine import Machine
@@ -85,6 +86,7 @@ __all__ = [
     "hash_list",
     "is_array",
     "later",
+    "lazy_exports",
     "marks",
     "milliseconds",
     "mix64",

@@ -3,35 +3,42 @@
 Every service owns its work through a tenure (`client/locks.py`), so a process that lost the work cannot write.
 """
 
-from quorate.services import workflows
-from quorate.services.actors.actor import Actor, CallCycle
-from quorate.services.cache import Cached
-from quorate.services.cells import Cells, CustomerTransaction
-from quorate.services.client import Client
-from quorate.services.config import Config
-from quorate.services.fencing import FencedObject, FencingMiddleware, fence_sql
-from quorate.services.flags import FlagRule, Flags
-from quorate.services.idempotency import IdempotencyMiddleware
-from quorate.services.once import InDoubt
-from quorate.services.queues.queue import Counts, FailedJob, Queue
-from quorate.services.queues.schedules import Plan
-from quorate.services.queues.worker import Drop, Job, Worker
-from quorate.services.rates import ClusterRate
-from quorate.services.registry.catalog import Catalog
-from quorate.services.registry.health import health_check
-from quorate.services.registry.instance import Instance, check_label
-from quorate.services.registry.registration import Registration
-from quorate.services.registry.release import Release
-from quorate.services.registry.service import Service
-from quorate.services.registry.sigterm import leaving_on_sigterm
-from quorate.services.registry.traffic import ReleaseState
-from quorate.services.rpc import RemoteError
-from quorate.services.running import run_function
-from quorate.services.streams.consumer import Consumer
-from quorate.services.streams.events import Event, StoredEvent
-from quorate.services.streams.stream import GroupCounts, Stream
-from quorate.services.values import Span, decode, encode, to_seconds
-from quorate.services.workflows import Run, Undo, Workflow, step, workflow
+from typing import TYPE_CHECKING
+
+from quorate.kernel import lazy_exports
+
+if TYPE_CHECKING:
+    from quorate.services import workflows
+    from quorate.services.actors.actor import Actor, CallCycle
+    from quorate.services.cache import Cached
+    from quorate.services.cells import Cells, CustomerTransaction
+    from quorate.services.client import Client
+    from quorate.services.config import Config
+    from quorate.services.fencing import FencedObject, FencingMiddleware, fence_sql
+    from quorate.services.flags import FlagRule, Flags
+    from quorate.services.idempotency import IdempotencyMiddleware
+    from quorate.services.once import InDoubt
+    from quorate.services.queues.queue import Counts, FailedJob, Queue
+    from quorate.services.queues.schedules import Plan
+    from quorate.services.queues.worker import Drop, Job, Worker
+    from quorate.services.rates import ClusterRate
+    from quorate.services.registry.catalog import Catalog
+    from quorate.services.registry.health import health_check
+    from quorate.services.registry.instance import Instance, check_label
+    from quorate.services.registry.registration import Registration
+    from quorate.services.registry.release import Release
+    from quorate.services.registry.service import Service
+    from quorate.services.registry.sigterm import leaving_on_sigterm
+    from quorate.services.registry.traffic import ReleaseState
+    from quorate.services.rpc import RemoteError
+    from quorate.services.running import run_function
+    from quorate.services.streams.consumer import Consumer
+    from quorate.services.streams.events import Event, StoredEvent
+    from quorate.services.streams.stream import GroupCounts, Stream
+    from quorate.services.values import Span, decode, encode, to_seconds
+    from quorate.services.workflows import Run, Undo, Workflow, step, workflow
+else:
+    __getattr__, __dir__ = lazy_exports(__name__)
 
 __all__ = [
     "Actor",

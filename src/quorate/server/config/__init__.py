@@ -1,5 +1,6 @@
 """The configuration of a node: the TOML schema, keyspaces, and whether what they declare can be satisfied."""
 
+from quorate.env import parse_address
 from quorate.server.config.feasibility import STICKY, keyspace_problems, level_word
 from quorate.server.config.keyspaces import (
     DATABASE_COUNT,
@@ -15,7 +16,7 @@ from quorate.server.config.keyspaces import (
 )
 from quorate.server.config.loader import check, check_keyspaces, load, parse, to_keyspaces
 from quorate.server.config.reload import RELOADABLE, changed_keys, with_reloadable
-from quorate.server.config.schema import Config, Limits, Listen, Storage, Timing, parse_address
+from quorate.server.config.schema import Config, Limits, Listen, Storage, Timing
 from quorate.server.config.signing import AUDIT_GROUP, Signing
 
 __all__ = [

@@ -4,9 +4,8 @@ from typing import Literal
 
 import msgspec
 
-from quorate.env import Address
+from quorate.env import Address, parse_address
 from quorate.kernel import Duration, NodeId, milliseconds
-from quorate.kernel.errors import ConfigError
 from quorate.protocols.ordering import Design
 from quorate.server.config.keyspaces import Keyspace, Site
 from quorate.server.config.signing import Signing
@@ -253,11 +252,3 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def request_timeout(self) -> Duration:
         """The timeout of a request."""
         return milliseconds(self.timing.request_timeout_ms)
-
-
-def parse_address(text: str, key: str) -> Address:
-    """Return host and port. Raise ConfigError with the key if the text is malformed."""
-    host, colon, port = text.rpartition(":")
-    if not colon or not host or not port.isdigit() or int(port) > 65_535:
-        raise ConfigError(f"{key}: {text!r} is not host:port")
-    return Address(host.strip("[]"), int(port))
