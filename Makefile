@@ -5,7 +5,7 @@ STAMP := .venv/.ready
 # Tests start hundreds of processes; without cached bytecode each would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test acceptance check soak sim bench bench-parts docs fast slow quick lint types floors setup
+.PHONY: demo test acceptance check soak sim bench bench-parts docs fast slow quick lint types floors setup audit release
 
 setup: $(STAMP)
 
@@ -61,6 +61,20 @@ fast: $(STAMP)
 
 slow: $(STAMP)
 	@$(BIN)/python tools/compile_hot.py --remove
+
+# These tools have an environment of their own, so that their dependencies do not constrain ours.
+TOOLS := .cache/release/bin
+$(TOOLS)/pip-audit:
+	@$(PYTHON) -m venv .cache/release
+	@$(TOOLS)/pip install --quiet --disable-pip-version-check pip-audit==2.10.1 cyclonedx-bom==7.5.0
+
+# Known vulnerabilities of the locked dependencies. Fails if the database cannot be reached.
+audit: $(TOOLS)/pip-audit
+	@$(TOOLS)/pip-audit --strict --disable-pip --require-hashes --vulnerability-service osv -r requirements.lock
+
+# Writes dist/ and uploads nothing: make release [COMPILED=1]
+release: audit check
+	@$(BIN)/python tools/release.py $(if $(COMPILED),--compiled)
 
 # One seed again, with all that happened: make sim SEED=7 [LEVEL=core]
 SEED ?= 1

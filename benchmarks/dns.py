@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import quorate.sync
-from quorate.api.process import load_config, write_local_configs
+from quorate.api import load_config, write_local_configs
 from quorate.lab.processes import program
 from quorate.runtime import free_address
 

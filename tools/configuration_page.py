@@ -44,6 +44,15 @@ http = "127.0.0.1:7180"
 2 = "10.0.0.2:6380"
 3 = "10.0.0.3:6380"
 ```
+
+`quorate init` [writes such files](deployment.md#create-a-cluster), with TLS and passwords. Strings may contain
+references, also where a number is expected: `node = "${env:NODE}"`. A missing or empty value is an error.
+
+| reference | is replaced by |
+|---|---|
+| `${env:NAME}` | an environment variable |
+| `${file:PATH}` | the content of a file without surrounding white space; a relative path starts at `${dir}` |
+| `${dir}` | the directory of the configuration file |
 """
 
 TABLES: tuple[type, ...] = (

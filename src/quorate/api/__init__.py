@@ -21,9 +21,11 @@ if TYPE_CHECKING:
     from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
     from quorate.api.blocking.streams import SyncEvent
     from quorate.api.blocking.workflows import SyncRun, current_step
+    from quorate.api.config_file import load_config, parse_config
     from quorate.api.joining import join_snapshots, member_addresses
     from quorate.api.maintenance import examine
-    from quorate.api.process import load_config, read_text, run_local_cluster, run_node, serve_real, write_local_configs
+    from quorate.api.process import run_local_cluster, run_node, serve_real, write_local_configs
+    from quorate.api.provisioning import write_cluster, write_next_node
     from quorate.api.range_backup import restore_backup, save_backup
 else:
     __getattr__, __dir__ = lazy_exports(__name__)
@@ -49,7 +51,7 @@ __all__ = [
     "member_addresses",
     "open_",
     "open_sync",
-    "read_text",
+    "parse_config",
     "restore_backup",
     "restore_backup_sync",
     "restore_snapshot",
@@ -59,5 +61,7 @@ __all__ = [
     "save_backup_sync",
     "save_snapshot",
     "serve_real",
+    "write_cluster",
     "write_local_configs",
+    "write_next_node",
 ]

@@ -18,8 +18,8 @@ from typing import Final, NamedTuple
 import msgspec
 from rich.console import Console
 
+from quorate.api.config_file import load_config
 from quorate.api.maintenance import groups_of, owned
-from quorate.api.process import load_config
 from quorate.kernel import Codec, GroupId, Malformed, NodeId
 from quorate.kernel.errors import ConfigError, Corrupt, Refused, UsageError
 from quorate.protocols.ordering import Entry

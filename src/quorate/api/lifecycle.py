@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.kernel.errors import ConfigError, Refused
-from quorate.runtime import Certificates
+from quorate.runtime import Certificates, report_ready
 from quorate.server import Config, Server, changed_keys, with_reloadable
 from quorate.store import OK, Reply
 
@@ -51,6 +51,7 @@ class Lifecycle:
             loop.add_signal_handler(number, self._stop)
         loop.add_signal_handler(signal.SIGHUP, self._on_hangup)
         node.failed.add_done_callback(lambda _failed: self._stop())
+        report_ready()
         while not self._is_stopping.is_set():
             try:
                 await asyncio.wait_for(self._is_stopping.wait(), _CERTIFICATES_INTERVAL_S)

@@ -11,17 +11,16 @@ import signal
 import subprocess
 import sys
 import time
-import urllib.request
 from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 from types import FrameType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
-from rich.console import Console
 
 from quorate import __version__
+from quorate.api.config_file import load_config, read_text
 from quorate.api.lifecycle import Lifecycle, open_certificates
 from quorate.api.tracing import open_tracer
 from quorate.env import Address
@@ -41,8 +40,11 @@ from quorate.runtime import (
     worker,
     write_identity,
 )
-from quorate.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless, load
+from quorate.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
 from quorate.storage import LMDBBase
+
+if TYPE_CHECKING:
+    from rich.console import Console
 
 log = logging.getLogger("quorate.process")
 
@@ -51,21 +53,6 @@ _OTHER_FILE_COUNT = 632
 HTTP_PASSWORD_FILE = "http-password"
 ADMIN_PASSWORD_FILE = "admin-password"
 """File in the directory of a local cluster, from which the command line reads the password."""
-
-
-def read_text(path: Path) -> str:
-    """Return the text of a configuration file. Raise ConfigError with its path if it cannot be read."""
-    try:
-        return path.read_text(encoding="utf-8")
-    except OSError as cause:
-        raise ConfigError(f"{path}: {cause.strerror}") from cause
-    except UnicodeDecodeError as cause:
-        raise ConfigError(f"{path}: not UTF-8 text") from cause
-
-
-def load_config(path: Path) -> Config:
-    """Return the configuration in a file. A ConfigError names the file and the key."""
-    return load(read_text(path), name=str(path))
 
 
 def _check_group_count(directory: Path, config: Config) -> None:
@@ -280,7 +267,7 @@ def _configs_of(node_count: int, directory: Path, first_port: int, tables: str) 
 
 
 def run_local_cluster(
-    node_count: int, directory: Path, first_port: int, console: Console, *, keyspaces: Path | None = None
+    node_count: int, directory: Path, first_port: int, console: "Console", *, keyspaces: Path | None = None
 ) -> int:
     """Run a cluster of processes on this machine until Ctrl-C or SIGTERM; return the exit status."""
     tables = f"\n{read_text(keyspaces)}" if keyspaces is not None else ""
@@ -308,7 +295,7 @@ def run_local_cluster(
             signal.signal(number, handler)
 
 
-def _watch_nodes(processes: list[subprocess.Popen[bytes]], paths: list[Path], console: Console) -> int:
+def _watch_nodes(processes: list[subprocess.Popen[bytes]], paths: list[Path], console: "Console") -> int:
     """Report nodes that exit while the others continue. Return 1 when all have exited."""
     left = dict(zip(paths, processes, strict=True))
     while left:
@@ -342,6 +329,8 @@ def _stop_nodes(processes: list[subprocess.Popen[bytes]]) -> None:
 
 
 def _wait_until_healthy(configs: list[Config], processes: list[subprocess.Popen[bytes]], paths: list[Path]) -> None:
+    import urllib.request
+
     deadline = time.monotonic() + 30
     for config, process, path in zip(configs, processes, paths, strict=True):
         while True:
@@ -361,7 +350,7 @@ def _url(config: Config) -> str:
     return f"{'https' if config.tls.http else 'http'}://{config.listen.http}"
 
 
-def _print_addresses(configs: list[Config], directory: Path, console: Console) -> None:
+def _print_addresses(configs: list[Config], directory: Path, console: "Console") -> None:
     addresses = [config.listen.redis for config in configs]
     port = addresses[0].rpartition(":")[2]
     url = "quorate://" + ",".join(addresses)

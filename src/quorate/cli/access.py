@@ -21,25 +21,13 @@ ADMIN_PASSWORD_DEFAULT: Final = "@data/admin-password"
 """Where `quorate up` writes it, unless --dir gives another directory."""
 
 _COMMON: Final = {
-    "at": (
-        Annotated[
-            str, typer.Option("--at", help="Redis address of any node, host:port; separate several with commas.")
-        ],
-        "127.0.0.1:6380",
-    ),
-    "certificate": (
-        Annotated[
-            str, typer.Option("--certificate", help="PEM file with the client certificate, if the Redis ports use TLS.")
-        ],
-        "",
-    ),
-    "key": (Annotated[str, typer.Option("--key", help="PEM file with the certificate's key.")], ""),
-    "authority": (
-        Annotated[
-            str, typer.Option("--authority", help="PEM file of the authority that signed the nodes' certificates.")
-        ],
-        "",
-    ),
+    name: (Annotated[str, typer.Option(f"--{name}", help=text, envvar=f"QUORATE_{name.upper()}")], default)
+    for name, default, text in (
+        ("at", "127.0.0.1:6380", "Redis address of any node, host:port; separate several with commas."),
+        ("certificate", "", "PEM file with the client certificate, if the nodes need one."),
+        ("key", "", "PEM file with the certificate's key."),
+        ("authority", "", "PEM file of the authority that signed the nodes' certificates; turns TLS on."),
+    )
 }
 _USER = Annotated[str, typer.Option("--user", help="The user that logs in.", envvar="QUORATE_USER")]
 _PASSWORD = Annotated[

@@ -15,10 +15,13 @@ _SECTIONS: Final = {
     "Start": {
         "tour": "tour:tour",
         "up": "cluster:up",
-        "serve": "cluster:serve",
+        "init": "deployment:init",
+        "serve": "deployment:serve",
+        "files": "deployment:files",
     },
     "Operate a cluster": {
         "status": "cluster:status",
+        "health": "deployment:health",
         "members": "cluster:members",
         "transfer-leader": "cluster:transfer_leader",
         "reload": "rollout:reload",

@@ -1,8 +1,6 @@
 """Commands that run nodes and administer a cluster."""
 
 import json
-import logging
-import sys
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -16,21 +14,6 @@ from quorate.kernel.errors import IndefiniteError, Unreachable
 ASK_TIMEOUT_S = 10.0
 
 members = typer.Typer(help="Show the members of a cluster, add one, remove one.", invoke_without_command=True)
-
-
-def serve(
-    config: Annotated[Path, typer.Option(help="The node's TOML file (see docs/configuration.md).")],
-    verbose: Annotated[bool, typer.Option("--verbose", help="Write debug messages to standard error.")] = False,
-    log_json: Annotated[bool, typer.Option("--log-json", help="Write each log line as a JSON object.")] = False,
-) -> None:
-    """Run one node until SIGINT or SIGTERM. SIGHUP reloads its configuration."""
-    from quorate.api import load_config, run_node
-    from quorate.server import EventLog
-
-    loaded = load_config(config)
-    handler = EventLog(sys.stderr, loaded.node, as_json=log_json)
-    logging.basicConfig(level=logging.DEBUG if verbose else loaded.log.level.upper(), handlers=[handler])
-    raise typer.Exit(run_node(loaded, config))
 
 
 def up(

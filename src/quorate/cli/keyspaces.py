@@ -29,10 +29,10 @@ def check_keyspaces(
     ] = False,
 ) -> None:
     """Show the keyspaces of a configuration, and every reason why one is refused (exit status 1)."""
-    from quorate.api import read_text
-    from quorate.server import design_of, keyspace_problems, parse
+    from quorate.api import parse_config
+    from quorate.server import design_of, keyspace_problems
 
-    console, config = Console(), parse(read_text(file), name=str(file))
+    console, config = Console(), parse_config(file)
     table = Table("keyspace", "chosen by", "design", "conflicts", "promises", box=None, pad_edge=False)
     for name, keyspace in sorted(config.keyspaces.items()):
         conflicts = keyspace.rule if keyspace.is_leaderless else "none: one log"

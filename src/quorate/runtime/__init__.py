@@ -8,6 +8,7 @@ from quorate.runtime.files import fitting_connection_count, raise_file_limit
 from quorate.runtime.network import RealNetwork, RealStreams
 from quorate.runtime.ports import free_address
 from quorate.runtime.real import new_loop, real_env, run, worker
+from quorate.runtime.systemd import report_ready
 from quorate.runtime.tls import client_context, make_certificates, server_context
 from quorate.runtime.usage import process_usage
 
@@ -29,6 +30,7 @@ __all__ = [
     "read_formats",
     "read_identity",
     "real_env",
+    "report_ready",
     "run",
     "server_context",
     "worker",

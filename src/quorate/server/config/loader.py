@@ -4,7 +4,7 @@ import difflib
 import ipaddress
 import re
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, get_args, get_type_hints
 
 import msgspec
@@ -45,14 +45,16 @@ def load(text: str, *, name: str = "configuration") -> Config:
     return config
 
 
-def parse(text: str, *, name: str = "configuration") -> Config:
+def parse(text: str, *, name: str = "configuration", expand: Callable[[Any], Any] = dict) -> Config:
     """Return the configuration in a TOML text without checking that its values are consistent.
+
+    `expand` replaces references in the parsed tables.
 
     Raises:
         ConfigError: as for `load`.
     """
     try:
-        tree = tomllib.loads(text)
+        tree = expand(tomllib.loads(text))
     except tomllib.TOMLDecodeError as cause:
         raise ConfigError(f"{name}: not TOML: {cause}") from cause
     _refuse_unknown(tree, Config, name, "")

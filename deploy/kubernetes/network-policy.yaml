@@ -1,0 +1,20 @@
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: quorate}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: quorate}
+  policyTypes: [Ingress, Egress]
+  ingress:
+    - ports: [{port: 7100}]
+      from: [{podSelector: {matchLabels: {app.kubernetes.io/name: quorate}}}]
+    - ports: [{port: 6380}]
+      from:
+        - podSelector: {matchLabels: {quorate-client: "true"}}
+        - namespaceSelector: {matchLabels: {quorate-client: "true"}}
+    - ports: [{port: 7180}]
+      from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
+  egress:  # add your collector if the nodes export traces
+    - ports: [{port: 7100}]
+      to: [{podSelector: {matchLabels: {app.kubernetes.io/name: quorate}}}]
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]

@@ -1,0 +1,135 @@
+"""Writes configurations, certificates and passwords for a new cluster, and later for one more node.
+
+A node needs only `node-ID.*` and `ca.pem`, in one directory. The other files stay with the administrator.
+"""
+
+import json
+import re
+import secrets
+import shlex
+import tomllib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from quorate.api.config_file import read_text
+from quorate.doors.access import hash_password
+from quorate.env import parse_address
+from quorate.kernel.errors import UsageError
+from quorate.runtime import make_certificates
+
+_LOOPBACK: Final = ("127.0.0.1", "localhost")
+_PORT_OFFSETS: Final = {"redis": 0, "peer": 720, "http": 800}
+Table = dict[str, Any]
+
+
+def write_cluster(directory: Path, hosts: Sequence[str], port: int) -> None:
+    """Write the files for one node on each host, with `port` for Redis clients. Raise UsageError before writing."""
+    _check_hosts(hosts)
+    if directory.exists() and any(directory.iterdir()):
+        raise UsageError(f"{directory} is not empty; choose another directory, or add a node with --add HOST")
+    passwords = {name: secrets.token_hex(16) for name in ("password", "admin-password", "http-password", "trail-key")}
+    config: Table = {
+        "node": 1,
+        "cluster": f"quorate-{secrets.token_hex(3)}",
+        "data": "/var/lib/quorate",
+        "password": hash_password(passwords["password"].encode(), secrets.token_bytes(16)),
+        "admin_password": hash_password(passwords["admin-password"].encode(), secrets.token_bytes(16)),
+        "http_password": passwords["http-password"],
+        "listen": {kind: f"0.0.0.0:{port + offset}" for kind, offset in _PORT_OFFSETS.items()},
+        "peers": {},
+        "redis": {},
+        "tls": {"authority": "${dir}/ca.pem", "redis": True, "http": True, "optional_on": ["redis", "http"]},
+        "access": {"http_login": ["status", "registry"], "trail_key": passwords["trail-key"]},
+    }
+    nodes = [_add_node(config, node, host) for node, host in enumerate(hosts, 1)]
+    for own, host in zip(nodes, hosts, strict=True):
+        _write_node(directory, own, host)
+    for name, password in passwords.items():
+        _write_secret(directory / name, password)
+    _write_secret(directory / ".gitignore", "*\n")
+    _write_env(directory, config)
+
+
+def write_next_node(directory: Path, host: str) -> tuple[int, list[str]]:
+    """Write the files of one more node, with the settings of the newest one. It replaces a node with the same address.
+
+    Returns:
+        Its id, and the commands that make it a member.
+    """
+    ids = [int(path.stem[5:]) for path in directory.glob("node-*.toml") if path.stem[5:].isdecimal()]
+    if not ids or not all((directory / name).exists() for name in ("ca.pem", "env")):
+        raise UsageError(f"{directory} was not written by `quorate init`; run it without --add first")
+    node, newest = max(ids) + 1, directory / f"node-{max(ids)}.toml"
+    try:
+        config = tomllib.loads(read_text(newest)) | {"join": True}
+        _check_hosts(list({host, *(parse_address(text, "peers").host for text in config["peers"].values())}))
+        config = _add_node(config, node, host)
+    except (tomllib.TOMLDecodeError, KeyError, TypeError) as cause:
+        raise UsageError(f"cannot copy {newest} ({cause!r}); correct it, or write the new file by hand") from cause
+    peer, redis = config["peers"][str(node)], config["redis"][str(node)]
+    replaced = [old for old, address in config["peers"].items() if address == peer and old != str(node)]
+    for table in ("peers", "redis"):
+        config[table] = {other: address for other, address in config[table].items() if other not in replaced}
+    _write_node(directory, config, host)
+    _write_env(directory, config)
+    return node, [*(f"quorate members remove {old}" for old in replaced), f"quorate members add {node} {peer} {redis}"]
+
+
+def _check_hosts(hosts: Sequence[str]) -> None:
+    for host in hosts:
+        if not re.fullmatch(r"[\w-]{1,63}(\.[\w-]{1,63})*", host, re.ASCII) or host == "0.0.0.0":
+            raise UsageError(f"expected the name or IPv4 address of a host, without a port, got {host!r}")
+    remote = {host for host in hosts if host not in _LOOPBACK}
+    if remote and len(remote) < len(hosts):
+        raise UsageError(f"give each node its own host, or put all on 127.0.0.1; got {', '.join(sorted(hosts))}")
+
+
+def _add_node(config: Table, node: int, host: str) -> Table:
+    """Add a node to `peers` and `redis` of another node's configuration. Return its own, which shares these tables."""
+    is_local = host in _LOOPBACK
+    shift = node - config["node"] if is_local else 0
+    ports = {kind: parse_address(text, kind).port + shift for kind, text in config["listen"].items() if text}
+    config["peers"][str(node)] = f"{host}:{ports['peer']}"
+    config["redis"][str(node)] = f"{host}:{ports['redis']}"
+    # A port that was restricted to loopback or to the other node's address stays restricted.
+    listen = dict(config["listen"])
+    for kind, port in ports.items():
+        bound = parse_address(listen[kind], kind).host
+        listen[kind] = f"{bound if not is_local and bound in ('0.0.0.0', *_LOOPBACK) else host}:{port}"
+    stem = f"${{dir}}/node-{node}"
+    tls = config["tls"] | {"certificate": f"{stem}.pem", "key": f"{stem}.key"}
+    return config | {"node": node, "data": stem if is_local else config["data"], "listen": listen, "tls": tls}
+
+
+def _write_node(directory: Path, config: Table, host: str) -> None:
+    name = f"node-{config['node']}"
+    make_certificates(directory, [name], hosts=sorted({host, *_LOOPBACK}))
+    _write_secret(directory / f"{name}.toml", "# See docs/configuration.md.\n" + "".join(_toml_lines(config)))
+
+
+def _toml_lines(table: Table, prefix: str = "") -> Iterator[str]:
+    for name, value in sorted(table.items(), key=lambda item: isinstance(item[1], dict)):
+        key = name if re.fullmatch(r"[\w-]+", name, re.ASCII) else json.dumps(name, ensure_ascii=False)
+        if isinstance(value, dict):
+            yield f"\n[{prefix}{key}]\n"
+            yield from _toml_lines(value, f"{prefix}{key}.")
+        else:
+            yield f"{key} = {json.dumps(value, ensure_ascii=False)}\n"
+
+
+def _write_env(directory: Path, config: Table) -> None:
+    here = shlex.quote(str(directory.absolute()))
+    values = {
+        "AT": shlex.quote(",".join(config["redis"].values())),
+        "AUTHORITY": f"{here}/ca.pem",
+        "PASSWORD": f'"$(cat {here}/password)"',
+        "ADMIN_PASSWORD": f"@{here}/admin-password",
+        "TRAIL_KEY": f'"$(cat {here}/trail-key)"',
+    }
+    _write_secret(directory / "env", "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items()))
+
+
+def _write_secret(path: Path, text: str) -> None:
+    path.touch(mode=0o600)
+    path.write_text(text, encoding="utf-8")

@@ -1,0 +1,113 @@
+"""Commands that set up, run and probe a node. They start often, so this module imports little."""
+
+import gc
+import logging
+import shlex
+import shutil
+import sys
+import time
+from pathlib import Path
+from typing import Annotated, Literal
+
+import typer
+
+
+def init(
+    directory: Annotated[Path, typer.Argument(help="Where to write the files. Keep it: it holds the secrets.")],
+    hosts: Annotated[str, typer.Option(help="One host per node, separated by commas. Default: this machine.")] = "",
+    nodes: Annotated[int | None, typer.Option(help="Nodes on this machine. Default: 3.", min=1, max=9)] = None,
+    port: Annotated[
+        int, typer.Option(help="Redis port of a new cluster; peers add 720, HTTP 800.", min=1, max=64_000)
+    ] = 6380,
+    add: Annotated[str, typer.Option(help="Write the files of one more node, on this host.")] = "",
+) -> None:
+    """Write configurations, certificates and passwords for a secure cluster."""
+    from quorate.api import write_cluster, write_next_node
+    from quorate.kernel.errors import UsageError
+
+    if sum(map(bool, (hosts, nodes, add))) > 1:
+        raise UsageError("give only one of --hosts, --nodes and --add")
+    if add:
+        node, commands = write_next_node(directory, add)
+        placed = {node: add}
+    else:
+        names = [host.strip() for host in hosts.split(",")] if hosts else ["127.0.0.1"] * (nodes or 3)
+        write_cluster(directory, names, port)
+        placed, commands = dict(enumerate(names, 1)), ["quorate status"]
+    shown = shlex.quote(str(directory))
+    typer.echo(f"The files are in {shown}. A node needs only its node-ID.* and ca.pem. Start:")
+    for node, host in placed.items():
+        typer.echo(f"  quorate serve --config {shown}/node-{node}.toml    # on {host}")
+    typer.echo("\n  ".join(["Then run here:", f". {shown}/env", *commands]))
+
+
+def serve(
+    config: Annotated[
+        Path, typer.Option(help="The node's TOML file (see docs/configuration.md).", envvar="QUORATE_CONFIG")
+    ],
+    verbose: Annotated[bool, typer.Option("--verbose", help="Write debug messages to standard error.")] = False,
+    log_json: Annotated[bool, typer.Option("--log-json", help="Write each log line as a JSON object.")] = False,
+) -> None:
+    """Run one node until SIGINT or SIGTERM. SIGHUP reloads its configuration."""
+    gc.disable()  # imports create many objects and almost no garbage
+    from quorate.api import load_config, run_node
+    from quorate.server import EventLog
+
+    gc.freeze()
+    gc.enable()
+    loaded = load_config(config)
+    handler = EventLog(sys.stderr, loaded.node, as_json=log_json)
+    logging.basicConfig(level=logging.DEBUG if verbose else loaded.log.level.upper(), handlers=[handler])
+    raise typer.Exit(run_node(loaded, config))
+
+
+def health(
+    url: Annotated[str, typer.Argument(help="The node's HTTP port.", envvar="QUORATE_HTTP")] = "https://127.0.0.1:7180",
+    check: Annotated[
+        Literal["live", "ready", "health"], typer.Option(help="live: it runs; ready: it serves; health: it can write.")
+    ] = "health",
+    wait: Annotated[int, typer.Option(help="Repeat a failed check for this many seconds.", min=0)] = 0,
+) -> None:
+    """Probe one node, without a login and without verifying its certificate (exit status 1: the check failed)."""
+    if not url.startswith(("http://", "https://")):
+        raise typer.BadParameter(f"expected http://HOST:PORT or https://HOST:PORT, got {url!r}")
+    deadline = time.monotonic() + wait
+    while True:
+        is_fine, answer = _probe(f"{url.rstrip('/')}/{check}")
+        if is_fine or time.monotonic() >= deadline:
+            typer.echo(answer, err=not is_fine)
+            raise typer.Exit(0 if is_fine else 1)
+        time.sleep(0.2)
+
+
+def _probe(url: str) -> tuple[bool, str]:
+    import ssl
+    from http.client import HTTPException
+    from urllib.request import HTTPHandler, HTTPSHandler, OpenerDirector
+
+    # As in Kubernetes: a probe sends no secret, and reaches the node at an address that its certificate may not name.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    opener = OpenerDirector()  # without proxies and redirects
+    opener.add_handler(HTTPSHandler(context=context) if url.startswith("https") else HTTPHandler())
+    try:
+        with opener.open(url, timeout=5) as response:
+            return response.status == 200, response.read(1_000).decode(errors="replace").strip()
+    except (OSError, HTTPException, ValueError) as cause:
+        return False, f"{url}: {getattr(cause, 'reason', cause)}; check listen.http, and use https only with tls.http"
+
+
+def files(directory: Annotated[Path, typer.Argument(help="Where to copy them; must not exist.")]) -> None:
+    """Copy the alert rules, the dashboard, and the files for Docker, Kubernetes and systemd."""
+    from importlib import metadata
+
+    root = Path(__file__).parents[3]
+    if not (root / "src" / "quorate").is_dir():  # not a checkout
+        root = next(
+            Path(f.locate()) for f in metadata.files("quorate-db") or () if f.name == "requirements.lock"
+        ).parent
+    directory.mkdir(parents=True)
+    shutil.copy(root / "requirements.lock", directory)
+    for name in ("deploy", "monitoring"):
+        shutil.copytree(root / name, directory / name, ignore=shutil.ignore_patterns("cluster"))  # it holds secrets
+    typer.echo(f"wrote deploy/, monitoring/ and requirements.lock to {directory}")

@@ -1,0 +1,30 @@
+"""Reports to systemd that the process is ready and alive. Source: sd_notify(3)."""
+
+import asyncio
+import logging
+import os
+import socket
+
+log = logging.getLogger("quorate.process")
+
+
+def report_ready() -> None:
+    """Report readiness, and reset the watchdog for as long as the event loop runs. Does nothing without systemd."""
+    if address := os.environ.get("NOTIFY_SOCKET"):
+        _send(address, b"READY=1")
+        if timeout_us := int(os.environ.get("WATCHDOG_USEC", "0")):
+            _reset_watchdog(address, timeout_us / 1e6 / 3)
+
+
+def _reset_watchdog(address: str, interval_s: float) -> None:
+    _send(address, b"WATCHDOG=1")
+    asyncio.get_running_loop().call_later(interval_s, _reset_watchdog, address, interval_s)
+
+
+def _send(address: str, message: bytes) -> None:
+    try:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+            sender.settimeout(1)
+            sender.sendto(message, "\0" + address[1:] if address.startswith("@") else address)
+    except OSError as cause:
+        log.warning("cannot notify systemd at %s: %s", address, cause)

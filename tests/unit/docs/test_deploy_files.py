@@ -1,0 +1,87 @@
+"""The files for deployment and release stay in step with the code."""
+
+import re
+import runpy
+import shlex
+import tomllib
+from pathlib import Path
+
+import pytest
+import typer
+import yaml
+from typer.testing import CliRunner
+
+from quorate import __version__
+from quorate.api import load_config
+from quorate.cli import app
+from quorate.doors.http.metrics import _JOB_STATES
+
+ROOT = Path(__file__).parents[3]
+PAGE = (ROOT / "docs" / "deployment.md").read_text()
+
+
+@pytest.fixture(scope="module")
+def files(tmp_path_factory):
+    copy = tmp_path_factory.mktemp("files") / "copy"
+    assert CliRunner().invoke(app, ["files", str(copy)]).exit_code == 0
+    return {path.name: path.read_text() for path in (copy / "deploy").rglob("*") if path.is_file()}
+
+
+def test_commands_variables_and_versions_are_current(files):
+    text = re.sub(r"(?m)^#.*", "", "\n".join(files.values()))
+    lines = re.findall(r"(?:bin/|'|&& |\|\| )quorate ([a-z].*?)(?= &&|['\"]\]|\n)", text)
+    lines += [line.replace(",", "") for line in re.findall(r'\[(?:"quorate", )?("?(?:serve|health).*)\]', text)]
+    assert len(lines) == 9
+    variables = {"QUORATE_PASSWORD"}
+    for line in lines:
+        command, words = typer.main.get_command(app), shlex.split(line)
+        while hasattr(command, "commands"):
+            command = command.commands[words.pop(0)]
+        command.make_context(line, words, default_map={"config": "node.toml"})
+        variables |= {parameter.envvar for parameter in command.params}
+    assert set(re.findall(r"QUORATE_\w+", text)) <= variables
+    assert set(re.findall(r"(?:quorate[:-]|quorate_db-|newTag: )(\d+\.\d+\.\d+)", text + PAGE)) == {__version__}
+
+
+@pytest.mark.slow
+def test_each_pod_gets_the_files_address_and_ports_of_its_node(files, tmp_path):
+    hosts = re.search(r"--hosts (quorate-0\S+)", PAGE)[1]
+    CliRunner().invoke(app, ["init", str(tmp_path / "cluster"), "--hosts", hosts])
+    kustomization = yaml.safe_load(files["kustomization.yaml"])
+    for secret in kustomization["secretGenerator"]:
+        (tmp_path / secret["name"]).mkdir()
+        for name, _, source in (entry.rpartition("=") for entry in secret["files"]):
+            (tmp_path / secret["name"] / (name or Path(source).name)).hardlink_to(tmp_path / source)
+    *_, nodes = yaml.safe_load_all(files["nodes.yaml"])
+    spec = nodes["spec"]
+    (container,) = spec["template"]["spec"]["containers"]
+    for index in range(spec["replicas"]):
+        pod = f"{nodes['metadata']['name']}-{index}"
+        config = load_config(tmp_path / "quorate-nodes" / f"{pod}.toml")
+        assert config.peers[config.node] == f"{pod}.{spec['serviceName']}.{kustomization['namespace']}.svc:7100"
+        assert all(Path(file).exists() for file in config.tls.files)
+        assert config.data == container["volumeMounts"][0]["mountPath"]
+        ports = [f"0.0.0.0:{port['containerPort']}" for port in container["ports"]]
+        assert ports == [config.listen.redis, config.listen.peer, config.listen.http]
+        assert f"QUORATE_AT={','.join(config.redis.values())}\n" in files["kustomization.yaml"]
+
+
+def test_probes_and_the_autoscaler_ask_for_what_the_http_port_serves(files):
+    source = "".join(path.read_text() for path in (ROOT / "src/quorate/doors/http").glob("*.py"))
+    metric, states = re.search(r'quorate_(\w+)\{.*state=~"(.*)"', files["workers.yaml"]).groups()
+    assert all(f'"{name}"' in source for name in [metric, *re.findall(r"path: (/\w+)", files["nodes.yaml"])])
+    assert set(states.split("|")) <= set(_JOB_STATES)
+
+
+def test_every_extra_is_documented_and_part_of_all():
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    assert set(re.findall(r"(\w+)[,\]]", str(extras["all"] + extras["lab"]))) == extras.keys() - {"all"}
+    assert [name for name in extras if f"`{name}`" not in PAGE] == []
+
+
+def test_a_release_needs_notes_for_its_version():
+    notes = runpy.run_path(str(ROOT / "tools" / "release.py"))["release_notes"]
+    changelog = (ROOT / "CHANGELOG.md").read_text()
+    assert "\n## " not in notes(changelog, __version__)
+    with pytest.raises(SystemExit, match="must describe"):
+        notes(changelog, "0.1.0")
