@@ -132,6 +132,15 @@ def dns(rounds: int = 5, seconds: float = 1.0) -> None:
 
 
 @app.command()
+def etcd(rounds: int = 5, seconds: float = 0.8) -> None:
+    """Benchmark the etcd port of three nodes over gRPC, compared with three members of etcd."""
+    from benchmarks.etcd import compare_etcd
+    from quorate.runtime import run
+
+    typer.echo("\n".join(run(compare_etcd(rounds, seconds)) or []))
+
+
+@app.command()
 def transfers(
     rounds: int = 5, seconds: float = 1.0, against: Literal["postgres", "galera", "etcd", "default"] = "postgres"
 ) -> None:

@@ -71,13 +71,17 @@ def _check_group_count(directory: Path, config: Config) -> None:
         )
 
 
+def _other_file_count(config: Config) -> int:
+    return _OTHER_FILE_COUNT + (config.limits.etcd_client_count_max if config.listen.etcd else 0)
+
+
 def _fit_files(config: Config) -> Config:
     """Return the configuration with at most as many clients as the process can open files for.
 
     Otherwise idle clients could use up all files, and the node would fail when it needs the next log file.
     """
     wanted_count = config.limits.client_count_max
-    count = fitting_connection_count(wanted_count, other_count=_OTHER_FILE_COUNT)
+    count = fitting_connection_count(wanted_count, other_count=_other_file_count(config))
     if count == wanted_count:
         return config
     log.warning(
@@ -137,7 +141,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
 
 async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     """Return the exit status; None if the node must start again."""
-    raise_file_limit(config.limits.client_count_max + _OTHER_FILE_COUNT)
+    raise_file_limit(config.limits.client_count_max + _other_file_count(config))
     certificates = open_certificates(config)
     server = await serve_real(config, certificates)
     # Exclude imported modules from garbage collection; scanning them takes some 25 ms per full collection.
@@ -182,11 +186,13 @@ def run_node(config: Config, path: Path) -> int:
 
 def _read_again(path: Path) -> Config:
     config = load_config(path)
-    raise_file_limit(config.limits.client_count_max + _OTHER_FILE_COUNT)
+    raise_file_limit(config.limits.client_count_max + _other_file_count(config))
     return _fit_files(config)
 
 
-def write_local_configs(node_count: int, directory: Path, first_port: int, *, tables: str = "") -> list[Path]:
+def write_local_configs(
+    node_count: int, directory: Path, first_port: int, *, tables: str = "", etcd_port: int = 0
+) -> list[Path]:
     """Write one TOML file per node of a local cluster, unless they exist. Return their paths.
 
     Args:
@@ -194,6 +200,7 @@ def write_local_configs(node_count: int, directory: Path, first_port: int, *, ta
         directory: Directory for the files and the nodes' data.
         first_port: Redis port of the first node.
         tables: More TOML tables for each file, such as [keyspaces.NAME].
+        etcd_port: etcd port of the first node; 0: the nodes have no such port.
     """
     paths = [directory / f"node-{node}.toml" for node in range(1, node_count + 1)]
     existing = [path for path in paths if path.exists()]
@@ -202,12 +209,15 @@ def write_local_configs(node_count: int, directory: Path, first_port: int, *, ta
             raise ConfigError(f"{directory} contains a cluster of another size: use the same --nodes, or another --dir")
         if any(tables.strip() not in path.read_text(encoding="utf-8") for path in paths):
             raise ConfigError(f"{directory} already contains a cluster: declare keyspaces in its node-*.toml files")
+        if etcd_port and not load_config(paths[0]).listen.etcd:
+            raise ConfigError(f"{directory} already contains a cluster: set listen.etcd in its node-*.toml files")
         return paths
     directory.mkdir(parents=True, exist_ok=True)
     peers = [free_address() for _ in paths]
     redis = [f"127.0.0.1:{first_port + place}" for place in range(node_count)]
     password = _stored_password(directory / ADMIN_PASSWORD_FILE)
     for node, path in enumerate(paths, 1):
+        etcd = f'etcd = "127.0.0.1:{etcd_port + node - 1}"\n' if etcd_port else ""
         path.touch(mode=0o600)  # contains the password
         path.write_text(
             f"""# A node of a local cluster; every key is explained in docs/configuration.md.
@@ -223,7 +233,7 @@ peer = "{peers[node - 1]}"
 redis = "{redis[node - 1]}"
 http = "{free_address()}"
 dns = "{free_address()}"
-
+{etcd}
 [peers]
 {_lines(peers)}
 
@@ -248,14 +258,16 @@ def _stored_password(path: Path) -> str:
     return path.read_text(encoding="utf-8")
 
 
-def _configs_of(node_count: int, directory: Path, first_port: int, tables: str) -> tuple[list[Path], list[Config]]:
+def _configs_of(
+    node_count: int, directory: Path, first_port: int, tables: str, etcd_port: int
+) -> tuple[list[Path], list[Config]]:
     """Return the files of a local cluster and their contents. Remove new files if they are refused.
 
     Raises:
         ConfigError: A file is invalid.
     """
     is_new = not (directory / "node-1.toml").exists()
-    paths = write_local_configs(node_count, directory, first_port, tables=tables)
+    paths = write_local_configs(node_count, directory, first_port, tables=tables, etcd_port=etcd_port)
     try:
         return paths, [load_config(path) for path in paths]
     except ConfigError:
@@ -267,11 +279,17 @@ def _configs_of(node_count: int, directory: Path, first_port: int, tables: str) 
 
 
 def run_local_cluster(
-    node_count: int, directory: Path, first_port: int, console: "Console", *, keyspaces: Path | None = None
+    node_count: int,
+    directory: Path,
+    first_port: int,
+    console: "Console",
+    *,
+    keyspaces: Path | None = None,
+    etcd_port: int = 0,
 ) -> int:
     """Run a cluster of processes on this machine until Ctrl-C or SIGTERM; return the exit status."""
     tables = f"\n{read_text(keyspaces)}" if keyspaces is not None else ""
-    paths, configs = _configs_of(node_count, directory, first_port, tables)
+    paths, configs = _configs_of(node_count, directory, first_port, tables, etcd_port)
     processes: list[subprocess.Popen[bytes]] = []
 
     def interrupt(_number: int, _frame: FrameType | None) -> None:
@@ -364,6 +382,8 @@ def _print_addresses(configs: list[Config], directory: Path, console: "Console")
     if configs[0].listen.dns:
         host, _, port = configs[0].listen.dns.rpartition(":")
         console.print(f"  services: dig @{host} -p {port} NAME.service.quorate SRV", highlight=False)
+    if configs[0].listen.etcd:
+        console.print(f"  etcdctl --endpoints {configs[0].listen.etcd} put greeting hello", highlight=False)
     secret = directory / ADMIN_PASSWORD_FILE
     if secret.exists():  # directories of version 0.1.0 have none
         console.print(f"  administration: --admin-password @{secret}", highlight=False, soft_wrap=True)

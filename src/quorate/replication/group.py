@@ -137,7 +137,7 @@ class Group:
         # After a refusal, nothing is proposed until the next tick or role change, to avoid a busy loop.
         self._is_held = False
         # True while the state is being replaced; then no entry is applied and no read served.
-        self._is_paused = False
+        self.is_paused = False
         # The applied index at the pause; and the number of failed batches in `_waiting` that wait for earlier ones.
         self._paused_index = self._failed_count = 0
         self._write_lane = Lane(self._pending_writers)
@@ -180,12 +180,12 @@ class Group:
 
     def pause(self) -> None:
         """Stop applying and reading until `replaced` is called, because the state on disk is being replaced."""
-        self._is_paused = True
+        self.is_paused = True
         self._paused_index = self.state.applied_index
 
     def replaced(self) -> None:
         """Resume after `pause`, whether or not a snapshot has replaced the state."""
-        self._is_paused = False
+        self.is_paused = False
         if self.state.applied_index != self._paused_index:
             self.applying.unfinished = None
             # The snapshot may contain pending batches, so their result is unknown.
@@ -442,7 +442,7 @@ class Group:
 
     def _apply(self) -> None:
         """Apply entries for at most one turn's time, and serve the reads that waited for them."""
-        if self._is_paused or self._budget.spent_by:
+        if self.is_paused or self._budget.spent_by:
             return
         began_at, has_work = self.env.clock.now(), bool(self.applying)
         until = began_at + TURN_TIME
@@ -505,7 +505,7 @@ class Group:
 
     def _stop_unreadable(self, cause: StorageError) -> None:
         """Stop the group, because the state cannot be read from disk."""
-        self._is_paused = True
+        self.is_paused = True
         self.applying.stop()
         self._fail_all("STOPPED", "the node cannot read its state; the request may have been executed")
         self.on_failed(cause)
@@ -530,7 +530,7 @@ class Group:
 
     def serve_reads(self) -> None:
         """Serve the reads whose barrier is applied here."""
-        if not self._is_paused and not self._budget.spent_by:
+        if not self.is_paused and not self._budget.spent_by:
             applied_index = self.state.applied_index - (self.applying.unfinished is not None)
             self.reads.serve(applied_index)
 

@@ -7,12 +7,21 @@ from quorate.env import Clock
 from quorate.kernel import Instant, milliseconds, seconds
 from quorate.replication import Group
 from quorate.server.raft_recovery import SYSTEM_DB
-from quorate.store import Answer, Command, KeyValueStore, all_tenures
+from quorate.store import ETCD_STATE, Answer, Command, KeyValueStore, all_tenures
 
 Key = tuple[bytes, bytes]
-"""Tenure and holder."""
+"""Tenure and holder; for a lease of the etcd port, an empty name and its id."""
 
 _RETRY_DELAY: Final = seconds(1)
+
+
+def _ending(key: Key, index: int) -> Command:
+    """Return the command that ends a lease, unless it was renewed after this index."""
+    if key[0]:
+        return Command(SYSTEM_DB, [b"QUORATE.RELEASE", *key, str(index).encode()])
+    from quorate.store import etcd
+
+    return etcd.command_of(SYSTEM_DB, "Expire", etcd.messages.Expire(int(key[1]), index))
 
 
 class Leases:
@@ -42,6 +51,10 @@ class Leases:
             self._ends, self._queue = {}, []
             for name, holder in all_tenures(self._state.spaces[SYSTEM_DB]):
                 renewals[name, holder.name] = (holder.lease_ms, holder.renewed_index)
+            if self._state.spaces[SYSTEM_DB].find(ETCD_STATE):
+                from quorate.store import etcd
+
+                renewals |= etcd.all_leases(self._state.spaces[SYSTEM_DB])
         now = self._clock.now()
         for key, (lease_ms, index) in renewals.items():
             if lease_ms:
@@ -53,8 +66,9 @@ class Leases:
             if self._ends.get(key) == (end, index):
                 # The write may be refused, so try again until the state machine reports the end.
                 self._plan(key, Instant(now + _RETRY_DELAY), index)
-                args = [b"QUORATE.RELEASE", *key, str(index).encode()]
-                self._group.write(Command(SYSTEM_DB, args), Answer())
+                self._group.write(_ending(key, index), Answer())
+        if len(self._queue) > 1024 + 4 * len(self._ends):  # long leases that are renewed often must not fill it
+            self._queue = sorted((end, index, key) for key, (end, index) in self._ends.items())
 
     def _plan(self, key: Key, end: Instant, index: int) -> None:
         self._ends[key] = (end, index)

@@ -11,13 +11,13 @@ from quorate.protocols.ordering import Configuration, Entry, SnapshotMarker
 from quorate.protocols.raft import Append, HardState, RaftRecord
 from quorate.server.config import DATABASE_COUNT
 from quorate.storage import REMEDY, Base
-from quorate.store import LAST_EPOCH, Command, KeyValueStore, Limits, all_tenures, keys_in_order, prefix_end
+from quorate.store import ETCD_STATE, LAST_EPOCH, Command, KeyValueStore, Limits, all_tenures, keys_in_order, prefix_end
 
 SYSTEM_DB: Final = DATABASE_COUNT
 """The database with the cluster's own settings, such as its members; clients cannot select it."""
 BACKUP_TIMES: Final = (b"backup:backup", b"backup:backup_log", b"backup:restore_test")
 """Its keys with the times of the last successes, in ms since 1970."""
-_OF_OLD_CLUSTER: Final = (b"members", b"directories", b"keyspace:", b"ranges:", b"backup:")
+_OF_OLD_CLUSTER: Final = (b"members", b"etcd:member:", b"directories", b"keyspace:", b"ranges:", b"backup:")
 """A restore removes the keys of that database that have these prefixes."""
 _JUMP: Final = 1 << 40
 
@@ -103,6 +103,11 @@ async def founding_mark(state: KeyValueStore, founders: tuple[NodeId, ...], *, f
     commands = [[b"QUORATE.RELEASE", name, holder.name] for name, holder in all_tenures(system)]
     commands += [[b"DEL", key] for name in _OF_OLD_CLUSTER for key in keys_in_order(system, name, prefix_end(name))]
     commands.append([b"SET", LAST_EPOCH, b"%d" % raised(int(system.value(LAST_EPOCH, bytes) or 0))])
+    if system.find(ETCD_STATE):
+        from quorate.store import etcd
+
+        revision = raised(etcd.History(system).state.revision)
+        commands.append(etcd.command_of(SYSTEM_DB, "Restore", etcd.messages.Compact(revision)).args)
     for args in commands:
         state.proceed([Command(SYSTEM_DB, args)])
     state.format = FORMAT

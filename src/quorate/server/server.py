@@ -1,9 +1,10 @@
-"""Server: a node with its Redis, HTTP and DNS ports."""
+"""Server: a node with its Redis, HTTP, DNS and etcd ports."""
 
 import asyncio
 import logging
 import ssl
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from quorate.client import LocalExecutor
 from quorate.doors.access import Trail
@@ -20,11 +21,14 @@ from quorate.server.node import Node
 from quorate.server.user_table import UserTable, users_of
 from quorate.services import Catalog
 
+if TYPE_CHECKING:
+    from quorate.doors.etcd import EtcdServer
+
 log = logging.getLogger("quorate.server")
 
 
 class Server:
-    """A node with its Redis, HTTP and DNS ports.
+    """A node with its Redis, HTTP, DNS and etcd ports.
 
     Args:
         node: The node, not started yet.
@@ -37,6 +41,7 @@ class Server:
         self.redis_address: Address | None = None
         self.http_address: Address | None = None
         self.dns_address: Address | None = None
+        self.etcd_address: Address | None = None
         # Called after everything is closed; releases the directory lock.
         self.on_stopped: Callable[[], None] = lambda: None
         # Returns the metrics of the process, which a simulated node does not have.
@@ -52,6 +57,7 @@ class Server:
         self._resp: RespServer | None = None
         self._http: HttpServer | None = None
         self._dns: DNSServer | None = None
+        self._etcd: EtcdServer | None = None
         self._following: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
@@ -82,6 +88,10 @@ class Server:
             self._resp.report = lambda: report_of(self.overview(has_names=True), self.node.config, self.history)
             self._resp.is_witness = lambda: self.node.first.is_witness
             self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self.tls("redis"))
+        if listen.etcd:
+            from quorate.server.etcd_port import open_etcd_port
+
+            self._etcd, self.etcd_address = await open_etcd_port(self.node, self.users, self.tls("etcd"))
         catalog = Catalog(LocalExecutor(self.node, env))
         if listen.http or listen.dns:
             self._following = asyncio.create_task(catalog.run_on_node(), name="follow the registry")
@@ -106,6 +116,8 @@ class Server:
             self._resp.reconfigure(_resp_config(config))
         if self._http is not None:
             self._http.config = _http_config(config)
+        if self._etcd is not None:
+            self._etcd.held_bytes_max = config.limits.all_clients_bytes_max
         for listener in self.on_reload:
             listener(config)
 
@@ -139,12 +151,16 @@ class Server:
             found |= resp.numbers()
         if self._dns is not None:
             found["dns_queries"] = self._dns.query_count
+        if self._etcd is not None:
+            found |= self._etcd.numbers()
         return found
 
     async def stop(self) -> None:
         """Close the ports, answer pending requests, and close the node."""
         if self._following is not None:
             self._following.cancel()
+        if self._etcd is not None:
+            await self._etcd.stop()
         if self._dns is not None:
             await self._dns.stop()
         if self._http is not None:

@@ -28,6 +28,7 @@ from quorate.store.command import (
     needs_format,
 )
 from quorate.store.commands.arguments import ScanOptions
+from quorate.store.commands.etcd import ETCD_STATE
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
 from quorate.store.commands.tenures import GRANTED_PREFIX, all_tenures, tenure_counts
@@ -70,6 +71,7 @@ __all__ = [
     "BATCHES",
     "COMMANDS",
     "DEFECT",
+    "ETCD_STATE",
     "GRANTED_PREFIX",
     "LAST_EPOCH",
     "NEEDS_LOG",

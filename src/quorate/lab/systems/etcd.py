@@ -15,6 +15,7 @@ from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Links, client_library, free_address, program
 from quorate.lab.systems.base import Client, Leadership
 from quorate.lab.systems.process_system import ASK_TIMEOUT_S, StartedSystem, newest_leader
+from quorate.lab.systems.quorate import QuorateSystem
 from quorate.lab.systems.sandbox import Sandbox
 
 _CONNECT_TIMEOUT_S = 0.5
@@ -157,6 +158,29 @@ class EtcdSystem(StartedSystem):
         """Return a client of one member."""
         address = self._addresses[self._node_of_client(process)]
         return EtcdClient(address, timeout_s=self._timeout_s, is_serializable=self._is_serializable)
+
+
+class EtcdPortSystem(QuorateSystem):
+    """Quorate, whose clients use its etcd port."""
+
+    def __init__(self, *, extra: str = "") -> None:
+        super().__init__(extra=extra)
+        self.name = "quorate-etcd"
+        self._ports: dict[NodeId, Address] = {}
+
+    async def setup(self, directory: Path, nodes: Sequence[NodeId], links: Links) -> None:
+        """Write one configuration per node."""
+        self._ports = {node: free_address() for node in nodes}
+        self._listen = {node: f'etcd = "{address}"\n' for node, address in self._ports.items()}
+        await super().setup(directory, nodes, links)
+
+    def door(self, node: NodeId) -> Address:
+        """Return the address of a node's etcd port."""
+        return self._ports[node]
+
+    def client(self, process: int) -> Client:
+        """Return a client of one node."""
+        return EtcdClient(self.door(self._node_of_client(process)), timeout_s=self._timeout_s)
 
 
 class EtcdSandbox(Sandbox):

@@ -50,15 +50,15 @@ class _HealthCheck:
 
 
 class PatroniSystem(StartedSystem):
-    """`patroni` 3 or newer with its etcd client, `postgres` and `etcd`."""
+    """`patroni` 3 or newer with its etcd client, `postgres`, and `etcd` or another server of its API."""
 
     skew_refusal = "it depends on etcd, whose clock cannot be set"
     is_slow_to_start = True
 
-    def __init__(self, *, timeout_s: float = 1.0) -> None:
+    def __init__(self, *, timeout_s: float = 1.0, etcd: StartedSystem | None = None) -> None:
         super().__init__("patroni", timeout_s=timeout_s)
         self._children = Children(with_families=True)
-        self._etcd = EtcdSystem()
+        self._etcd = etcd or EtcdSystem()
         self._program = ""
         self._primary = NodeId(1)
 

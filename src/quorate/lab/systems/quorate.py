@@ -49,6 +49,8 @@ class QuorateSystem(StartedSystem):
     ) -> None:
         super().__init__("quorate" if design == "raft" else design, timeout_s=timeout_s)
         self._extra = extra + (CARTS if has_carts else "")
+        # More lines of [listen], by node.
+        self._listen: dict[NodeId, str] = {}
         self.has_carts = has_carts
         self.design = Design.parse(design)
         table = {"by": self.design.name, **self.design.options}
@@ -62,7 +64,8 @@ class QuorateSystem(StartedSystem):
         peers = {node: free_address() for node in nodes}
         self._addresses = {node: free_address() for node in nodes}
         self._status_clients = {
-            node: RedisClient(functools.partial(self.door, node), timeout_s=ASK_TIMEOUT_S) for node in nodes
+            node: RedisClient(functools.partial(self._addresses.__getitem__, node), timeout_s=ASK_TIMEOUT_S)
+            for node in nodes
         }
         for node in nodes:
             routes = {
@@ -71,6 +74,7 @@ class QuorateSystem(StartedSystem):
             home = directory / f"node-{node}"
             home.mkdir(parents=True, exist_ok=True)
             text = _configuration(node, home=home, peer=peers[node], doors=self._addresses, routes=routes)
+            text = text.replace("[listen]\n", "[listen]\n" + self._listen.get(node, ""))
             text += signing[node].to_toml() if signing else ""
             (directory / f"node-{node}.toml").write_text(self._settings + text + self._extra, encoding="utf-8")
 
@@ -82,7 +86,9 @@ class QuorateSystem(StartedSystem):
 
     async def administer(self, node: NodeId, *words: str | int) -> None:
         """Send a command as the administrator."""
-        client = RedisClient(lambda: self.door(node), timeout_s=ASK_TIMEOUT_S, user="admin", password=_ADMIN_PASSWORD)
+        client = RedisClient(
+            lambda: self._addresses[node], timeout_s=ASK_TIMEOUT_S, user="admin", password=_ADMIN_PASSWORD
+        )
         try:
             await client.command(*words)
         finally:

@@ -6,7 +6,7 @@ from functools import partial
 
 from quorate.kernel import errors
 from quorate.lab.systems.base import System
-from quorate.lab.systems.etcd import EtcdSystem
+from quorate.lab.systems.etcd import EtcdPortSystem, EtcdSystem
 from quorate.lab.systems.external_system import AttachedSystem
 from quorate.lab.systems.galera import GaleraSystem
 from quorate.lab.systems.nats import NATSSystem
@@ -22,6 +22,7 @@ from quorate.protocols.ordering import DESIGNS
 
 _MAKERS: Mapping[str, Callable[[], System]] = {
     "quorate": QuorateSystem,
+    "quorate-etcd": EtcdPortSystem,
     "redis": RedisSystem,
     "redis-sentinel": SentinelSystem,
     "etcd": EtcdSystem,

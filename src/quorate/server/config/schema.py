@@ -22,6 +22,8 @@ class Listen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     http: str = "127.0.0.1:7180"
     # Registered services over DNS, UDP and TCP; "" disables the port.
     dns: str = ""
+    # etcd clients, gRPC and JSON; needs the extra `etcd`. "" disables the port.
+    etcd: str = ""
 
 
 class TLS(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -84,6 +86,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     # Client connections. Above: refused with Redis's "max number of clients reached".
     client_count_max: int = 10_000
+    # Connections of the etcd port. Above: the one that has been idle longest is closed, or else the new one.
+    etcd_client_count_max: int = 2_000
     # Requests accepted and not yet answered. Above: refused with OVERLOADED.
     pending_count_max: int = 200_000
     # Batches proposed and not yet applied. Above: requests wait and form a larger next batch. Greater: shorter waits on

@@ -1,0 +1,108 @@
+"""One call of a method, whether it came as gRPC or as JSON."""
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from quorate.env import Span
+from quorate.store import etcd
+
+if TYPE_CHECKING:
+    from quorate.doors.etcd.server import Connection
+
+REQUEST_BYTES_MAX: Final = 1536 << 10
+HEAD_BYTES_MAX: Final = 8 << 10
+BATCH_COUNT_MAX: Final = 256
+"""Requests that `Call.receive` returns together."""
+STREAMING: Final = ("Watch", "LeaseKeepAlive")
+# Its task, headers and other objects.
+_CALL_BYTES: Final = 16 << 10
+
+
+def too_large() -> etcd.EtcdError:
+    """Return the error for a request above `REQUEST_BYTES_MAX`."""
+    return etcd.EtcdError(etcd.Code.INVALID_ARGUMENT, "request is too large")
+
+
+class Call(ABC):
+    """Requests from a client, and responses to it.
+
+    Args:
+        connection: The connection of the client.
+        name: A key of `METHODS`; "version" or "health"; or else the unknown path, which starts with a slash.
+        headers: By name in lower case.
+    """
+
+    def __init__(self, connection: "Connection", name: str, headers: dict[bytes, bytes]) -> None:
+        self.connection = connection
+        self.name = name
+        self.headers = headers
+        # Set when its token has been checked.
+        self.user, self.is_authorized = "", False
+        self.span: Span | None = None
+        self.input = bytearray()
+        # Whether the client has sent everything / whether nothing can be sent to it.
+        self.is_complete = self.is_closed = False
+        # Called when `is_writable` may have become true.
+        self.on_writable: Callable[[], None] = lambda: None
+        self._taken_bytes = 0
+        self._waiter: asyncio.Future[None] | None = None
+
+    @property
+    def held_bytes(self) -> int:
+        """The approximate memory that the call uses."""
+        return _CALL_BYTES + len(self.input) + 2 * self._taken_bytes
+
+    @property
+    def is_writable(self) -> bool:
+        """Whether the client reads fast enough to get more responses."""
+        return self.connection.is_writable
+
+    def wake(self) -> None:
+        """Handle a change of `input`, `is_complete` or `is_closed`."""
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    def close(self) -> None:
+        """End the call without informing the client."""
+        self.is_closed = True
+        self.wake()
+
+    async def changed(self) -> None:
+        """Wait for the next `wake`."""
+        self._waiter = asyncio.get_running_loop().create_future()
+        await self._waiter
+
+    async def receive(self) -> list[Any]:
+        """Wait for the next requests; return an empty list if there are no more. Raise EtcdError for invalid ones."""
+        while not self.is_closed:
+            if size_bytes := self._ready_bytes():
+                # The requests of streams are tiny, and most of their work is not decoding.
+                await self.connection.server.pace(size_bytes * (32 if self.name in STREAMING else 1))
+                data, self._taken_bytes = bytes(self.input[:size_bytes]), size_bytes
+                del self.input[:size_bytes]
+                try:
+                    return self._decode(etcd.METHODS[self.name].request, data)
+                except (ValueError, IndexError, RecursionError) as cause:
+                    raise etcd.EtcdError(etcd.Code.INVALID_ARGUMENT, f"cannot decode the request: {cause}") from cause
+            if self.is_complete:
+                break
+            await self.changed()
+        return []
+
+    @abstractmethod
+    def _ready_bytes(self) -> int:
+        """Return the length of some complete requests at the start of `input`."""
+
+    @abstractmethod
+    def _decode(self, shape: type, data: bytes) -> list[Any]:
+        """Return the requests in bytes that were taken from `input`."""
+
+    @abstractmethod
+    def send(self, response: Any) -> None:
+        """Send a response, unless the call is closed."""
+
+    @abstractmethod
+    def finish(self, error: etcd.EtcdError | None) -> None:
+        """Send the outcome and close the call, unless it is closed."""

@@ -1,0 +1,147 @@
+"""Answers calls."""
+
+import asyncio
+from typing import Any, Final
+
+from quorate.doors.etcd.call import STREAMING, Call
+from quorate.doors.etcd.logins import Logins
+from quorate.doors.etcd.replica import NO_LEADER, NO_SPACE, OVERLOADED, Replica
+from quorate.doors.etcd.watches import Watches
+from quorate.env import TraceContext
+from quorate.kernel.errors import Overloaded, StorageError
+from quorate.store import etcd
+
+m = etcd.messages
+Code = etcd.Code
+
+API_VERSION: Final = "3.5.0"
+
+
+def requires_leader(call: Call) -> bool:
+    """Return whether a client prefers an error to waiting for a leader."""
+    return call.headers.get(b"hasleader") == b"true"
+
+
+class Service:
+    """The methods of the API on one node."""
+
+    def __init__(self, replica: Replica, logins: Logins) -> None:
+        self._replica = replica
+        self._logins = logins
+        self.watches = Watches(replica, logins)
+
+    async def serve(self, call: Call) -> None:
+        """Run a call to its end."""
+        try:
+            await self._run(call)
+            call.finish(None)
+        except etcd.EtcdError as error:
+            if error.code is Code.PERMISSION_DENIED:
+                self._logins.users.denied_count += 1
+                self._logins.users.record(
+                    "denied", call.user, call.connection.host, f"etcd {call.name}", is_frequent=True
+                )
+            if call.span:
+                call.span.end(error.code.name)
+            call.finish(error)
+        except Overloaded:
+            call.finish(etcd.EtcdError(*OVERLOADED))
+        except StorageError as cause:
+            self._replica.fail(cause)
+        finally:
+            del call.connection.running[call]
+            if call.span:
+                call.span.end()
+            if not call.is_closed:
+                call.finish(etcd.EtcdError(Code.INTERNAL, "internal error; the request may have been executed"))
+
+    async def _run(self, call: Call) -> None:
+        if requires_leader(call) and self._replica.group.leader is None:
+            raise etcd.EtcdError(*NO_LEADER)
+        if call.name == "version":
+            call.send({"etcdserver": API_VERSION, "etcdcluster": API_VERSION})
+        elif call.name == "health":
+            if self._replica.group.leader is None or self._replica.group.write_refusal:
+                raise etcd.EtcdError(*(NO_SPACE if self._replica.group.write_refusal else NO_LEADER))
+            await self._replica.barrier()
+            call.send({"health": "true", "reason": ""})
+        elif call.name not in etcd.METHODS:
+            raise etcd.EtcdError(Code.UNIMPLEMENTED, f"Quorate does not implement {call.name}; see docs/etcd.md")
+        elif call.name not in STREAMING:
+            if (tracer := self._replica.tracer) and (parent := call.headers.get(b"traceparent")):
+                context = TraceContext.parse(parent, call.headers.get(b"tracestate", b""))
+                call.span = tracer.serve(f"etcdserverpb.{etcd.METHODS[call.name].service}/{call.name}", context)
+            requests = await call.receive()
+            if len(requests) != 1:
+                raise etcd.EtcdError(Code.INVALID_ARGUMENT, f"expected one request, got {len(requests)}")
+            call.send(await self._answer(call, requests[0]))
+        elif call.name == "Watch":
+            await self.watches.serve(call)
+        else:
+            # A client renews all its leases on one stream, so they must not wait for each other.
+            while requests := await call.receive():
+                for response in await asyncio.gather(*(self._answer(call, request) for request in requests)):
+                    call.send(response)
+
+    async def _answer(self, call: Call, request: Any) -> Any:
+        replica, method = self._replica, etcd.METHODS[call.name]
+        if call.name == "Authenticate":
+            return await self._logins.authenticate(call, request)
+        if method.function is None:
+            return self._describe(call.name, request)
+        if method.service == "Auth" and not method.is_read:
+            return await self._change_accounts(call, request)
+        is_read, needs_space = method.is_read, call.name == "LeaseGrant"
+        if type(request) in (m.Range, m.Put, m.Delete, m.Txn):
+            etcd.check_request(request)
+            kinds = set(map(type, etcd.operations_of(request)))
+            is_read, needs_space = kinds.isdisjoint((m.Put, m.Delete)), m.Put in kinds
+        elif call.name == "LeaseGrant":
+            request.ID = request.ID or replica.env.rng.randrange(1, 1 << 63)
+        await self._logins.authorize(call)  # the state machine decides, but strangers must not fill the log
+        if needs_space and replica.group.write_refusal:  # the group exempts the system database
+            raise etcd.EtcdError(*NO_SPACE)
+        return await replica.ask(call.name, request, self._logins.credentials(call), is_read=is_read, span=call.span)
+
+    async def _change_accounts(self, call: Call, request: Any) -> Any:
+        users = self._logins.users
+        await self._logins.authorize(call, etcd.Rights.require_root)
+        if call.name == "AuthDisable" and users.is_secured:
+            raise etcd.EtcdError(Code.FAILED_PRECONDITION, "the configuration of this cluster requires a login")
+        subject = request
+        if type(request) is m.User:
+            has_password = request.password and not (request.options and request.options.no_password)
+            subject = m.Name(request.name)
+            request.password = await users.hashed(request.password.encode()) if has_password else ""
+        response = await self._replica.ask(call.name, request, self._logins.credentials(call))
+        users.record(f"etcd {call.name}", call.user, call.connection.host, repr(subject))
+        return response
+
+    def _describe(self, name: str, request: Any) -> Any:
+        """Answer a question about the cluster from what this node knows. Clients ask them before they log in."""
+        replica, group, history = self._replica, self._replica.group, self._replica.history()
+        header, learners = replica.header(history.state.revision), group.configuration.learners
+        if name == "MemberList":
+            members, addresses = [], replica.peer_addresses()
+            for node in group.configuration.members:
+                urls = history.space.value(etcd.CLIENT_URL % node, bytes).decode().split()
+                peer = f"quorate://{addresses.get(node, '?')}"
+                members.append(m.Member(node, f"node-{node}", [peer], urls, node in learners))
+            return m.Members(header, members)
+        if name == "Alarm":
+            if request.action != "GET":
+                raise etcd.EtcdError(Code.UNIMPLEMENTED, "alarms cannot be changed; NOSPACE ends when there is space")
+            return m.Alarms(header, [m.Alarm(replica.env.node, "NOSPACE")] if group.write_refusal else [])
+        size_bytes = max(replica.store.base.usage.used_bytes, 1)  # etcdctl divides by it
+        return m.Status(
+            header,
+            API_VERSION,
+            dbSize=size_bytes,
+            dbSizeInUse=size_bytes,
+            leader=group.leader or 0,
+            raftIndex=group.commit_index,
+            raftTerm=group.epoch,
+            raftAppliedIndex=replica.store.applied_index,
+            errors=[] if group.leader else ["etcdserver: no leader"],
+            isLearner=replica.env.node in learners,
+        )

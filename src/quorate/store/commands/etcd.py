@@ -1,0 +1,26 @@
+"""The commands of the etcd port. Their implementation (`store/etcd`) is imported when the first one arrives."""
+
+from functools import cache
+from importlib import import_module
+from typing import Final
+
+from quorate.store.command import Handler, command
+from quorate.store.reply import CommandError, Reply
+from quorate.store.state.space import Space
+
+ETCD_STATE: Final = b"etcd:state"
+"""A key of the system database. It exists if the etcd port was ever used, and changes with every revision."""
+
+
+@cache
+def _handler() -> Handler:
+    execute: Handler = import_module("quorate.store.etcd").execute
+    return execute
+
+
+@command("QUORATE.ETCD method request credentials: internal to the etcd port", 4, "write noscript", since=2)
+@command("QUORATE.ETCDREAD method request credentials: internal to the etcd port", 4, "readonly noscript", since=2)
+def _etcd(space: Space, args: list[bytes]) -> Reply:
+    if space.db != space.store.limits.system_database:
+        raise CommandError("ERR", "this command is internal; use the etcd port (listen.etcd)")
+    return _handler()(space, args)

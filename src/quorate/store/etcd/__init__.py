@@ -1,0 +1,35 @@
+"""The data of the etcd port as part of the replicated state: keys with history, leases, users and roles.
+
+All records are in the system database, which Redis clients cannot select. So checkpoints, snapshots and backups
+contain them without knowing them.
+
+Source: etcd 3.5, "etcd API" and "Data model". Deviations: docs/etcd.md.
+"""
+
+from quorate.store.etcd import messages
+from quorate.store.etcd.auth import Credentials, Rights, accounts_of, rights_of
+from quorate.store.etcd.calls import CLIENT_URL, METHODS, command_of, execute
+from quorate.store.etcd.errors import Code, EtcdError
+from quorate.store.etcd.history import History, Span, span_of
+from quorate.store.etcd.keys import check_request, operations_of
+from quorate.store.etcd.leases import all_leases
+
+__all__ = [
+    "CLIENT_URL",
+    "METHODS",
+    "Code",
+    "Credentials",
+    "EtcdError",
+    "History",
+    "Rights",
+    "Span",
+    "accounts_of",
+    "all_leases",
+    "check_request",
+    "command_of",
+    "execute",
+    "messages",
+    "operations_of",
+    "rights_of",
+    "span_of",
+]

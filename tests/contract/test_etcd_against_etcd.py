@@ -1,0 +1,143 @@
+"""Random requests get the same responses from the etcd port as from etcd, including errors and watch events."""
+
+import asyncio
+import contextlib
+import json
+import random
+from base64 import b64encode
+from http.client import HTTPConnection, HTTPResponse
+from typing import Any
+
+import pytest
+
+from quorate.env import Address
+from quorate.kernel import NodeId
+from quorate.lab.systems.etcd import EtcdPortSystem, EtcdSystem
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+# At most six: with more, etcd's sort is not stable.
+KEYS = [b64encode(key).decode() for key in (b"a", b"a\0", b"a/1", b"b", b"b\xff", b"c")]
+ZERO = "AA=="
+BOUNDS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "maxCreateRevision")
+
+
+class Requests(random.Random):
+    revision = 1
+
+    def some(self, chance: float, **fields: Any) -> dict[str, Any]:
+        return {name: value for name, value in fields.items() if self.random() < chance}
+
+    def recent(self) -> int:
+        return max(1, self.revision - self.randint(-1, 15))
+
+    def span(self, ends: tuple[str, ...] = (ZERO, ZERO, ZERO)) -> dict[str, Any]:
+        return self.some(0.995, key=self.choice(KEYS)) | self.some(0.6, range_end=self.choice([*KEYS, *ends]))
+
+    def range(self) -> dict[str, Any]:
+        order = {"sort_order": self.choice(["ASCEND", 2]), "sort_target": self.randrange(5)}
+        options = self.some(0.1, keys_only=True, count_only=True, **{name: self.recent() for name in BOUNDS})
+        options |= self.some(0.4, limit=self.randint(-1, 3), revision=self.recent())
+        return self.span() | options | self.choice([order, {}])
+
+    def put(self) -> dict[str, Any]:
+        options = self.some(0.4, lease=self.randint(1, 2), prev_kv=True) | self.some(0.7, value=self.choice(KEYS))
+        return {"key": self.choice(KEYS)} | options | self.some(0.08, ignore_value=True, ignore_lease=True)
+
+    def compare(self) -> dict[str, Any]:
+        target = self.randrange(5)
+        name = ("version", "create_revision", "mod_revision", "value", "lease")[target]
+        value = self.choice(KEYS) if target == 3 else self.choice([0, 1, 2, self.recent()])
+        return self.span() | {"target": target, "result": self.randrange(4), name: value}
+
+    def branch(self, depth: int) -> list[dict[str, Any]]:
+        # etcd overlooks some keys that change twice (docs/etcd.md), so deletions are simple here.
+        first, last = sorted(self.sample(range(6), 2))
+        delete = {"key": KEYS[first]} | self.some(0.5, range_end=KEYS[last], prev_kv=True)
+        steps = [{"request_put": self.put()}, {"request_put": self.put()}, {"request_range": self.range()}]
+        steps += [{"request_delete_range": delete}, *([{"request_txn": self.txn(depth - 1)}] if depth else [])]
+        return self.sample(steps, self.randrange(4))
+
+    def txn(self, depth: int) -> dict[str, Any]:
+        compares = [self.compare() for _ in range(self.randrange(3))]
+        return {"compare": compares, "success": self.branch(depth), "failure": self.branch(0)}
+
+    def next(self) -> tuple[str, dict[str, Any]]:
+        lease, user, role = self.randint(1, 2), self.choice("uv"), self.choice("rs")
+        key = self.choice(KEYS[:2])
+        weighted = [
+            (30, "kv/put", self.put()),
+            (30, "kv/range", self.range()),
+            (40, "kv/txn", self.txn(2)),
+            (4, "kv/deleterange", self.span() | self.some(0.5, prev_kv=True)),
+            (1, "kv/compaction", {"revision": self.recent()}),
+            (6, "lease/grant", {"ID": lease, "TTL": self.choice([9000, 9000, 10**10])}),
+            (2, "kv/lease/revoke", {"ID": lease}),
+            (1, "lease/keepalive", {"ID": lease}),
+            (3, "lease/timetolive", {"ID": lease, "keys": True}),
+            (1, "lease/leases", {}),
+            (1, "auth/user/add", {"name": user, "options": {"no_password": True}}),
+            (1, "auth/user/grant", {"user": user, "role": role}),
+            (3, f"auth/user/{self.choice(['get', 'get', 'list', 'delete', 'revoke'])}", {"name": user, "role": role}),
+            (3, f"auth/role/{self.choice(['add', 'grant'])}", {"name": role, "perm": {"permType": lease, "key": key}}),
+            (3, f"auth/role/{self.choice(['get', 'get', 'list', 'delete', 'revoke'])}", {"role": role, "key": key}),
+        ]
+        return self.choices(weighted, [row[0] for row in weighted])[0][1:]
+
+
+def comparable(fields: dict[str, Any]) -> dict[str, Any]:
+    ignored = ("cluster_id", "member_id", "raft_term", "TTL" if "grantedTTL" in fields else "")
+    fields |= {name: sorted(fields[name], key=str) for name in ("keys", "leases") if name in fields}
+    return {name: value for name, value in fields.items() if name not in ignored}
+
+
+def compare(addresses: list[Address], seed: int, count: int) -> None:
+    requests = Requests(seed)
+    with contextlib.ExitStack() as stack:
+
+        def connect() -> list[HTTPConnection]:
+            return [stack.enter_context(contextlib.closing(HTTPConnection(*one, timeout=120))) for one in addresses]
+
+        def post(connection: HTTPConnection, path: str, body: Any) -> HTTPResponse:
+            connection.request("POST", f"/v3/{path}", json.dumps(body))
+            return connection.getresponse()
+
+        def both(path: str, body: Any) -> None:
+            responses = [post(connection, path, body) for connection in connections]
+            ours, theirs = ((one.status, json.loads(one.read(), object_hook=comparable)) for one in responses)
+            assert ours == theirs, (path, body)
+            requests.revision = int(ours[1].get("header", {}).get("revision", requests.revision))
+
+        def events(response: HTTPResponse) -> list[Any]:
+            found: list[Any] = []
+            while not found or found[-1]["kv"]["key"] != "eg==":
+                found += json.loads(response.readline())["result"].get("events", [])
+            return found
+
+        connections = connect()
+        for _ in range(count // 100):
+            create = {
+                "key": requests.choice(KEYS),
+                "range_end": ZERO,
+                "filters": requests.choice([[], [0], ["NODELETE"]]),
+            }
+            # etcd loses `prev_kv` if a compaction is faster than the watch.
+            create |= requests.some(0.5, prev_kv=True, start_revision=requests.revision + 3)
+            watches = [post(connection, "watch", {"create_request": create}) for connection in connect()]
+            for path, body in (requests.next() for _ in range(100)):
+                if path != "kv/compaction" or "prev_kv" not in create:
+                    both(path, body)
+            both("kv/put", {"key": "eg=="})
+            both("kv/deleterange", {"key": "eg=="})
+            assert events(watches[0]) == events(watches[1]), create
+            both("kv/compaction", {"revision": requests.revision})
+
+
+@pytest.mark.parametrize(("seed", "count"), [(1, 1_000), pytest.param(2, 8_000, marks=pytest.mark.soak)])
+def test_random_requests_get_the_responses_of_etcd(run_system: Any, seed: int, count: int) -> None:
+    async def main() -> None:
+        ours, theirs = EtcdPortSystem(extra="[storage]\ncheckpoint_entry_count = 50\n"), EtcdSystem()
+        async with run_system(ours), run_system(theirs):
+            compare([ours.door(NodeId(1)), theirs.door(NodeId(1))], seed, count)
+
+    asyncio.run(main())
