@@ -1,5 +1,6 @@
 """An operator undoes a FLUSHDB from MinIO, with real processes that are killed on the way."""
 
+import asyncio
 import contextlib
 import subprocess
 import sys
@@ -11,9 +12,10 @@ from pathlib import Path
 import pytest
 import redis
 
-from quorate.api import load_config, write_local_configs
+from quorate.api import backups, load_config, write_local_configs
 from quorate.lab.processes.programs import program
 from quorate.runtime import free_address
+from tests.sim.test_backups import Bed, simulated
 
 pytestmark = [pytest.mark.soak, pytest.mark.real]
 
@@ -115,3 +117,21 @@ def test_a_flush_is_undone_from_s3(tmp_path: Path, start, monkeypatch: pytest.Mo
     assert "needs a new repository" in backup("create", *login(new[0]), status=1)
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
     assert "AWS_* variables" in backup("test", status=1)
+
+
+@pytest.mark.parametrize(("design", "node_count"), [("pbft", 4), ("scp", 4), ("primary-backup", 3)])
+def test_other_designs_form_a_cluster_after_a_restore(design: str, node_count: int, tmp_path: Path) -> None:
+    """A log of blocks cannot continue at the old index, and a witness gets no data."""
+    timelines, lines = [], []
+
+    @simulated(design=design, node_count=node_count)
+    async def save(bed: Bed) -> None:
+        async with bed.following():
+            await bed.run("INCR a", 20)
+        timelines.append(bed.timeline)
+
+    save()
+    point = timelines[0].latest()
+    with backups.local_configs(point.backup.cluster, tmp_path, 6380) as configs:
+        asyncio.run(backups.restore(timelines[0], point, configs, lines.append))
+    assert lines[1].startswith("group.1: 1 keys")

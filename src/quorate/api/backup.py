@@ -325,8 +325,9 @@ async def _found(directory: Path, config: Config, raft: list[bytes], joined: Map
         if is_witness(config):
             return 0
         state = await _filled(base, raft)
+        index = state.applied_index + 1
         # The members come from the new configurations, not from the old cluster.
-        await founding_mark(state, config.node_ids)
-        return state.applied_index
+        await founding_mark(state, config.node_ids, has_genesis=config.design.machine.HAS_GENESIS)
+        return index
     finally:
         base.close()

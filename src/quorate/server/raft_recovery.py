@@ -86,7 +86,9 @@ def open_state(
     return state
 
 
-async def founding_mark(state: KeyValueStore, founders: tuple[NodeId, ...], *, floor: int = 0) -> None:
+async def founding_mark(
+    state: KeyValueStore, founders: tuple[NodeId, ...], *, floor: int = 0, has_genesis: bool = False
+) -> None:
     """Turn a stored state into the initial state of a new cluster, with only these members and without locks.
 
     The old cluster may have issued later revisions and fencing tokens. So both continue above a floor, which must be
@@ -111,6 +113,8 @@ async def founding_mark(state: KeyValueStore, founders: tuple[NodeId, ...], *, f
     for args in commands:
         state.proceed([Command(SYSTEM_DB, args)])
     state.format = FORMAT
+    if has_genesis:  # see `Replicator.HAS_GENESIS`
+        state.applied_index, state.applied_term = LogIndex(0), 0
     state.host_bytes = msgspec.msgpack.encode(Mark(state.applied_term, Configuration(founders)))
     await state.checkpoint()
 

@@ -145,10 +145,8 @@ async def _found_group(
     with closing(LMDBBase(first, worker("restore"))) as base:
         state = await timeline.load_group(point, image, base)
         date = timeline.date_of(point, image)
-        report(
-            f"{image.part}: {state.key_count:,} keys as of index {state.applied_index}, {date}"
-        )
-        await founding_mark(state, holders[0].node_ids, floor=floor)
+        report(f"{image.part}: {state.key_count:,} keys as of index {state.applied_index}, {date}")
+        await founding_mark(state, holders[0].node_ids, floor=floor, has_genesis=holders[0].design.machine.HAS_GENESIS)
         for path in others:
             with closing(LMDBBase(path, worker("restore"))) as copy:
                 await copy.checkpoint(base.scan(b"", None), base.meta or b"")

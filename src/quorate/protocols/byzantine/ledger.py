@@ -78,6 +78,7 @@ class Ledger(BasicReplicator):
     OPTIONS: ClassVar[Options] = {"checkpoint": 16}
     NODE_COUNTS = (4, 7)
     SIGNS = True
+    HAS_GENESIS = True
     HAS_LEADER = False
 
     def __init__(self, settings: Settings, records: Sequence[Record], rng: Random) -> None:

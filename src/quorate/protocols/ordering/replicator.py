@@ -27,6 +27,8 @@ class Replicator(Machine):
     CHANGES_MEMBERS: ClassVar[bool] = False
     # Whether it signs with `Settings.keys`; a server then requires real keys.
     SIGNS: ClassVar[bool] = False
+    # Whether the log of a new cluster must begin at index 1, even after a restore.
+    HAS_GENESIS: ClassVar[bool] = False
     # Whether only one node accepts proposals. If not, each node is its own `leader`.
     HAS_LEADER: ClassVar[bool] = True
 
