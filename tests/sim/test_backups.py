@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from quorate.api import member_addresses
 from quorate.api.backups import Archiver, Repository, Timeline, archiver
+from quorate.api.backups.repository import Segment
 from quorate.api.backups.timeline import Point
 from quorate.client import RemoteExecutor
 from quorate.kernel import NodeId, seconds
@@ -176,6 +177,7 @@ async def test_gaps_are_reported_and_never_bridged(bed: Bed, monkeypatch: pytest
 @simulated(node_count=1)
 async def test_only_changes_are_stored_and_damage_is_not_inherited(bed: Bed) -> None:
     await bed.run("MSET " + " ".join(f"k{at} {at}" for at in range(100)))
+    await bed.run("EXPIRE k1 999")  # its entry in the expiry index is the last pair
     await bed.archiver().create()
     for line in ("DEL k1", "SET k2 7", "SET k20x 8"):
         await bed.run(line)
@@ -274,3 +276,31 @@ async def test_missing_copies_are_reported_and_nodes_are_found_without_a_redis_t
     bed.cluster.hosts[3].crash()
     with pytest.raises(Unreachable, match="no other copy"):
         await bed.archiver().create()
+
+
+@simulated(node_count=1)
+async def test_pruning_keeps_the_log_written_during_a_backup_and_hides_late_runs(bed: Bed) -> None:
+    first, second = await bed.archiver().create(), await bed.archiver().create()
+    index, time_us = second.images[0].position, second.cluster.time_us
+    old, needed = [Segment(end, time_us - 1, end - 1, 0, 1, "group.1") for end in (index, index + 1)]
+    bed.objects.update({str(old): b"", str(needed): b""})
+    bed.repository.prune(time_us)
+    bed.repository.write("backups/1", first)
+    assert (bed.repository.numbers(), bed.repository.segments()) == ([2], [needed])
+
+
+@simulated(group_count=2)
+async def test_neither_stale_state_nor_uncommitted_entries_are_saved(bed: Bed, monkeypatch: pytest.MonkeyPatch) -> None:
+    replicas = bed.cluster.live()[1].node.replicas
+    replicas[2].group.pause()
+    for line in ("SET a 1", "SET b 1"):
+        await bed.run(line)
+    await bed.archiver().create()
+    replicas[2].group.replaced()
+    held = replicas[1].machine.held_entries
+    monkeypatch.setattr(
+        replicas[1].machine, "held_entries", lambda: [*held(), replace(held()[-1], index=held()[-1].index + 1)]
+    )
+    async with bed.following():
+        assert await bed.keys(bed.timeline.of_backup(1)) == {"a": 1, "b": 1}
+    assert bed.timeline.reach(bed.repository.backup(1).images[0]).position == replicas[1].machine.commit_index
