@@ -85,7 +85,10 @@ def test_a_flush_is_undone_from_s3(tmp_path: Path, start, monkeypatch: pytest.Mo
     until(lambda: fetch(f"http://{s3}/minio/health/cluster") == b"")
     until(lambda: all(ask(old[2], db, "SET k first") for db in range(3)))
     backup("create", *login(old[0]))
-    follower = start(*QUORATE, "backup", "follow", URL, "--interval", 1, *login(old[0]))
+    password = (tmp_path / "old/admin-password").read_text()
+    with redis.Redis.from_url(f"redis://admin:{password}@{load_config(old[0]).listen.redis}") as admin:
+        admin.execute_command("ACL", "SETUSER", "saver", "on", f">{password}", "+quorate.backup", "%R~*")
+    follower = start(*QUORATE, "backup", "follow", URL, "--interval", 1, "--admin-user", "saver", *login(old[0]))
     until(lambda: "any time" in backup("list"))
     nodes[0].kill()
     until(lambda: all(ask(old[2], db, "SET k second") for db in range(2)))

@@ -23,7 +23,7 @@ from quorate.api.asynchronous import Member
 from quorate.api.backup import check_configs, found_keyspaces, is_witness
 from quorate.api.backups.repository import Digest, Image, Pair, is_group
 from quorate.api.backups.timeline import Point, Timeline
-from quorate.api.process import ADMIN_PASSWORD_FILE, load_config, serve_real, write_local_configs
+from quorate.api.process import load_config, serve_real, write_local_configs
 from quorate.api.range_backup import BLOCK_ROW_COUNT, Row, sync_directory, write_rows
 from quorate.kernel import NodeId
 from quorate.kernel.errors import ConfigError, Corrupt, Unreachable, UsageError
@@ -256,7 +256,7 @@ def local_configs(cluster: exports.Description, directory: Path, first_port: int
     try:
         yield [load_config(path) for path in paths]
     except BaseException:
-        for path in (*paths, directory / ADMIN_PASSWORD_FILE):
+        for path in (*paths, *directory.glob("*-password")):
             path.unlink()
         raise
 
