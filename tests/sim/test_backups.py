@@ -238,6 +238,9 @@ async def test_other_histories_and_ordinary_clients_are_refused(bed: Bed) -> Non
     with pytest.raises(Refused, match=r"admin|permission"):
         await Archiver(bed.db.executor, bed.repository, print).create()
     backup = await bed.archiver().create()
+    for part in (b"group.x", b"group.9", b"\xff"):
+        with pytest.raises(Refused, match="does not have"):
+            await bed.admin.admin([b"BACKUP", b"OPEN", backup.cluster.history.encode(), part])
     for change in ({"position": 1_000}, {"checksum": 1}):
         bed.repository.write("backups/2", replace(backup, images=[replace(backup.images[0], **change)]))
         with pytest.raises(Fenced, match="differs from the repository"):

@@ -117,6 +117,7 @@ def restore(
     if directory and not config:
         with backups.local_configs(point.backup.cluster, directory.resolve(), port) as nodes:
             asyncio.run(backups.restore(timeline, point, nodes, typer.echo))
+        typer.echo("warning: these files are for loopback and set no client password; for production, use --config")
         typer.echo(f"start the cluster: quorate up --nodes {len(nodes)} --dir {directory}")
         return
     nodes = [load_config(path) for path in config or ()]

@@ -129,7 +129,7 @@ class Exports:
                 return encode(await self._describe())
             case [b"OPEN", history, part, *since] if len(since) < 2 and all(map(bytes.isdigit, since)):
                 await self._require(history)
-                return encode(await self._open(part.decode(), *map(int, since)))
+                return encode(await self._open(part.decode(errors="replace"), *map(int, since)))
             case [b"READ", handle] if handle.isdigit():
                 return await self._read(int(handle))
             case [b"DONE", history, *times] if all(name in BACKUP_TIMES for name in times[::2]):
@@ -154,7 +154,7 @@ class Exports:
         node, (kind, _, name) = self._node, part.partition(".")
         opened = Opened(node.env.rng.getrandbits(62), node.env.node, self._clock.wall_ns() // 1_000)
         stack = ExitStack()
-        if kind == "group" and (replica := node.replicas.get(GroupId(int(name)))):
+        if kind == "group" and name.isdecimal() and (replica := node.replicas.get(GroupId(int(name)))):
             await _barrier(replica)
             recent = self._recent[replica.group_id] = self._recent.get(replica.group_id) or _Recent(replica)
             if since is None:
@@ -165,8 +165,8 @@ class Exports:
                     raise HistoryCollected(f"the entries after index {since} are no longer kept")
                 chunks = _log(entries, self._clock.wall_ns() // 1_000)
             opened.checksum = recent.checksum(opened.position)
-        elif name not in node.keyspaces:
-            raise Refused(f"node {node.env.node} does not have {part}; declare the same keyspaces on all nodes")
+        elif kind != "keyspace" or name not in node.keyspaces:
+            raise Refused(f"node {node.env.node} does not have {part[:80]!r}; declare the same keyspaces on all nodes")
         elif node.keyspaces[name].keyspace.is_leaderless:
             _, chunks = await _state(node.keyspaces[name], stack)
         else:

@@ -7,7 +7,10 @@ import pytest
 
 import quorate
 from quorate.api import Member, backups, serve_real
+from quorate.api.backups.restore import _group_digest
 from quorate.kernel.errors import Corrupt, UsageError
+from quorate.server import SYSTEM_DB, open_state
+from quorate.store import MemoryBase, etcd
 
 KEYSPACES = {
     "shop": {"placement": {"by": "range"}, "indexes": {"by-size": {"field": "size"}}},
@@ -29,6 +32,7 @@ async def round_trip(path: Path) -> None:
         await backups.restore(timeline, timeline.latest(), configs, print)
     with pytest.raises(UsageError, match="not empty"):
         await backups.restore(timeline, timeline.latest(), configs, print)
+    assert not configs[0].drills
     async with Member(await serve_real(configs[0])) as new:
         for keyspace in (new, new.keyspace("carts"), new.keyspace("notes")):
             assert await keyspace.get("k") == b'{"size": 1}'
@@ -49,3 +53,12 @@ async def round_trip(path: Path) -> None:
 def test_a_restore_is_complete_or_leaves_nothing(tmp_path: Path) -> None:
     asyncio.run(round_trip(tmp_path))
     assert not list((tmp_path / "bad").iterdir())
+
+
+def test_the_digest_has_the_etcd_keys_that_cannot_expire() -> None:
+    state, digests = open_state(MemoryBase()), []
+    for index, (name, *fields) in enumerate([("LeaseGrant", 5, 1), ("Put", b"a", b"", 1), ("Put", b"b")], 1):
+        state.apply(index, 0, [etcd.command_of(SYSTEM_DB, name, etcd.METHODS[name].request(*fields))])
+        asyncio.run(state.checkpoint())
+        digests.append(bytes(_group_digest(state.base)))
+    assert digests[0] == digests[1] != digests[2]

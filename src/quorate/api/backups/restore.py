@@ -44,14 +44,16 @@ from quorate.server import (
     join_shares,
     load_merges,
     load_share,
+    open_state,
     records_at_rest,
 )
 from quorate.storage import Base, LMDBBase, MemoryBase
-from quorate.store import is_lasting
+from quorate.store import etcd, is_lasting, prefix_end
 
 Report = Callable[[str], None]
 
 _START_TIMEOUT_S: Final = 120
+_ETCD_KEYS: Final = bytes([SYSTEM_DB]) + b"etcd:k"
 _BATCH_BYTES: Final = 512 << 10
 
 
@@ -155,7 +157,14 @@ async def _found_group(
 
 def _group_digest(base: Base) -> Digest:
     """Return the digest of the keys that a node without clients does not change."""
-    return Digest(pair for pair in base.scan(b"", bytes([SYSTEM_DB])) if is_lasting(pair[1]))
+    digest = Digest(pair for pair in base.scan(b"", bytes([SYSTEM_DB])) if is_lasting(pair[1]))
+    state = open_state(base)
+    history = etcd.History(state.spaces[SYSTEM_DB])
+    for pair in base.scan(_ETCD_KEYS, prefix_end(_ETCD_KEYS)):
+        if (version := history.get(pair[0].removeprefix(_ETCD_KEYS))) and not version.lease:
+            digest.add(pair)
+        state.cache.trim()
+    return digest
 
 
 def _joined(timeline: Timeline, point: Point, config: Config) -> Iterator[tuple[str, Joined]]:
@@ -249,7 +258,7 @@ def local_configs(cluster: exports.Description, directory: Path, first_port: int
     paths = write_local_configs(len(ids), directory, first_port)
     for node, path in zip(ids.values(), paths, strict=True):
         tables = {key: value for key, value in asdict(layout).items() if value and isinstance(value, dict)}
-        lines = [f"group_count = {layout.group_count}", path.read_text(encoding="utf-8")]
+        lines = [f"group_count = {layout.group_count}", path.read_text(encoding="utf-8").replace("drills = true\n", "")]
         for name, table in tables.items():
             lines += [f"[{name}]", *_assignments(table), ""]
         path.write_text("\n".join([*lines, keys[node].to_toml() if signs else ""]), encoding="utf-8")
