@@ -8,6 +8,7 @@ import pytest
 
 from quorate.kernel.errors import Denied
 from quorate.protocols.transactions import REQUESTS, RESERVED, Check, Claim, Commit, Commits, Describe, Get, Keys, Scan
+from quorate.services.workflows import workflow
 from quorate.store import Command, Hold, transaction
 
 TENANT = "+@all -@admin ~a:* %R~r:* %W~w:* &a:*"
@@ -98,6 +99,16 @@ def test_a_forbidden_command_stays_forbidden_with_all_keys(secured):
         for line in ("DEL k", "dEl k", "QUORATE.ATEND l 1 DEL k", "EVAL \"redis.call('del', 'k')\" 0"):
             assert await eve(line) == await eve("QUORATE.EXEC", body(line)) == "NOPERM", line
         await check_table(await site.user("~* &* +@all -script|flush"), "SCRIPT @ | KILL FLUSH")
+
+
+def test_the_work_of_a_check_is_bounded(secured):
+    @secured()
+    async def _(site):
+        eve = await site.user(TENANT + "".join(f" ~{number:0400}" for number in range(99)))
+        nested = transaction(0, [], [transaction(0, [], [])])
+        scripts = transaction(0, [], [Command(0, [b"EVAL", b"", b"0"])] * 200)
+        assert await eve("", *nested.args) == await eve("QUORATE.ATEND a:1 1 " * 500 + "DEL a:1") == "NOPERM"
+        assert await eve("", *scripts.args) == await eve("MGET", *[b"a:1"] * 32_000) == "TOOLARGE"
 
 
 def test_keyspaces_are_separate_on_every_route(secured):
@@ -213,10 +224,15 @@ def test_administration_and_data_are_separate(secured):
         assert await app("QUORATE.EXEC", body("GET users", db=16)) == "ERR"
 
 
+@workflow(name="trip")
+async def trip() -> int:
+    return 7
+
+
 def test_services_are_granted_by_name(secured):
     @secured()
     async def _(site):
-        await site.user("+@read +@write queue=mail stream=orders ~mine")
+        await site.user("+@read +@write queue=mail stream=orders workflow=trip service=web ~mine")
         async with site.client() as db:
 
             async def hold(name):
@@ -224,6 +240,11 @@ def test_services_are_granted_by_name(secured):
                     await asyncio.sleep(3)
 
             await asyncio.gather(hold("mine"), hold("mine"), db.queue("mail").put(1), db.stream("orders").append(1))
+            worker = db.workflow_worker(trip)
+            assert await (await db.start(trip, id="1")) == 7
+            await worker.stop()
+            async with db.serve("web", port=80, check=None, drain=0, sigterm=False):
+                assert await db.service("web").load()
             for call in (hold("other"), db.queue("mail2").put(1), db.stream("other").append(1)):
                 with pytest.raises(Denied):
                     await call

@@ -62,7 +62,7 @@ class Connection(asyncio.Protocol):
             await streams.connect(address, lambda: connection, tls=tls)
         except OSError as cause:
             raise Unreachable(f"no node answers at {address}: {cause}") from cause
-        auth = [b"AUTH", user.encode(), password.encode()] if password else []
+        auth = [b"AUTH", user.encode(), password.encode()] if password or user != "default" else []
         try:
             await connection.request([b"HELLO", b"3", *auth])
         except BaseException:

@@ -9,6 +9,11 @@ _SPECIAL: Final = re.compile(rb"[*?\[\\]")
 _RUNS: Final = re.compile(rb"\x01+")
 
 
+def fixed_prefix(pattern: bytes) -> bytes:
+    """Return what every match of a pattern starts with."""
+    return _SPECIAL.split(pattern, 1)[0]
+
+
 class Glob:
     r"""A pattern of `*`, `?`, `[ab-c]`, `[^a]` and `\x`, with the meaning they have in Redis.
 
@@ -21,11 +26,9 @@ class Glob:
     """
 
     def __init__(self, pattern: bytes) -> None:
-        special = _SPECIAL.search(pattern)
-        # Every match starts with this prefix.
-        self.prefix = pattern if special is None else pattern[: special.start()]
-        self._is_exact = special is None
-        self.is_prefix = special is not None and pattern[special.start() :] == b"*"
+        self.prefix = fixed_prefix(pattern)
+        self._is_exact = pattern == self.prefix
+        self.is_prefix = pattern == self.prefix + b"*"
         self._pattern: re.Pattern[bytes] | None = None
         if not self._is_exact and not self.is_prefix and len(pattern) <= PATTERN_BYTES_MAX:
             self._pattern = re.compile(_translate(pattern), re.DOTALL)

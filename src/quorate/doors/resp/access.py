@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 _WRONG_PASSWORD: Final = ReplyError("WRONGPASS", "invalid username-password pair or user is disabled.")
 _MAY_HOLD_SCRIPTS: Final = frozenset((*access.WRAPPERS, *access.SCRIPTS, "quorate.exec"))
-_COMPOUND: Final = _MAY_HOLD_SCRIPTS | {"script", "quorate.atend", "quorate.ranges", "eval.as", "eval.as_ro"}
+_COMPOUND: Final = frozenset((*access.LEVELS, *access.SCRIPTS, "script"))
 # The trail omits the arguments of other commands, which may be data or secrets.
 _RECORDED_IN_FULL: Final = ("acl|deluser", "acl|setuser", "client|kill", "quorate.members", "quorate.transfer")
 _PUBLIC_RULE: Final = re.compile(r"[-+~%&].*|o(n|ff)|nopass|(reset|all|no)[a-z]*|(max\w+|queue|workflow|s\w{5,6})=.*")
@@ -211,7 +211,7 @@ def denial(connection: "Connection", request: Request, spec: CommandSpec) -> Rep
 
 
 def confine(connection: "Connection", request: Request, spec: CommandSpec) -> Request:
-    """Return a request whose scripts carry the permissions of the user."""
+    """Return a request whose scripts carry the permissions of the user. Raise CommandError."""
     account = connection.account
     if spec.name not in _MAY_HOLD_SCRIPTS or (changed := access.confined(request, account.guard)) == request:
         return request

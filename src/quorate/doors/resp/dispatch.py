@@ -8,7 +8,17 @@ from quorate.doors.resp.table import NO_REPLY, NOT_YET, DoorCommand, InMulti, fi
 from quorate.doors.resp.tracing import TRACE, note_context, take_traced
 from quorate.doors.resp.waiters import StreamWaiter
 from quorate.kernel import milliseconds
-from quorate.store import COMMANDS, QUEUED, Command, CommandSpec, ReplyError, leaderless, stream_read, unknown_command
+from quorate.store import (
+    COMMANDS,
+    QUEUED,
+    Command,
+    CommandError,
+    CommandSpec,
+    ReplyError,
+    leaderless,
+    stream_read,
+    unknown_command,
+)
 
 if TYPE_CHECKING:
     from quorate.doors.resp.connection import Connection
@@ -53,8 +63,14 @@ def _take(connection: "Connection", request: Request, spec: CommandSpec | None) 
     if spec is TRACE:
         note_context(connection, request)
     elif session is not None and session.trace is not None:
-        return take_traced(connection, request, spec, take)
+        return take_traced(connection, request, spec, _take)
     refusal = _refusal(connection, request, spec)
+    if refusal is None and spec is not None and connection.account.confines_scripts:
+        try:
+            request = access.confine(connection, request, spec)
+            spec = COMMANDS.get(request[0], spec)
+        except CommandError as cause:
+            refusal = cause.reply
     if refusal is not None:
         if spec is not None and spec.name == "exec":
             refusal = ReplyError("EXECABORT", f"Transaction discarded because of: {refusal.text}")
@@ -66,9 +82,6 @@ def _take(connection: "Connection", request: Request, spec: CommandSpec | None) 
         connection.reply(refusal)
         return True
     assert spec is not None, "an unknown command is refused"
-    if connection.account.confines_scripts:
-        request = access.confine(connection, request, spec)
-        spec = COMMANDS.get(request[0], spec)
     if connection.server.users.trail is not None and isinstance(spec, DoorCommand):
         access.record(connection, request, spec)
     if session is not None:

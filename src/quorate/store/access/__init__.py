@@ -4,12 +4,13 @@ Replicas evaluate them for the calls of scripts. So a change to what an existing
 """
 
 from quorate.store.access.classes import CLASS_NAMES, PORT_FLAGS, all_names, classes_of, name_of
-from quorate.store.access.needs import WRAPPERS, Area, DeniedError, Guard, keyspace_of
+from quorate.store.access.needs import LEVELS, WRAPPERS, Area, DeniedError, Guard, keyspace_of
 from quorate.store.access.scopes import SCRIPTS, confined
 from quorate.store.access.user import NO_PASSWORD, User
 
 __all__ = [
     "CLASS_NAMES",
+    "LEVELS",
     "NO_PASSWORD",
     "PORT_FLAGS",
     "SCRIPTS",

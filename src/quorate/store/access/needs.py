@@ -7,7 +7,7 @@ that names no key needs all keys.
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from hashlib import sha1
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Final, NamedTuple, assert_never
 
 from quorate.kernel import Malformed
@@ -15,17 +15,23 @@ from quorate.protocols import transactions as ranges
 from quorate.store.access.classes import name_of
 from quorate.store.access.user import User
 from quorate.store.command import Command, CommandSpec, find, keys_of
-from quorate.store.commands.arguments import ScanOptions
 from quorate.store.commands.tenures import GRANTED_PREFIX
 from quorate.store.commands.transactions import transaction_parts
-from quorate.store.glob import Glob
+from quorate.store.glob import fixed_prefix
 from quorate.store.leaderless.options import unwrap
 from quorate.store.reply import CommandError, ReplyError, printable
 from quorate.store.state.ordered_keys import prefix_end
 
 WRAPPERS: Final = ("quorate.once", "quorate.read", "quorate.do", "quorate.ask")
 """They need only the permissions of the command at their end."""
-DEPTH_MAX: Final = 4
+LEVELS: Final = {
+    **dict.fromkeys(("eval.as", "eval.as_ro"), 0),  # only a node may choose the permissions of a script
+    **dict.fromkeys(("quorate.once", "quorate.read"), 1),
+    **dict.fromkeys(("quorate.do", "quorate.ask"), 2),
+    **dict.fromkeys(("quorate.exec", "quorate.ranges"), 3),
+    "quorate.atend": 4,
+}
+"""The commands that contain others. Each may contain only those of a higher level; a client has level 0."""
 # Checking more would block the node.
 _ARG_COUNT_MAX: Final = 32_000
 
@@ -101,28 +107,34 @@ class Guard(NamedTuple):
     areas: Sequence[Area]
     is_script: bool = False
 
-    def check(self, db: int, args: list[bytes], spec: CommandSpec, named: Area | None = None, depth: int = 0) -> None:
-        """Raise DeniedError unless a call is allowed. `named` is the keyspace that a wrapper has selected."""
+    def check(self, db: int, args: list[bytes], spec: CommandSpec, named: Area | None = None, outer: int = 0) -> None:
+        """Raise DeniedError unless a call is allowed.
+
+        `named` is the keyspace that a wrapper has selected, and `outer` is the level of the call around this one.
+        """
         name = name_of(spec, args)
-        if depth > DEPTH_MAX or name.startswith("eval.as"):  # only a node may choose the permissions of a script
+        level = LEVELS.get(spec.name, outer + 1)
+        if level <= outer:
             raise DeniedError("command", name)
-        parts = transaction_parts(Command(db, args)) if name == "quorate.exec" else []
-        if (count := len(args) + sum(len(part.args) for part in parts)) > _ARG_COUNT_MAX and not self.user.has_all_keys:
-            raise CommandError("TOOLARGE", f"a request of this user may have {_ARG_COUNT_MAX:,} words, got {count:,}")
         if name in _FOR_ALL or "no_auth" in spec.flags:
             return
         if name in WRAPPERS:
-            self._check_wrapper(db, name, args, depth)
+            self._check_wrapper(db, name, args, level)
         elif spec.name == "quorate.ranges":
             self._check_ranges(args)
         else:
             self.check_use(name, args)
-            for need in _needs(spec, args) if self.is_script or not self.user.has_all_keys else ():
-                self._check_need(need, db, named)
-        for part in parts:
-            self._check_inner(part.db, part.args, named, depth)
-        if name == "quorate.atend" and len(args) > 3:
-            self._check_inner(db, args[3:], named, depth)
+            if self.is_script or not self.user.has_all_keys:
+                _limit(len(args))
+                for need in _needs(spec, args):
+                    self._check_need(need, db, named)
+        if name == "quorate.exec":
+            parts = transaction_parts(Command(db, args))
+            _limit(len(parts) if self.user.has_all_keys else sum(len(part.args) for part in parts))
+            for part in parts:
+                self._check_inner(part.db, part.args, named, level)
+        elif name == "quorate.atend" and len(args) > 3:
+            self._check_inner(db, args[3:], named, level)
 
     def check_use(self, name: str, args: list[bytes]) -> None:
         """Check the command, its channels and its script, but not its keys."""
@@ -150,19 +162,19 @@ class Guard(NamedTuple):
         if self.is_script and any(area.name == keyspace and not area.is_raft for area in self.areas):
             raise CommandError("CROSSKEYSPACE", f"scripts cannot access keyspace {keyspace}; use plain commands")
 
-    def _check_inner(self, db: int, args: list[bytes], named: Area | None, depth: int) -> None:
+    def _check_inner(self, db: int, args: list[bytes], named: Area | None, level: int) -> None:
         if spec := find(args[0]):  # no wrapper executes anything but store commands
-            self.check(db, args, spec, named, depth + 1)
+            self.check(db, args, spec, named, level)
 
     def _area(self, name: str) -> Area:
         return next((area for area in self.areas if area.name == name), Area(name, -1, b"", is_raft=False))
 
-    def _check_wrapper(self, db: int, name: str, args: list[bytes], depth: int) -> None:
+    def _check_wrapper(self, db: int, name: str, args: list[bytes], level: int) -> None:
         match name, args:
             case ("quorate.once", [_, _, b"0", b"EXISTS", _]) | ("quorate.read", [_, _, b"EXISTS", b"-"]):
                 return  # the Python client opens a session, or probes the connection of its watches
             case ("quorate.once", [_, _, _, *inner]) | ("quorate.read", [_, _, *inner]):
-                self._check_inner(db, inner, None, depth)
+                self._check_inner(db, inner, None, level)
                 return
         unwrapped = unwrap(args)
         if isinstance(unwrapped, ReplyError):
@@ -174,7 +186,7 @@ class Guard(NamedTuple):
             if area.is_raft and spec.first_key:  # as in `Chooser`, which does not rename keys in other positions
                 places = slice(spec.first_key, spec.last_key + 1 or None, spec.step)
                 inner[places] = [area.prefix + key for key in inner[places]]
-        self._check_inner(db, inner, named, depth)
+        self._check_inner(db, inner, named, level)
 
     def _check_ranges(self, args: list[bytes]) -> None:
         try:
@@ -183,11 +195,18 @@ class Guard(NamedTuple):
         except (Malformed, ValueError):
             raise DeniedError("command", "quorate.ranges") from None
         area = self._area(name.decode(errors="replace"))
-        for modes, key, end, _ in _range_needs(request):
+        needs = list(islice(_range_needs(request), _ARG_COUNT_MAX + 1))
+        _limit(len(needs))
+        for modes, key, end, _ in needs:
             self.check_use("quorate.ranges|read" if modes == "R" else "quorate.ranges|write", args)
             if (modes, key, end) != ("R", ranges.CATALOG, None):
                 is_index = max(key, end or b"") >= ranges.RESERVED  # the entries of global indexes reveal any key
                 self._check_need(_span(modes, b"") if is_index else _Need(modes, key, end), area.db, area)
+
+
+def _limit(count: int) -> None:
+    if count > _ARG_COUNT_MAX:
+        raise CommandError("TOOLARGE", f"a request of this user may have {_ARG_COUNT_MAX:,} words or keys; split it")
 
 
 def _span(modes: str, prefix: bytes) -> _Need:
@@ -229,9 +248,11 @@ def _needs(spec: CommandSpec, args: list[bytes]) -> Iterator[_Need]:
             yield _span(first, prefix)
         case "quorate.scan", [_, start, end, _]:
             yield _Need("R", start, end)
-        case "keys" | "scan", [_, pattern, *_]:
-            glob = Glob(pattern) if spec.name == "keys" else ScanOptions(args, 1, takes_type=True).glob
-            yield _span("R", glob.prefix if glob else b"")
+        case "keys", [_, pattern]:
+            yield _span("R", fixed_prefix(pattern))
+        case "scan", _:
+            options = dict(zip(map(bytes.upper, args[2::2]), args[3::2], strict=False))  # the last MATCH counts
+            yield _span("R", fixed_prefix(options.get(b"MATCH", b"")))
         case "dbsize" | "randomkey" | "flushdb", _:
             yield _span(first, b"")
         case _:

@@ -7,10 +7,11 @@ import msgspec
 
 from quorate.kernel import Codec, Malformed
 from quorate.kernel.errors import Refused
-from quorate.store.access.needs import DEPTH_MAX, WRAPPERS, Area, Guard
+from quorate.store.access.needs import LEVELS, WRAPPERS, Area, Guard
 from quorate.store.access.user import User
 from quorate.store.commands.transactions import transaction_body
 from quorate.store.leaderless.options import unwrap
+from quorate.store.limits import ARGUMENT_BYTES_MAX
 from quorate.store.reply import CommandError, ReplyError
 
 SCRIPTS: Final = ("eval", "evalsha", "eval_ro", "evalsha_ro")
@@ -28,17 +29,21 @@ _SCOPES: Final[Codec[_Scope]] = Codec(_Scope)
 _user: Final = lru_cache(256)(User)
 
 
-def confined(args: list[bytes], guard: Guard, depth: int = 0) -> list[bytes]:
-    """Return a call in which every script is restricted by a guard."""
-    if len(args) < 2 or depth > DEPTH_MAX:
-        return args
-    name = args[0][:32].lower().decode("latin-1")
+def confined(args: list[bytes], guard: Guard, outer: int = 0) -> list[bytes]:
+    """Return a call in which every script is restricted by a guard. Raise CommandError if it grows too much."""
+    name = args[0][:32].lower().decode("latin-1") if len(args) > 1 else ""
+    level = LEVELS.get(name, outer + 1)
+    if level <= outer:
+        return args  # it is never executed
     if name in SCRIPTS:
         scope = _Scope(args[0].upper(), args[1], guard.user.permissions, tuple(guard.areas))
         return [b"EVAL.AS_RO" if name.endswith("_ro") else b"EVAL.AS", _SCOPES.encode(scope), *args[2:]]
     if name == "quorate.exec" and b"EVAL" in args[1] and (body := transaction_body(args)):
+        size_bytes = 0
         for command in body.commands:
-            command.args = confined(command.args, guard, depth + 1)
+            command.args = confined(command.args, guard, level)
+            if (size_bytes := size_bytes + sum(map(len, command.args))) > 2 * ARGUMENT_BYTES_MAX:
+                raise CommandError("TOOLARGE", "the transaction has too many scripts; split it")
         return [args[0], msgspec.msgpack.encode(body), *args[2:]]
     if name not in WRAPPERS:
         return args
@@ -46,7 +51,7 @@ def confined(args: list[bytes], guard: Guard, depth: int = 0) -> list[bytes]:
     if start is None:
         unwrapped = unwrap(args)
         start = len(args) - (0 if isinstance(unwrapped, ReplyError) else len(unwrapped[1]))
-    return args[:start] + confined(args[start:], guard, depth + 1)
+    return args[:start] + confined(args[start:], guard, level)
 
 
 def opened(args: list[bytes]) -> tuple[list[bytes], Guard]:
