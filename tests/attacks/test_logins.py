@@ -5,10 +5,14 @@ import dataclasses
 import logging
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.doors.access import hash_password, passwords
 from quorate.kernel.errors import ConfigError, Overloaded
 from quorate.server import load
+from quorate.server.raft_recovery import SYSTEM_DB, founding_mark, open_state
+from quorate.server.user_table import USERS_KEY
+from quorate.store import Command, MemoryBase
 
 
 def test_a_stranger_gets_nothing(secured):
@@ -62,6 +66,33 @@ def test_users_survive_snapshots_and_restarts_without_a_quorum(secured):
         await asyncio.sleep(1)
         assert await site.login("ann", 2)
         assert not await site.login("eve", 2)
+
+
+def test_another_login_does_not_shelter_a_watch(secured):
+    @secured()
+    async def _(site):
+        await site.user("", "ann")
+        eve = await site.user("+@read ~*")
+        await asyncio.gather(eve("QUORATE.WATCH k"), eve("AUTH ann hunter2"))
+        await site.admin("SET k v")
+        assert (await eve("ACL WHOAMI"), eve.pushes) == (b"ann", [])
+
+
+def test_a_reload_closes_anonymous_connections(secured):
+    @secured(users={})
+    async def _(site):
+        peer, server = await site.raw(), site.live()[1]
+        assert await peer("SET k v") == b"OK"
+        site.hosts[0].incarnation.enter(server.reconfigure, replace(server.node.config, password="new"))
+        await asyncio.sleep(1)
+        assert (peer.connection.is_open, await site.admin("GET k")) == (False, b"v")
+
+
+def test_a_restored_cluster_has_the_users():
+    state = open_state(MemoryBase())
+    state.apply(1, 0, [Command(SYSTEM_DB, [b"SET", USERS_KEY, b"{}"])])
+    asyncio.run(founding_mark(state, (1,)))
+    assert state.spaces[SYSTEM_DB].find(USERS_KEY)
 
 
 def test_a_change_is_complete_or_refused(secured):

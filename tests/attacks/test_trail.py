@@ -53,7 +53,7 @@ def test_events_survive_a_flood_a_full_disk_and_a_crash(secured, monkeypatch):
             assert await site.admin("QUORATE.SNAPSHOT") == b"OK"
         await asyncio.sleep(61)
         head = (await site.admin("QUORATE.TRAIL")).decode()
-        site.hosts[0].crash()
+        site.hosts[0].power_cut()
         site.hosts[0].restart()
         await asyncio.sleep(1)
         files = files_of(site.live()[1].node.env)
