@@ -1,9 +1,11 @@
 """Walks over all commands, so that a new one cannot escape the permissions."""
 
 import random
+from pathlib import Path
 
 from quorate.doors.resp.table import DOOR_COMMANDS
 from quorate.store import COMMANDS, Command, CommandError, KeyValueStore, Limits, MemoryBase, User, access
+from quorate.store.access.needs import _needs
 from quorate.store.state.space import Space
 
 DECISIVE = {"read", "write", "admin", "monitor", "connection", "pubsub", "scripting", "transaction"}
@@ -18,6 +20,20 @@ def test_every_command_has_a_class():
     assert {name for name in names if not access.classes_of(name) & DECISIVE} <= set(HARMLESS.split())
     assert not [spec.name for spec in COMMANDS.values() if "admin" in spec.flags], "the store has no administrators"
     assert all(spec.is_write != spec.is_readonly for spec in COMMANDS.values())
+
+
+def script_table():
+    rows = {}
+    for spec in [*COMMANDS.values(), *(DOOR_COMMANDS[name] for name in (b"PUBLISH", b"SPUBLISH", b"SELECT"))]:
+        if not spec.name.startswith("quorate."):
+            modes = dict.fromkeys(need.modes for need in _needs(spec, [spec.upper_name, *[b"1"] * 4]))
+            rows.setdefault(" ".join([*sorted(access.classes_of(spec.name)), *modes]), []).append(spec.name)
+    return "".join(f"{head}: {' '.join(sorted(names))}\n" for head, names in sorted(rows.items()))
+
+
+def test_what_the_calls_of_scripts_need_does_not_change():
+    """Replicas evaluate it. Add new commands to the table; changing an old one requires a new format."""
+    assert script_table() == Path(__file__).with_name("classes.txt").read_text()
 
 
 def test_a_user_without_rules_may_only_connect(secured):

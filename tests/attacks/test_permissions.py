@@ -92,6 +92,19 @@ def test_rules_hold_through_every_wrapper(secured):
         await check_table(eve, "BLMPOP 0.01 @ LEFT | '1 a:l' '1 x' '00000000001 x'\nWATCH @ | r:1 x")
 
 
+def test_no_spelling_runs_a_script_without_its_permissions(secured):
+    @secured()
+    async def _(site):
+        eve = await site.user(TENANT)
+        epoch = await eve("QUORATE.TAKE a:lock me 60000")
+        for name in ("EVAL", "eval", "eVaL"):
+            for wrapper in ("", f"QUORATE.ATEND a:lock {epoch}"):
+                line = f"{wrapper} {name} \"redis.call('set', 'x', 1)\" 0"
+                replies = {await eve(line), await in_multi(eve, line), await eve("QUORATE.EXEC", body(line))}
+                assert replies <= {"NOPERM", "ERR"}, line
+        assert (await eve("QUORATE.RELEASE a:lock me"), await site.admin("GET x")) == (1, None)
+
+
 def test_a_forbidden_command_stays_forbidden_with_all_keys(secured):
     @secured()
     async def _(site):

@@ -24,7 +24,10 @@ _MAY_HOLD_SCRIPTS: Final = frozenset((*access.WRAPPERS, *access.SCRIPTS, "quorat
 _COMPOUND: Final = frozenset((*access.LEVELS, *access.SCRIPTS, "script"))
 # The trail omits the arguments of other commands, which may be data or secrets.
 _RECORDED_IN_FULL: Final = ("acl|deluser", "acl|setuser", "client|kill", "quorate.members", "quorate.transfer")
-_PUBLIC_RULE: Final = re.compile(r"[-+~%&].*|o(n|ff)|nopass|(reset|all|no)[a-z]*|(max\w+|queue|workflow|s\w{5,6})=.*")
+_PUBLIC_RULE: Final = re.compile(
+    r"[-+~%&].*|on|off|reset|(reset|all|no)(pass|keys|channels|commands|scripts)"
+    r"|(maxconnections|maxrate|queue|workflow|stream|service|script)=.*"
+)
 
 
 class Account:

@@ -31,7 +31,7 @@ _SERVICES: Final = {
     "queue": "~quorate:queues:{NAME} ~quorate:queue:{NAME}:*",
     "workflow": "~quorate:workflow:{workflow.NAME}:* queue=workflow.NAME",
     "stream": "~quorate:stream:{NAME}:*",
-    "service": "~quorate:service:{NAME}:*",
+    "service": "~quorate:service:{NAME}:* ~quorate:release:{NAME}*",
 }
 
 
