@@ -111,9 +111,10 @@ def test_unusable_files_keep_the_previous_certificate(files, tmp_path):
         (files("theirs/node-1"), "not valid under"),
         (files("ours/elsewhere"), "1st.example"),
         (files("ours/client"), "must be node-1"),
-    ] * 2:
-        with pytest.raises(ConfigError, match=message):
-            certificates.load(bad, ())
+    ]:
+        for _attempt in range(2):
+            with pytest.raises(ConfigError, match=message):
+                certificates.load(bad, ())
     make_certificates(tmp_path / "ours", ["node-1"], day_count=-0.5, renews=True)
     with pytest.raises(ConfigError, match="has expired"):
         certificates.load(good, ())

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,9 +10,10 @@ from quorate.client import RemoteExecutor
 from quorate.kernel import FORMAT, RequestKey, seconds
 from quorate.kernel.errors import ForeignData, Refused
 from quorate.lab.campaigns import cluster as simulated
-from quorate.replication import Versions
+from quorate.replication import Links, Versions
 from quorate.runtime import lock_directory, read_formats, write_identity
 from quorate.server import Node
+from quorate.server.formats import Formats
 from quorate.server.raft_recovery import SYSTEM_DB, open_state
 from quorate.sim import World, make_env
 from quorate.store import COMMANDS, RAISE_FORMAT, Command, MemoryBase
@@ -53,6 +55,19 @@ def test_a_directory_names_the_format_that_it_needs(tmp_path):
     write_identity(tmp_path, 1, "c", 1, 99)
     with pytest.raises(ForeignData, match="has format 99"):
         lock_directory(tmp_path, node=1, cluster="c")
+
+
+@pytest.mark.parametrize("peer", [Versions(), Versions(2, 1, 2), Versions(2, 2, 2)])
+def test_a_node_that_joins_begins_with_the_initial_format_of_its_cluster(peer):
+    with World(1) as world:
+        links = Links(make_env(world.lab), None, cluster="c")
+    formats = Formats(links, {1: SimpleNamespace(state=open_state(MemoryBase()))})
+    formats.initial, formats.required = 0, 1
+    formats.start()
+    assert "has been added" in links.check_versions(2, Versions(2, 0, 1))
+    assert "has format 99" in links.check_versions(2, Versions(99, 1, 99))
+    assert links.check_versions(2, peer) is None
+    assert (formats.current, formats.required) == (peer.initial, peer.required)
 
 
 @pytest.mark.slow
@@ -98,8 +113,14 @@ def test_an_upgrade_is_finalized_only_with_all_nodes_and_lasts(monkeypatch, capl
         saved[4] = (0, 1)
         await restart(4)
         assert (formats(), set(saved.values())) == ({1}, {(1, 1)})
-        cluster.host_of(4).crash()
+        old.add(4)  # an edge node that only another member can see
+        cluster.live()[1].node.links.check_directory = lambda node, _directory: "away" if node == 4 else None
+        await restart(4)
+        assert cluster.live()[2].node.links.is_up(4)
         assert await ask("QUORATE.FINALIZE") == 2
+        await asyncio.sleep(0.5)
+        assert not cluster.live()[2].node.links.is_up(4)
+        cluster.host_of(4).crash()
         await ask("QUORATE.SNAPSHOT")
         await restart(1, 2, 3)
         assert (formats(), saved[2]) == ({2}, (1, 2))

@@ -99,7 +99,7 @@ def test_a_rollout_stops_at_the_first_problem(operate, fault, message, restart_c
             await (one.kill if fault == "it stays down" else one.restart)(node)
         if fault == "it applies nothing":
             await asyncio.sleep(1)
-            one.node(node).first.group.pause()
+            one.node(node).first._tentative.on_output = lambda _output: None
             await one.admin.ask_node(one.cluster.address_of(node % 3), [b"INCR", b"k"])
 
     async def write():
