@@ -135,6 +135,7 @@ def test_a_reload_applies_what_is_safe_and_names_the_rest(operate):
     one.run(Connection.open(one.env.streams, one.cluster.address_of(0), password="new"))
     with pytest.raises(QuorateError, match=r"(?i)auth"):
         one.run(Connection.open(one.env.streams, one.cluster.address_of(0)))
+    assert "changed admin_password" in one.reload(1, admin_password="rotated", **changes)
     attrgetter(*RELOADABLE)(before)
 
 
