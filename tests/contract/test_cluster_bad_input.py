@@ -16,6 +16,7 @@ import msgspec
 import pytest
 
 import quorate
+from quorate.kernel import FORMAT
 from quorate.kernel.errors import OperationError
 from quorate.runtime import client_context, lock_directory
 
@@ -35,7 +36,7 @@ http = ""
 
 
 def hello(*, version: int = 1, cluster: str = "test", node: int = 2) -> bytes:
-    payload = msgspec.msgpack.encode([version, cluster, node])
+    payload = msgspec.msgpack.encode([version, cluster, node, 0, [FORMAT] * 3])
     return framed(1, payload)
 
 

@@ -73,12 +73,13 @@ def test_every_port_refuses_plain_text_old_tls_and_missing_foreign_or_expired_ce
 
 def test_unfinished_handshakes_cannot_use_up_the_files_of_a_node(node, files, monkeypatch):
     run, server, _certificates = node
-    monkeypatch.setattr("quorate.runtime.network._HANDSHAKE_COUNT_MAX", 2)
+    monkeypatch.setattr("quorate.runtime.network.HANDSHAKE_COUNT_MAX", 2)
 
     async def attack():
-        idle = [await asyncio.open_connection(*server.redis_address) for _ in range(4)]
+        addresses = [server.node.peer_address, *[server.redis_address] * 4]
+        idle = [await asyncio.open_connection(*address) for address in addresses]
         assert await open_ports(server, client_context(*files("ours/client"))) == list(TALKS)
-        assert [reader.at_eof() for reader, _writer in idle[:3]] == [True] * 3
+        assert [reader.at_eof() for reader, _writer in idle[:4]] == [False, True, True, True]
         for _reader, writer in idle:
             writer.close()
 

@@ -117,6 +117,15 @@ def test_a_rollout_stops_at_the_first_problem(operate, fault, message, restart_c
     assert len(one.restarted) == restart_count
 
 
+def test_a_rollout_includes_a_node_that_no_founder_has_in_its_file(operate):
+    one = operate(node_count=4, founder_count=3)
+    host = one.cluster.host_of(4)
+    host.start(one.cluster._main)
+    one.ask(one.cluster.leader(), f"QUORATE.MEMBERS ADD 4 {host.ip}:7100 {host.ip}:6379")
+    one.run(one.rollout.restart(one.restart))
+    assert sorted(one.restarted) == [1, 2, 3, 4]
+
+
 def test_a_reload_applies_what_is_safe_and_names_the_rest(operate):
     one = operate(node_count=1)
     before = one.node(1).config

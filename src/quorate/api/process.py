@@ -27,6 +27,7 @@ from quorate.env import Address
 from quorate.kernel import GroupId
 from quorate.kernel.errors import ConfigError, StorageError
 from quorate.runtime import (
+    HANDSHAKE_COUNT_MAX,
     Certificates,
     client_context,
     fitting_connection_count,
@@ -72,7 +73,9 @@ def _check_group_count(directory: Path, config: Config) -> None:
 
 
 def _other_file_count(config: Config) -> int:
-    return _OTHER_FILE_COUNT + (config.limits.etcd_client_count_max if config.listen.etcd else 0)
+    etcd_count = config.limits.etcd_client_count_max if config.listen.etcd else 0
+    tls_port_count = 1 + len(config.tls.ports) if config.tls.certificate else 0
+    return _OTHER_FILE_COUNT + etcd_count + HANDSHAKE_COUNT_MAX * tls_port_count
 
 
 def _fit_files(config: Config) -> Config:

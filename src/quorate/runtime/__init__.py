@@ -5,7 +5,7 @@ from quorate.runtime.clock import RealClock
 from quorate.runtime.directory import DirectoryLock, lock_directory, read_formats, read_identity, write_identity
 from quorate.runtime.disk import RealDisk
 from quorate.runtime.files import fitting_connection_count, raise_file_limit
-from quorate.runtime.network import RealNetwork, RealStreams
+from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
 from quorate.runtime.ports import free_address
 from quorate.runtime.real import new_loop, real_env, run, worker
 from quorate.runtime.systemd import report_ready
@@ -13,6 +13,7 @@ from quorate.runtime.tls import client_context, make_certificates, server_contex
 from quorate.runtime.usage import process_usage
 
 __all__ = [
+    "HANDSHAKE_COUNT_MAX",
     "Certificates",
     "DirectoryLock",
     "RealClock",

@@ -12,7 +12,8 @@ from quorate.env import Address, Endpoint, Listener
 from quorate.runtime.certificates import NodeContext
 
 DATAGRAM_BYTES_MAX = 65_507
-_HANDSHAKE_COUNT_MAX = 256
+HANDSHAKE_COUNT_MAX = 128
+"""Per port of a node."""
 
 
 class _Datagrams(asyncio.DatagramProtocol):
@@ -104,28 +105,33 @@ class _Detacher(asyncio.Protocol):
         cast("asyncio.Transport", transport).abort()
 
 
-class RealStreams:
-    """Connections over TCP, optionally with TLS."""
+class _Handshakes:
+    """The unfinished TLS handshakes of one port.
 
-    def __init__(self) -> None:
+    A port counts a connection only after its handshake, so without a limit anyone could use up the files of the node.
+    """
+
+    def __init__(self, factory: Callable[[], asyncio.Protocol], tls: ssl.SSLContext) -> None:
+        self._factory, self._tls = factory, tls
         # Oldest first.
-        self._handshakes: dict[socket.socket, asyncio.Task[None]] = {}
+        self._tasks: dict[socket.socket, asyncio.Task[None]] = {}
 
-    def _shake_hands(self, factory: Callable[[], asyncio.Protocol], tls: ssl.SSLContext, raw: socket.socket) -> None:
-        """Begin a handshake, and end the oldest if there are too many.
-
-        A port counts a connection only after its handshake, so anyone could otherwise use up the files of the node.
-        """
+    def begin(self, raw: socket.socket) -> None:
+        """Begin a handshake, and end the oldest if there are too many."""
 
         async def run() -> None:
             with contextlib.suppress(OSError):
-                await asyncio.get_running_loop().connect_accepted_socket(factory, raw, ssl=tls)
-            del self._handshakes[raw]
+                await asyncio.get_running_loop().connect_accepted_socket(self._factory, raw, ssl=self._tls)
+            del self._tasks[raw]
 
-        self._handshakes[raw] = asyncio.create_task(run(), name="TLS handshake")
-        for old in list(self._handshakes)[:-_HANDSHAKE_COUNT_MAX]:
+        self._tasks[raw] = asyncio.create_task(run(), name="TLS handshake")
+        for old in list(self._tasks)[:-HANDSHAKE_COUNT_MAX]:
             with contextlib.suppress(OSError):
                 old.shutdown(socket.SHUT_RDWR)
+
+
+class RealStreams:
+    """Connections over TCP, optionally with TLS."""
 
     async def connect(
         self, address: Address, factory: Callable[[], asyncio.Protocol], *, tls: ssl.SSLContext | None = None
@@ -147,7 +153,7 @@ class RealStreams:
     ) -> Listener:
         """Accept connections; raise an OSError with the address if it cannot be bound."""
         if isinstance(tls, NodeContext):
-            factory, tls = partial(_Detacher, partial(self._shake_hands, factory, tls)), None
+            factory, tls = partial(_Detacher, _Handshakes(factory, tls).begin), None
         try:
             server = await asyncio.get_running_loop().create_server(
                 factory, address.host, address.port, ssl=tls, backlog=1024, reuse_address=True
