@@ -116,6 +116,7 @@ MEANINGLESS = (
     ("QUORATE.ASK KEYSPACE carts QUORATE.TICK", "is a write"),
     ("QUORATE.ASK KEYSPACE carts NOSUCH k", "unknown command 'NOSUCH'"),
     ("QUORATE.ASK KEYSPACE accounts DBSIZE", "takes no key"),
+    ("QUORATE.DO KEYSPACE accounts SORT a STORE b", "whole keys"),
     ("QUORATE.LEVEL READ ANY", "ANY is only valid as a write level"),
     ("QUORATE.LEVEL READ", "syntax error"),
     ("QUORATE.LEVEL REED ONE", "QUORATE.LEVEL [READ level]"),

@@ -203,6 +203,12 @@ class Chooser:
                 return ReplyError(
                     "ERR", f"'{spec.name}' takes no key, so it cannot be routed to keyspace {chosen.name}"
                 )
+            if spec.name.startswith("sort") and any(
+                word.upper() in (b"BY", b"GET", b"STORE") for word in command.args[2:]
+            ):
+                return ReplyError(
+                    "ERR", "the keys in BY, GET and STORE get no prefix; send SORT with whole keys instead"
+                )
             command.args[:] = rekeyed(command.args, lambda key: chosen.prefix + key, spec)
         self._to_raft[lane](command, slot)
         return None

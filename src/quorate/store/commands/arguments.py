@@ -180,9 +180,13 @@ def draw(space: Space, count: int, bound: int) -> list[int]:
 
 def glob_of(pattern: bytes) -> Glob:
     """Compile a pattern; raise CommandError if it is too long."""
+    return Glob(_checked_pattern(pattern))
+
+
+def _checked_pattern(pattern: bytes) -> bytes:
     if len(pattern) > PATTERN_BYTES_MAX:
         raise CommandError("TOOLARGE", f"pattern is longer than {PATTERN_BYTES_MAX} bytes")
-    return Glob(pattern)
+    return pattern
 
 
 def _cursor(text: bytes) -> int:
@@ -206,7 +210,7 @@ class ScanOptions:
         """
         self.cursor = _cursor(args[position])
         self.count = 10
-        self.glob: Glob | None = None
+        pattern = None
         # What reading the options costs, for `KeyValueStore.spend`.
         self.element_count = 0
         self.type_name: str | None = None
@@ -218,12 +222,14 @@ class ScanOptions:
                     if self.count < 1:
                         raise syntax_error()
                 case b"MATCH" if text is not None:
-                    self.glob = glob_of(text)
+                    pattern = _checked_pattern(text)
                     self.element_count = PATTERN_BYTE * len(text)
                 case b"TYPE" if text is not None and takes_type:
                     self.type_name = text.decode("latin-1").lower()
                 case _:
                     raise syntax_error()
+        # Only the last MATCH counts, and only it is charged for.
+        self.glob = None if pattern is None else Glob(pattern)
 
     def takes(self, name: bytes) -> bool:
         """Return whether a name matches MATCH."""
