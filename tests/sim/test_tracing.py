@@ -191,3 +191,13 @@ def test_invalid_headers_are_ignored():
         assert TraceContext.parse(parent.encode()) is None
     for state in (b"A=1", b"a=1=2", b"a=\xff", b"a=1," * 33, b"a=1" + b" " * 1_024):
         assert TraceContext.parse(f" cc{PARENT[2:]}-later".encode(), state) == (7, 9, 1, "")
+
+
+def test_a_batch_that_never_arrives_has_no_spans():
+    @traced(node_count=1)
+    async def _(cluster):
+        group = cluster.servers[1].node.first.group
+        group.on_trace(bytes(4) + group._origin.to_bytes(8) + (999).to_bytes(8) + PARENT.encode())
+        await cluster.ask("SET k 1")
+        await asyncio.sleep(2)
+        assert not (cluster.spans or group._writes)

@@ -4,6 +4,7 @@ The log holds no trace context. A TRACE frame travels ahead of a batch, and name
 stamp. Nodes without tracing, and those of version 0.1, ignore the frame.
 """
 
+import re
 import struct
 from collections import defaultdict, deque
 from dataclasses import dataclass
@@ -155,8 +156,14 @@ class TracedGroup(Group):
     def append(self, group: GroupId, records: list[bytes]) -> int:
         """Queue records for the node's log; return their ordinal."""
         ordinal = self._wal.append(group, records)
+        if not self._writes:
+            return ordinal
+        # Records differ between protocols, but contain the stamps unchanged. One search per origin and not per write,
+        # because a node that catches up has large records and expects many writes.
+        origins = {re.escape(write.batch[:8]) for write in self._writes if write.log_parent}
+        found = {batch for origin in origins for one in records for batch in re.findall(b"(?s)%b.{8}" % origin, one)}
         for write in self._writes:
-            if write.log_parent and any(write.batch in record for record in records):
+            if write.log_parent and write.batch in found:
                 self._awaited["log"].append((ordinal, Span(self._tracer, "log.sync", write.log_parent)))
                 write.log_parent = None
         return ordinal

@@ -180,3 +180,22 @@ def test_stale_counts_and_stale_verdicts_change_nothing(fleet):
         for wrong in ({"steps": [5]}, {"steps": [9, 5, 100]}, {"new": "7"}, {"calls": 0}, {"tolerance": float("nan")}):
             with pytest.raises(UsageError):
                 await release.start(**PLAN | wrong)
+
+
+def test_every_step_needs_its_own_time_and_a_healthy_instance(fleet):
+    @fleet.run
+    async def _(db):
+        await register(db, "7")
+        sick = Instance(host="::1", port=1, health="degraded", meta={"version": "8"})
+        await db.put("quorate:service:{shop}:i2", msgspec.json.encode(sick))
+        release, service, percents = db.release("shop"), db.service("shop"), Counter()
+        await release.start(**PLAN | {"every": 5})
+        running = db.spawn(release.run(), "")
+        while not running.done():
+            service.record("7", calls=100, errors=20), service.record("8", calls=100)
+            percents[(await release.state()).percent] += 1
+            if percents[0] == 9:
+                await register(db, "7", "8")
+            await asyncio.sleep(1)
+        assert percents >= Counter({0: 9, 25: 5, 100: 5})
+        assert (running.result().status, running.result().baseline.rate) == ("done", 0.2)
