@@ -72,7 +72,7 @@ TABLES: tuple[type, ...] = (
     keyspaces.Site,
 )
 
-SHOWN_BELOW = ("listen", "tls", "signing", "log", "limits", "timing", "storage", "tracing")
+SHOWN_BELOW = ("listen", "tls", "access", "signing", "log", "limits", "timing", "storage", "tracing")
 
 
 def comments_of(kind: type) -> dict[str, str]:

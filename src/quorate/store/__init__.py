@@ -31,7 +31,7 @@ from quorate.store.commands.arguments import ScanOptions
 from quorate.store.commands.etcd import ETCD_STATE
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
-from quorate.store.commands.tenures import GRANTED_PREFIX, all_tenures, tenure_counts
+from quorate.store.commands.tenures import GRANTED_PREFIX, LAST_EPOCH, all_tenures, tenure_counts
 from quorate.store.commands.transactions import Hold, Watch, named_keys, needs_space, transaction, transaction_parts
 from quorate.store.glob import Glob
 from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
@@ -58,13 +58,11 @@ from quorate.store.reply import (
 )
 from quorate.store.slots import SLOT_COUNT, place_of, slot_of
 from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
-from quorate.store.state.ordered_keys import Cursors, prefix_end
+from quorate.store.state.ordered_keys import Cursors, keys_in_order, prefix_end
 from quorate.store.state.space import Change
+from quorate.store.state.values import is_lasting
 
 assert _commands.__name__, "importing the package registers the commands"
-from quorate.store.commands.tenures import LAST_EPOCH
-from quorate.store.state.ordered_keys import keys_in_order
-from quorate.store.state.values import is_lasting
 
 __all__ = [
     "ARGUMENT_BYTES_MAX",
