@@ -1,18 +1,19 @@
 # Prometheus rules. Scrape each cluster as one job whose name starts with "quorate".
 # The objective is 99.9 % of requests; burn rates follow the SRE Workbook, chapter 5.
+# The ratios assume at least one request per second, so that a single failure in an idle cluster does not page.
 groups:
   - name: quorate
     rules:
       - record: job:quorate_failures:ratio_rate5m
-        expr: sum by (job) (rate(quorate_requests_failed_total[5m])) / sum by (job) (rate(quorate_requests_total[5m]))
+        expr: sum by (job) (rate(quorate_requests_failed_total[5m])) / clamp_min(sum by (job) (rate(quorate_requests_total[5m])), 1)
       - record: job:quorate_failures:ratio_rate30m
-        expr: sum by (job) (rate(quorate_requests_failed_total[30m])) / sum by (job) (rate(quorate_requests_total[30m]))
+        expr: sum by (job) (rate(quorate_requests_failed_total[30m])) / clamp_min(sum by (job) (rate(quorate_requests_total[30m])), 1)
       - record: job:quorate_failures:ratio_rate1h
-        expr: sum by (job) (rate(quorate_requests_failed_total[1h])) / sum by (job) (rate(quorate_requests_total[1h]))
+        expr: sum by (job) (rate(quorate_requests_failed_total[1h])) / clamp_min(sum by (job) (rate(quorate_requests_total[1h])), 1)
       - record: job:quorate_failures:ratio_rate6h
-        expr: sum by (job) (rate(quorate_requests_failed_total[6h])) / sum by (job) (rate(quorate_requests_total[6h]))
+        expr: sum by (job) (rate(quorate_requests_failed_total[6h])) / clamp_min(sum by (job) (rate(quorate_requests_total[6h])), 1)
       - record: job:quorate_failures:ratio_rate3d
-        expr: sum by (job) (rate(quorate_requests_failed_total[3d])) / sum by (job) (rate(quorate_requests_total[3d]))
+        expr: sum by (job) (rate(quorate_requests_failed_total[3d])) / clamp_min(sum by (job) (rate(quorate_requests_total[3d])), 1)
       - alert: QuorateNoLeader
         expr: max by (job, group) (quorate_group_has_leader) == 0
         for: 1m
@@ -43,6 +44,13 @@ groups:
         annotations:
           summary: Writes are refused for lack of disk space.
           runbook: docs/runbook.md#quoratediskfull
+      - alert: QuorateCertificateCritical
+        expr: quorate_certificate_expiry_time_seconds - time() < 2 * 24 * 3600
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: A certificate expires within two days, or has expired.
+          runbook: docs/runbook.md#quoratecertificatecritical
       - alert: QuorateSlowErrorBurn
         expr: job:quorate_failures:ratio_rate3d > 0.001 and job:quorate_failures:ratio_rate6h > 0.001
         for: 30m
@@ -124,12 +132,51 @@ groups:
           summary: An upgrade was not finished.
           runbook: docs/runbook.md#quoratemixedversions
       - alert: QuorateAccessDenied
-        expr: increase(quorate_failed_logins_total[5m]) > 20
+        expr: increase(quorate_failed_logins_total[5m]) > 20 or increase(quorate_requests_denied_total[5m]) > 20
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: Clients keep sending wrong passwords or forbidden commands.
           runbook: docs/runbook.md#quorateaccessdenied
+      - alert: QuorateCertificateExpiring
+        expr: quorate_certificate_expiry_time_seconds - time() < 14 * 24 * 3600
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: A certificate expires within two weeks.
+          runbook: docs/runbook.md#quoratecertificateexpiring
+      - alert: QuorateReloadFailed
+        expr: quorate_config_reload_failed == 1 or quorate_tls_reload_failed == 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: A node has refused its configuration or certificate, and may not be able to restart.
+          runbook: docs/runbook.md#quoratereloadfailed
+      - alert: QuorateBackupStale
+        expr: >-
+          time() - max by (job) (quorate_backup_time_seconds) > 26 * 3600
+          or time() - max by (job) (quorate_backup_log_time_seconds) > 900 < 7 * 24 * 3600
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: The last backup is older than 26 hours, or the log is no longer archived.
+          runbook: docs/runbook.md#quoratebackupstale
+      - alert: QuorateRestoreUntested
+        expr: >-
+          time() - max by (job) (quorate_restore_test_time_seconds) > 9 * 24 * 3600
+          or (max by (job) (quorate_backup_time_seconds offset 9d) unless on (job) quorate_restore_test_time_seconds)
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: No restore test has passed for nine days.
+          runbook: docs/runbook.md#quoraterestoreuntested
+      - alert: QuorateUpgradeNotFinalized
+        expr: min by (job) (quorate_format_version) > max by (job) (quorate_cluster_format_version)
+        for: 2h
+        labels: {severity: info}
+        annotations:
+          summary: The cluster still uses the format of the previous version.
+          runbook: docs/runbook.md#quorateupgradenotfinalized
       - alert: QuorateDrill
         expr: quorate_drill_remaining_seconds > 0
         for: 0m

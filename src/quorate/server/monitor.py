@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from heapq import nlargest
 from itertools import islice
+from math import inf
 from typing import Final
 
 import msgspec
@@ -114,6 +115,14 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
             yield "QuoratePeerUnreachable", "ticket", f"Node {peer.node} does not respond."
     for node in info.behind:
         yield "QuorateReplicaBehind", "ticket", f"Node {node} is not in sync, so it cannot take over."
+    numbers = info.counters | overview.numbers
+    day_count = (numbers.get("certificate_expiry_time_seconds", inf) - overview.time_ms / 1_000) / 86_400
+    if day_count < 2:
+        yield "QuorateCertificateCritical", "page", "A certificate expires within two days, or has expired."
+    elif day_count < 14:
+        yield "QuorateCertificateExpiring", "ticket", f"A certificate expires in {day_count:.0f} days."
+    if numbers.get("config_reload_failed") or numbers.get("tls_reload_failed"):
+        yield "QuorateReloadFailed", "ticket", "This node has refused a new configuration or certificate."
     if overview.drill:
         yield "QuorateDrill", "info", f"{overview.drill} ends in {overview.numbers['drill_remaining_seconds']} s."
     if any(group.unapplied_count > _UNAPPLIED_COUNT_MAX for group in overview.groups):
