@@ -118,15 +118,21 @@ function showServices(view) {
   byId("login").hidden = view.has_names;
 }
 
+function showRefusal(reason) {
+  byId("state").replaceChildren(pill("sign in to see this node", "ticket"));
+  document.querySelector("main").className = "stale";
+  byId("login").hidden = false;
+  if (!headers.Authorization) return;
+  headers = {};
+  byId("password").setCustomValidity(reason);
+  byId("password").reportValidity();
+}
+
 async function refresh() {
   try {
-    const response = await fetch("overview", { headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
-    if (response.status === 401) {
-      headers = {};
-      byId("password").setCustomValidity(await response.text());
-      byId("password").reportValidity();
-      return;
-    }
+    const sent = headers, response = await fetch("overview", { headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
+    if (sent !== headers) return;
+    if (!response.ok) return showRefusal(await response.text());
     const view = await response.json();
     for (const show of [showCluster, showNodes, showDrills, showTiles, showLatencies, showServices]) show(view);
     document.querySelector("main").className = "";
