@@ -138,6 +138,13 @@ groups:
         annotations:
           summary: Clients keep sending wrong passwords or forbidden commands.
           runbook: docs/runbook.md#quorateaccessdenied
+      - alert: QuorateTrailIncomplete
+        expr: increase(quorate_trail_lost_total[1h]) > 0
+        for: 0m
+        labels: {severity: ticket}
+        annotations:
+          summary: Security events could not be recorded.
+          runbook: docs/runbook.md#quoratetrailincomplete
       - alert: QuorateCertificateExpiring
         expr: quorate_certificate_expiry_time_seconds - time() < 14 * 24 * 3600
         for: 5m

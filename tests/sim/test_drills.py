@@ -6,12 +6,14 @@ from contextlib import contextmanager
 
 import pytest
 from msgspec.structs import replace
+from prometheus_client.parser import text_string_to_metric_families
 
 from quorate.client import Connection
 from quorate.kernel import seconds
 from quorate.lab.campaigns import SimCluster
 from quorate.lab.show.stage import outcome
 from quorate.sim import World, make_env
+from quorate.store.queues.messages import HEADER_PREFIX
 
 
 class Bed(SimCluster):
@@ -98,6 +100,21 @@ def test_a_refused_request_leaves_the_current_drill_running():
         assert "quorate_drill_remaining_seconds 30\n" in bed.http(node, "GET /metrics")
         bed.http(node, "POST /drills/stop")
         assert "Drill" not in bed.alerts(node)
+
+
+def test_clients_cannot_make_the_metrics_large_or_invalid():
+    async def fill():
+        async with bed.connect(make_env(bed.world.lab)) as db:
+            await db.queue("z").put(1)
+            names = (b'{%d"\n\\\xff}' % number for number in range(120))
+            await asyncio.gather(*(db.execute("COPY", HEADER_PREFIX + b"{z}", HEADER_PREFIX + name) for name in names))
+
+    with running() as bed:
+        bed.world.run(fill())
+        bed.world.run_for(seconds(0.2))
+        lines = [line for line in bed.http(1, "GET /metrics").split("\n") if "quorate_queue_workers" in line]
+    (family,) = text_string_to_metric_families("\n".join(lines))
+    assert [one.labels["queue"].lstrip("0123456789") for one in family.samples] == ['"\n\\\\xff'] * 100
 
 
 def test_drills_must_be_allowed():

@@ -29,7 +29,7 @@ _SEVERITIES: Final = ("page", "ticket", "info")
 # Listed one by one, so that a new setting with a secret is not reported by default.
 _REPORTED_SETTINGS: Final = (
     *("node", "data", "peers", "cluster", "join", "group_count", "replication", "audit", "lease_reads", "scripts"),
-    *("compress", "listen", "redis", "limits", "timing", "storage", "keyspaces", "nodes", "merges", "drills"),
+    *("compress", "listen", "redis", "limits", "timing", "storage", "keyspaces", "nodes", "merges", "drills", "log"),
 )
 
 

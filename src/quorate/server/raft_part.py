@@ -271,6 +271,8 @@ class Replica(Part):
                 self._seen_leadership = leadership
                 self.leader_change_count += 1
                 log.info("group %d: node %d leads in term %d", self.group_id, *leadership)
+            elif not had_leader:
+                log.info("group %d: node %d is still the leader of term %d", self.group_id, *leadership)
 
     def _on_persist(self, records: tuple[Record, ...], ordinal: int) -> None:
         self._journal.note(records, ordinal)

@@ -1,5 +1,8 @@
 """A real cluster with passwords, TLS between its nodes, and all kinds of keyspaces."""
 
+from contextlib import suppress
+from functools import partial
+
 import httpx
 import pytest
 
@@ -25,6 +28,11 @@ key = "{0}/node-{1}.key"
 """
 
 
+def status_of(node, http):
+    with suppress(httpx.TransportError):
+        return http.get(f"http://{node.http}/status", timeout=2).json()["node"]
+
+
 @pytest.fixture(scope="module")
 def http():
     with httpx.Client(timeout=120, trust_env=False, headers={"Authorization": "Bearer hidden"}) as client:
@@ -32,11 +40,13 @@ def http():
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
+def cluster(tmp_path_factory, http):
     made = RealCluster(tmp_path_factory.mktemp("cluster"), 3, cluster="staging")
     make_certificates(made.directory / "certs", [f"node-{number}" for number in made.nodes], hosts=["127.0.0.1"])
     for number, node in made.nodes.items():
         node.path.write_text(SETTINGS + node.path.read_text() + TABLES.format(made.directory / "certs", number))
+    made.nodes[2].path.write_text('access.http_login = ["status"]\n' + made.nodes[2].path.read_text())
+    made.nodes[2].status = partial(status_of, made.nodes[2], http)
     try:
         made.start()
         yield made

@@ -48,7 +48,7 @@ class Page:
 
     def open(self, node):
         self.call("Page.navigate", url=f"http://{node.http}/")
-        self.see("#drill-hint", "sign in first")
+        self.see("body", "sign in to see" if node.number == 2 else "sign in first")
 
     def sign_in(self, password="hidden"):
         self.run("byId('password').select()")
@@ -104,8 +104,9 @@ def test_every_section_shows_its_data_as_text_in_all_layouts(page, cluster, tmp_
 
 def test_a_drill_needs_the_password_and_shows_its_effect(page, cluster):
     page.open(cluster.nodes[2])
+    assert page.run("byId('password').validity.customError") is False
     page.sign_in("wrong")
-    cluster.wait(lambda: "is wrong" in page.run("byId('password').validationMessage"), "refusal", 120)
+    cluster.wait(lambda: "http_password" in page.run("byId('password').validationMessage"), "refusal", 120)
     page.sign_in()
     page.see("#drill-hint", "on node 2")
     page.click("[value=isolate]")

@@ -102,8 +102,13 @@ def test_status_is_json_and_metrics_are_what_prometheus_reads(http):
     [("localhost:1", 200), ("127.0.0.1", 200), ("[::1]:80", 200), ("a.test", 403), ("127.0.0.1.a.test:80", 403)],
 )
 def test_a_port_on_loopback_refuses_the_names_of_other_sites(http, host, status):
-    http.server._is_local = True
+    http.server.is_local = True
     assert int(http(f"GET /status HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())[9:12]) == status
+
+
+def test_a_node_that_asks_for_pre_votes_has_a_role(http):
+    http.info[0] = node_info(leader=None, role="pre_candidate")
+    assert b'quorate_role{role="candidate"} 1' in http(get("/metrics"))
 
 
 def test_head_has_no_body(http):

@@ -63,7 +63,7 @@ def _put_node(page: _Page, overview: Overview) -> None:
     page.put("commit_index", info.commit_index)
     page.put("applied_index", info.applied_index)
     for role in _ROLES:
-        page.put("role", int(role == info.role), role=role)
+        page.put("role", int(role == info.role.removeprefix("pre_")), role=role)
     for peer in info.peers:
         page.put("peer_reachable", int(peer.reachable), peer=peer.node)
         page.put("peer_match_index", peer.match_index, peer=peer.node)

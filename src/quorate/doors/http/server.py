@@ -85,7 +85,8 @@ class HttpServer:
         self._catalog = catalog
         # Takes the kind of a drill and its duration in seconds, or raises Refused.
         self.start_drill: Callable[[str, int], None] | None = None
-        self._is_local = False
+        # Whether only this machine can connect, and no certificate protects the name.
+        self.is_local = False
         self._listeners: list[Listener] = []
         self.connections: dict[_Connection, None] = {}
         self.tracer: Tracer | None = None
@@ -101,7 +102,7 @@ class HttpServer:
         """
         listener = await self.env.streams.listen(address, lambda: _Connection(self), tls=tls)
         self._listeners.append(listener)
-        self._is_local = tls is None and listener.address.host.startswith(("127.", "::1", "localhost"))
+        self.is_local = tls is None and listener.address.host.startswith(("127.", "::1", "localhost"))
         return listener.address
 
     async def stop(self) -> None:
@@ -126,9 +127,6 @@ class HttpServer:
 
     def _route(self, request: HttpRequest) -> tuple[int, str, bytes]:
         self.request_count += 1
-        # DNS rebinding: a web page can point its own name at loopback, and then read the responses.
-        if self._is_local and not _LITERAL_HOST.fullmatch(request.host):
-            return _text(403, "this port listens on loopback, so the Host header must be localhost or an IP address")
         if self._catalog is not None and request.path.startswith(PATHS):
             status, content = discover(self._catalog, request)
             return status, _JSON, msgspec.json.encode(content) + b"\n"
@@ -208,6 +206,9 @@ class _Connection(asyncio.Protocol):
         if self._is_answered or self._login or self._transport is None:
             return
         found, users = self._reader.feed(data), self._server.users
+        # DNS rebinding: a web page can point its own name at loopback, and then read responses and guess passwords.
+        if isinstance(found, HttpRequest) and self._server.is_local and not _LITERAL_HOST.fullmatch(found.host):
+            found = Refusal(403, "this port listens on loopback, so the Host header must be localhost or an IP address")
         if users and isinstance(found, HttpRequest) and (found.authorization or self._server.config.closed):
             address = (self._transport.get_extra_info("peername") or "?")[0]
             self._login = asyncio.create_task(self._log_in(found, address, users), name="HTTP login")
