@@ -75,8 +75,10 @@ def running(*, allows_drills=True, **options):
 def test_a_drill_has_its_effect_and_ends_by_itself(kind, write_s, alerts, health):
     with running() as bed:
         node = bed.leader() % 3 + 1
-        assert bed.http(node, "POST /drills/slow-disk/1") == bed.http(node, f"POST /drills/{kind}/7") == "202 accepted"
-        assert bed.write_for(node, 5) == pytest.approx(write_s, abs=0.09)
+        bed.http(node, "POST /drills/slow-disk/1")
+        bed.world.run_for(seconds(0.1))
+        assert bed.http(node, f"POST /drills/{kind}/7") == "202 accepted"
+        assert bed.write_for(node, 5) == pytest.approx(write_s, abs=0.05)
         assert bed.alerts(node) == {"Drill", *alerts.split()}
         assert health in bed.http(node, "GET /health")
         assert bed.http(node, "GET /live") == "200 ok"
@@ -115,6 +117,18 @@ def test_clients_cannot_make_the_metrics_large_or_invalid():
         lines = [line for line in bed.http(1, "GET /metrics").split("\n") if "quorate_queue_workers" in line]
     (family,) = text_string_to_metric_families("\n".join(lines))
     assert [one.labels["queue"].lstrip("0123456789") for one in family.samples] == ['"\n\\\\xff'] * 100
+
+
+def test_samples_count_each_request_once_and_show_a_slow_minority():
+    with running() as bed:
+        server = bed.servers[1]
+        for span_ms, count in ((1, 980), (40, 15), (900, 5)):
+            server.node.timings.record("read", span_ms * 1_000_000, count=count)
+        bed.write_for(1, 1)
+        bed.world.run_for(seconds(3))
+        view = server.overview(has_names=False)
+    assert max(one.request_ns for one in view.samples) == 50_000_000
+    assert sum(one.request_count for one in view.samples) == view.numbers["requests"]
 
 
 def test_drills_must_be_allowed():

@@ -160,11 +160,6 @@ def dead_letter(site):
         yield
 
 
-def guessed(site):
-    site.shell("redis-cli -u $REDIS --user admin -r 50 AUTH mallory guess || true")
-    yield "auth"
-
-
 def commanded(line, pattern, site):
     site.shell(line)
     yield pattern
@@ -208,7 +203,7 @@ INCIDENTS = {
     "SlowRequests": partial(drilled, "slow-disk", [1], r"(replication|replicas|transaction) \d{3}"),
     "SlowDisk": partial(drilled, "slow-disk", [1], "node 2 is now the leader.*sync"),
     "QueueUnattended": unattended,
-    "AccessDenied": guessed,
+    "AccessDenied": partial(commanded, "redis-cli -u $REDIS -a hidden -r 50 QUORATE.SNAPSHOT", "quorate.snapshot"),
     "DeadLetters": dead_letter,
     "Drill": partial(drilled, "slow-network", [1], "accepted"),
     "Restarted": restarted,

@@ -53,15 +53,11 @@ async def metrics(world: World) -> AsyncIterator[str]:
 @simulated
 async def saturation(world: World) -> AsyncIterator[str]:
     """Send 100 writes per second while the disk becomes slow, and read the depth of the queue."""
-    (server,), rows = await _start(world, 1), []
+    (server,) = await _start(world, 1)
+    rows: list[tuple[object, ...]] = []
     async with connect(f"quorate://{server.redis_address}") as db, asyncio.TaskGroup() as writes:
-        for disk, drill in (
-            ("normal", "stop"),
-            ("slow", "slow-disk"),
-            ("slow", "slow-disk"),
-            *[("normal", "stop")] * 2,
-        ):
-            _drill(world, server, drill)
+        for disk in ("normal", "slow", "slow", "normal", "normal"):
+            _drill(world, server, "slow-disk" if disk == "slow" else "stop")
             for _ in range(20):
                 writes.create_task(db.put("x", 1))
                 await asyncio.sleep(0.01)
