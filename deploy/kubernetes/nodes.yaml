@@ -53,6 +53,7 @@ spec:
         - name: quorate
           image: quorate
           args: [serve, --log-json, --config, /etc/quorate/$(POD_NAME).toml]
+          envFrom: [{configMapRef: {name: quorate-client}}]  # for kubectl exec
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
           ports:

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 import typer
 from rich.console import Console
-from rich.table import Table
+from rich.table import Column, Table
 
 from quorate.cli.access import Access, for_admin, for_clients
 from quorate.kernel.errors import IndefiniteError, Unreachable
@@ -110,7 +110,8 @@ def show_members(context: typer.Context, access: Access) -> None:
     # Options are accepted before and after the subcommand.
     context.default_map = dict.fromkeys(("add", "remove"), context.params)
     if context.invoked_subcommand is None:
-        table = Table("node", "part", "peer", "redis", "reachable", box=None, pad_edge=False)
+        addresses = (Column(title, overflow="fold") for title in ("peer", "redis"))
+        table = Table("node", "part", *addresses, "reachable", box=None, pad_edge=False)
         for member in access.ask(b"MEMBERS", timeout=ASK_TIMEOUT_S):
             table.add_row(*(_shown(member[column]) for column in (b"node", b"part", b"peer", b"redis", b"reachable")))
         Console().print(table)

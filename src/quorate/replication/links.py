@@ -9,6 +9,7 @@ partition heals, without waiting for the TCP retransmission backoff.
 
 import asyncio
 import logging
+import socket
 import ssl
 import struct
 from collections.abc import Callable
@@ -261,6 +262,8 @@ class Links:
                 log.debug("cannot connect to node %d: %s", node, cause)
                 if isinstance(cause, ssl.SSLError):
                     self.log_rarely(f"TLS connection to node {node} failed: {cause}")
+                elif isinstance(cause, socket.gaierror):
+                    self.log_rarely(f"cannot resolve the address of node {node}, retrying: {cause.strerror}")
                 connection.close()
             except asyncio.CancelledError:
                 connection.close()
