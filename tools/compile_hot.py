@@ -53,6 +53,7 @@ def build(source: Path) -> list[Path]:
     with tempfile.TemporaryDirectory() as folder:
         aside = Path(folder)
         shutil.copytree(source, aside / "src", ignore=shutil.ignore_patterns("*.so", "__pycache__"))
+        (aside / "src" / "quorate" / "__init__.py").write_text("")  # otherwise mypy reads the whole server
         files = [f"src/{name}" for name in HOT]
         (aside / "setup.py").write_text(_SETUP.format(files=files), "utf-8")
         command = [sys.executable, "setup.py", "-q", "build_ext", "--inplace"]
