@@ -5,9 +5,9 @@ All three return the same `Client`. `quorate.sync` is the synchronous version fo
 
 from typing import TYPE_CHECKING
 
-from quorate.kernel import lazy_exports
+from quorate.kernel import maybe_defer_imports
 
-if TYPE_CHECKING:
+if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.asynchronous import Member, connect, join, open_
     from quorate.api.backup import restore_snapshot, save_snapshot
     from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from quorate.api.process import run_local_cluster, run_node, serve_real, write_local_configs
     from quorate.api.provisioning import write_cluster, write_next_node
     from quorate.api.range_backup import restore_backup, save_backup
-else:
-    __getattr__, __dir__ = lazy_exports(__name__)
 
 __all__ = [
     "Member",

@@ -27,7 +27,7 @@ from quorate.kernel.events import (
     Started,
     TimerFired,
 )
-from quorate.kernel.exports import lazy_exports
+from quorate.kernel.exports import maybe_defer_imports
 from quorate.kernel.hashing import HASH_COUNT, BadKey, Key, hash_array, hash_key, hash_list, is_array, mix64, mix_array
 from quorate.kernel.ids import GroupId, LogIndex, NodeId, RequestKey
 from quorate.kernel.machine import Machine
@@ -86,8 +86,8 @@ __all__ = [
     "hash_list",
     "is_array",
     "later",
-    "lazy_exports",
     "marks",
+    "maybe_defer_imports",
     "milliseconds",
     "mix64",
     "mix_array",

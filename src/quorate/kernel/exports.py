@@ -4,25 +4,29 @@ import ast
 import importlib
 import inspect
 import sys
-from collections.abc import Callable
 from typing import Any
 
 
-def lazy_exports(package: str) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
-    """Return `__getattr__` and `__dir__` that perform a package's imports below `if TYPE_CHECKING` on first use."""
+def maybe_defer_imports(package: str) -> bool:
+    """Make a package perform each `from … import` in its source on first use of the name.
+
+    Returns:
+        False if the source is not available, as in frozen programs. The package must then import the names itself.
+    """
     module = sys.modules[package]
-    origins = {
-        alias.name: node.module
-        for node in ast.walk(ast.parse(inspect.getsource(module)))
-        if isinstance(node, ast.ImportFrom) and node.module
-        for alias in node.names
-    }
+    try:
+        nodes = ast.walk(ast.parse(inspect.getsource(module)))
+    except (OSError, TypeError):
+        return False
+    origins = {alias.name: node.module for node in nodes if isinstance(node, ast.ImportFrom) for alias in node.names}
 
-    def get(name: str) -> Any:
-        if name not in origins:
+    def load(name: str) -> Any:
+        origin = origins.get(name)
+        if origin is None:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        if origins[name] == package:
+        if origin == package:
             return importlib.import_module(f"{package}.{name}")
-        return getattr(importlib.import_module(origins[name]), name)
+        return vars(module).setdefault(name, getattr(importlib.import_module(origin), name))
 
-    return get, lambda: sorted({*vars(module), *origins})
+    vars(module).update(__getattr__=load, __dir__=lambda: sorted({*vars(module), *origins}))
+    return True

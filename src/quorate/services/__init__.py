@@ -5,9 +5,9 @@ Every service owns its work through a tenure (`client/locks.py`), so a process t
 
 from typing import TYPE_CHECKING
 
-from quorate.kernel import lazy_exports
+from quorate.kernel import maybe_defer_imports
 
-if TYPE_CHECKING:
+if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services import workflows
     from quorate.services.actors.actor import Actor, CallCycle
     from quorate.services.cache import Cached
@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from quorate.services.streams.stream import GroupCounts, Stream
     from quorate.services.values import Span, decode, encode, to_seconds
     from quorate.services.workflows import Run, Undo, Workflow, step, workflow
-else:
-    __getattr__, __dir__ = lazy_exports(__name__)
 
 __all__ = [
     "Actor",
