@@ -49,7 +49,10 @@ def incident(
         try:
             report = json.loads(access._replace(at=address).ask(b"REPORT", timeout=_TIMEOUT_S))
         except QuorateError as cause:
-            silent.append(f"no report from {address}: {cause}")
+            if addresses.count(address) == 1:  # a busy node can need longer to check the first hashed password
+                addresses.append(address)
+            else:
+                silent.append(f"no report from {address}: {cause}")
             continue
         info = report["overview"]["node"]
         reports[info["node"]] = report

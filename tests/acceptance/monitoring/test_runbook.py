@@ -46,7 +46,8 @@ class Site:
             **dict.fromkeys(("QUORATE_ADMIN_PASSWORD", "REDISCLI_AUTH"), "tests"),
             "QUORATE_AT": cluster.at,
             "HTTP": f"http://{first.http}",
-            "REDIS": f"redis://{first.redis}",
+            "REDIS": f"-u redis://{first.redis}",
+            "CLUSTER": "certs",
             "LOG": str(first.log),
             "BACKUPS": "backups",
             "OTHER": "2",
@@ -78,7 +79,7 @@ class Site:
         return quorate.sync.connect(self.cluster.url, password="hidden", timeout=120)
 
     def load(self):
-        with redis.Redis.from_url(self.variables["REDIS"], password="hidden") as client:
+        with redis.Redis.from_url(f"redis://{self.nodes[1].redis}", password="hidden") as client:
             while not self.is_over.wait(0.2):
                 for key in ("plain", "shop:tea", "cart:1"):
                     with contextlib.suppress(redis.RedisError):
@@ -203,7 +204,7 @@ INCIDENTS = {
     "SlowRequests": partial(drilled, "slow-disk", [1], r"(replication|replicas|transaction) \d{3}"),
     "SlowDisk": partial(drilled, "slow-disk", [1], "node 2 is now the leader.*sync"),
     "QueueUnattended": unattended,
-    "AccessDenied": partial(commanded, "redis-cli -u $REDIS -a hidden -r 50 QUORATE.SNAPSHOT", "quorate.snapshot"),
+    "AccessDenied": partial(commanded, "redis-cli $REDIS -a hidden -r 50 QUORATE.SNAPSHOT", "quorate.snapshot"),
     "DeadLetters": dead_letter,
     "Drill": partial(drilled, "slow-network", [1], "accepted"),
     "Restarted": restarted,
