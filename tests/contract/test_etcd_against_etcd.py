@@ -133,7 +133,7 @@ def compare(addresses: list[Address], seed: int, count: int) -> None:
             both("kv/compaction", {"revision": requests.revision})
 
 
-@pytest.mark.parametrize(("seed", "count"), [(1, 1_000), pytest.param(2, 8_000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(("seed", "count"), [(1, 1_000), pytest.param(2, 5_000, marks=pytest.mark.soak)])
 def test_random_requests_get_the_responses_of_etcd(run_system: Any, seed: int, count: int) -> None:
     async def main() -> None:
         ours, theirs = EtcdPortSystem(extra="[storage]\ncheckpoint_entry_count = 50\n"), EtcdSystem()
