@@ -6,7 +6,8 @@ message field that occurs twice is replaced, not merged.
 
 from base64 import b64decode
 from functools import cache
-from typing import Any, Final
+from types import UnionType
+from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 
 from quorate.store import etcd
 
@@ -17,7 +18,29 @@ _FIELD_COUNT_MAX: Final = 10_000
 _DEPTH_MAX: Final = 64
 _VARINT, _FIXED_64, _BYTES, _FIXED_32 = 0, 1, 2, 5
 _SMALL: Final = [bytes((number,)) for number in range(128)]
-_NUMERIC: Final = {"int", "bool", *m.ENUMS}
+_NUMERIC: Final = (int, bool)
+
+
+class _Field(NamedTuple):
+    name: str
+    # int, bool, bytes, str or a message.
+    kind: type
+    # The values of an enumeration, whose kind is int.
+    choices: tuple[str, ...]
+    is_list: bool
+    default: Any
+
+
+@cache
+def _fields(shape: type) -> dict[int, _Field]:
+    """Return the fields of a message by number."""
+    found, hints, empty = {}, get_type_hints(shape, include_extras=True), shape()
+    for position, name in enumerate(empty.__struct_fields__, 1):
+        hint, number = get_args(hints[name]) if get_origin(hints[name]) is Annotated else (hints[name], position)
+        kind = get_args(hint)[0] if get_origin(hint) in (list, UnionType) else hint
+        choices = get_args(kind)
+        found[number] = _Field(name, int if choices else kind, choices, get_origin(hint) is list, getattr(empty, name))
+    return found
 
 
 def _varint(number: int) -> bytes:
@@ -45,14 +68,14 @@ def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
 def to_protobuf(message: Any) -> bytes:
     """Encode a message, without the fields that have their default."""
     parts: list[bytes] = []
-    for number, (name, kind, is_list, default) in m.FIELDS[type(message)].items():
+    for number, (name, kind, choices, is_list, default) in _fields(message.__class__).items():
         if (value := getattr(message, name)) == default:
             continue
         for item in value if is_list else (value,):
             if kind in _NUMERIC:
-                parts += _varint(number << 3), _varint(m.ENUMS[kind].index(item) if kind in m.ENUMS else item)
+                parts += _varint(number << 3), _varint(choices.index(item) if choices else item)
             else:
-                data = item if kind == "bytes" else item.encode() if kind == "str" else to_protobuf(item)
+                data = item if kind is bytes else item.encode() if kind is str else to_protobuf(item)
                 parts += _varint(number << 3 | _BYTES), _varint(len(data)), data
     return b"".join(parts)
 
@@ -61,31 +84,31 @@ def to_json(message: Any) -> dict[str, Any]:
     """Return a message as input for `msgspec.json`, which writes bytes in Base64."""
 
     def convert(item: Any) -> Any:
-        return str(item) if type(item) is int else to_json(item) if type(item) in m.FIELDS else item
+        return str(item) if type(item) is int else to_json(item) if isinstance(item, m.Message) else item
 
     return {
         name: list(map(convert, value)) if is_list else convert(value)
-        for name, _kind, is_list, default in m.FIELDS[type(message)].values()
+        for name, _kind, _choices, is_list, default in _fields(message.__class__).values()
         if (value := getattr(message, name)) != default
     }
 
 
 @cache
-def _spellings(shape: type) -> dict[str, m.Field]:
+def _spellings(shape: type) -> dict[str, _Field]:
     """Return the fields of a message by their names in snake case and in camel case."""
     found = {}
-    for field in m.FIELDS[shape].values():
+    for field in _fields(shape).values():
         first, *rest = field.name.split("_")
         found[field.name] = found[first + "".join(map(str.title, rest))] = field
     return found
 
 
-def _number(kind: str, number: int) -> Any:
-    if kind in m.ENUMS:
-        if not 0 <= number < len(m.ENUMS[kind]):
-            raise ValueError(f"{number} is not the number of one of {', '.join(m.ENUMS[kind])}")
-        return m.ENUMS[kind][number]
-    return bool(number) if kind == "bool" else number - (1 << 64) if number >= 1 << 63 else number
+def _number(field: _Field, number: int) -> Any:
+    if field.choices:
+        if not 0 <= number < len(field.choices):
+            raise ValueError(f"{number} is not the number of one of {', '.join(field.choices)}")
+        return field.choices[number]
+    return bool(number) if field.kind is bool else number - (1 << 64) if number >= 1 << 63 else number
 
 
 class Decoder:
@@ -101,7 +124,7 @@ class Decoder:
 
     def protobuf(self, shape: type, data: bytes, depth: int = 0) -> Any:
         """Return the message in some bytes."""
-        message, fields, offset = shape(), m.FIELDS[shape], 0
+        message, fields, offset = shape(), _fields(shape), 0
         while offset < len(data):
             self._count(depth)
             tag, offset = _read_varint(data, offset)
@@ -122,17 +145,17 @@ class Decoder:
                     setattr(message, field.name, items[0])
         return message
 
-    def _items(self, field: m.Field, raw: bytes | int, depth: int) -> list[Any]:
+    def _items(self, field: _Field, raw: bytes | int, depth: int) -> list[Any]:
         kind = field.kind
         if isinstance(raw, int):
             if kind in _NUMERIC:
-                return [_number(kind, raw)]
-        elif kind in ("bytes", "str"):
-            return [raw if kind == "bytes" else raw.decode()]
+                return [_number(field, raw)]
+        elif kind in (bytes, str):
+            return [raw if kind is bytes else raw.decode()]
         elif kind not in _NUMERIC:
-            return [self.protobuf(getattr(m, kind), raw, depth + 1)]
+            return [self.protobuf(kind, raw, depth + 1)]
         elif field.is_list:  # packed; the only such list is a set of filters, with one byte each
-            return [_number(kind, byte) for byte in dict.fromkeys(raw)]
+            return [_number(field, byte) for byte in dict.fromkeys(raw)]
         raise ValueError(f"{field.name} has the wrong type")
 
     def json(self, shape: type, content: object, depth: int = 0) -> Any:
@@ -149,17 +172,15 @@ class Decoder:
                 setattr(message, field.name, items if field.is_list else items[0])
         return message
 
-    def _value(self, field: m.Field, value: object, depth: int) -> Any:
+    def _value(self, field: _Field, value: object, depth: int) -> Any:
         self._count(depth)
-        match field.kind, value:
-            case ("bool", bool()) | ("str", str()):
-                return value
-            case "bytes", str(text):
-                return b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
-            case kind, str() if value in m.ENUMS.get(kind, ()):
-                return value
-            case kind, int(number) | str(number) if kind in _NUMERIC and -(1 << 63) <= int(number) < 1 << 64:
-                return _number(kind, int(number))
-            case kind, dict() if kind not in _NUMERIC and kind not in ("bytes", "str"):
-                return self.json(getattr(m, kind), value, depth + 1)
+        kind = field.kind
+        if (kind in (bool, str) and isinstance(value, kind)) or value in field.choices:
+            return value
+        if kind is bytes and isinstance(value, str):
+            return b64decode(value + "=" * (-len(value) % 4), b"-_", validate=True)
+        if kind is int and isinstance(value, int | str) and -(1 << 63) <= int(value) < 1 << 64:
+            return _number(field, int(value))
+        if issubclass(kind, m.Message):
+            return self.json(kind, value, depth + 1)
         raise ValueError(f"{field.name} has the wrong type or is out of range")

@@ -85,7 +85,7 @@ class Logins:
             login = m.Login(name, digest=_digest(rest, match), is_administrator=True)
         else:
             login = m.Login(name, match, _digest(rest))
-        response = await self._replica.ask("Login", login)
+        response: m.Token = await self._replica.ask("Login", login)
         response.token += f".{rest}"
         return response
 

@@ -41,7 +41,7 @@ class _Stream:
 class _Watcher:
     stream: _Stream
     id: int
-    request: Any
+    request: m.WatchCreate
     span: etcd.Span
     # It gets no events of earlier revisions. Not advanced while it is idle.
     next_revision: int
@@ -223,13 +223,13 @@ class Watches:
         if watcher.next_revision < history.state.oldest:
             self._cancel(watcher, compact_revision=max(history.state.compacted, history.state.oldest))
             return
-        request, (start, end), events, size_bytes = watcher.request, watcher.span, list[Any](), 0
+        request, (start, end), events, size_bytes = watcher.request, watcher.span, list[m.Event](), 0
         while watcher.next_revision <= self._revision:
             for key in history.changed_keys(watcher.next_revision):
                 self._left_bytes -= _KEY_BYTES
                 if start <= key < end:
                     event = history.event(key, watcher.next_revision, has_previous=request.prev_kv)
-                    event_bytes = len(key) + len(event.kv.value) + (len(event.prev_kv.value) if event.prev_kv else 0)
+                    event_bytes = len(key) + sum(len(one.value) for one in (event.kv, event.prev_kv) if one)
                     self._left_bytes -= event_bytes
                     if "NO" + event.type in request.filters:
                         continue

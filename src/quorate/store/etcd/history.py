@@ -44,7 +44,7 @@ class Span(NamedTuple):
         return self.end == self.start + b"\0"
 
 
-def span_of(request: m.Range) -> Span:
+def span_of(request: m.Range | m.Put | m.Delete | m.Compare | m.WatchCreate | m.Permission | m.Role) -> Span:
     """Return the keys of a message: one if it has no `range_end`, and all from `key` on if that is a zero byte."""
     end = getattr(request, "range_end", b"")
     return Span(request.key, _ABOVE_ALL_KEYS if end == b"\0" else end or request.key + b"\0")

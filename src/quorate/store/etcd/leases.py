@@ -144,7 +144,7 @@ def revoke(history: History, rights: Rights, request: m.Lease) -> None:
 def expire(history: History, rights: Rights, request: m.Expire) -> None:
     """End a lease, unless it was renewed after the leader decided that."""
     if _get(history, request.ID).renewed_index == request.renewed_index:
-        revoke(history, rights, request)
+        revoke(history, rights, m.Lease(request.ID))
 
 
 def time_to_live(history: History, rights: Rights, request: m.Lease) -> m.LeaseResponse:

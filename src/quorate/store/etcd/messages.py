@@ -1,115 +1,385 @@
-"""The messages of etcd's API. Each line of the table becomes a `msgspec.Struct` of this module.
+"""The messages of etcd's API. Those with the same fields share a class.
 
-A field is `name`, an integer, or `name:type`; `*` marks a list. Fields are numbered from 1, unless `@number` follows.
-Messages with the same fields share a line. The log and the state hold messages as arrays, so only append fields.
+In Protocol Buffers, fields are numbered from 1 unless `Annotated` gives a number, and the values of a `Literal` from 0.
+The log and the state hold messages as arrays, so only append fields.
 """
+# ruff: noqa: N815  (the names are etcd's; msgspec copies empty defaults)
 
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Literal
 
 import msgspec
 
-_TABLE: Final = {
-    "Empty": "",
-    "Header": "cluster_id member_id revision raft_term",
-    "Done": "header:Header",
-    "KeyValue": "key:bytes create_revision mod_revision version value:bytes lease",
-    "Range": "key:bytes range_end:bytes limit revision sort_order:Order sort_target:SortTarget serializable:bool "
-    "keys_only:bool count_only:bool min_mod_revision max_mod_revision min_create_revision max_create_revision",
-    "RangeResponse": "header:Header kvs:*KeyValue more:bool count",
-    "Put": "key:bytes value:bytes lease prev_kv:bool ignore_value:bool ignore_lease:bool",
-    "PutResponse": "header:Header prev_kv:KeyValue",
-    "Delete": "key:bytes range_end:bytes prev_kv:bool",
-    "DeleteResponse": "header:Header deleted prev_kvs:*KeyValue",
-    "Compare": "result:Relation target:Target key:bytes version create_revision mod_revision value:bytes lease "
-    "range_end:bytes@64",
-    "Operation": "request_range:Range request_put:Put request_delete_range:Delete request_txn:Txn",
-    "Result": "response_range:RangeResponse response_put:PutResponse response_delete_range:DeleteResponse "
-    "response_txn:TxnResponse",
-    "Txn": "compare:*Compare success:*Operation failure:*Operation",
-    "TxnResponse": "header:Header succeeded:bool responses:*Result",
-    "Compact": "revision",
-    "Watch": "create_request:WatchCreate cancel_request:WatchCancel progress_request:Empty",
-    "WatchCreate": "key:bytes range_end:bytes start_revision progress_notify:bool filters:*Filter prev_kv:bool "
-    "watch_id fragment:bool",
-    "WatchCancel": "watch_id",
-    "Event": "type:EventType kv:KeyValue prev_kv:KeyValue",
-    "WatchResponse": "header:Header watch_id created:bool canceled:bool compact_revision cancel_reason:str "
-    "fragment:bool events:*Event@11",
-    "Grant": "TTL ID",
-    "Lease": "ID keys:bool",
-    "LeaseResponse": "header:Header ID TTL grantedTTL keys:*bytes",
-    "Leases": "header:Header leases:*Lease",
-    "Member": "ID name:str peerURLs:*str clientURLs:*str isLearner:bool",
-    "Members": "header:Header members:*Member",
-    "Status": "header:Header version:str dbSize leader raftIndex raftTerm raftAppliedIndex errors:*str dbSizeInUse "
-    "isLearner:bool",
-    "AlarmRequest": "action:AlarmAction",
-    "Alarm": "memberID alarm:AlarmType",
-    "Alarms": "header:Header alarms:*Alarm",
-    "AuthStatus": "header:Header enabled:bool authRevision",
-    "Name": "name:str",
-    "User": "name:str password:str options:UserOptions",
-    "UserOptions": "no_password:bool",
-    "Token": "header:Header token:str",
-    "GrantRole": "user:str role:str",
-    "RevokeRole": "name:str role:str",
-    "Role": "role:str key:bytes range_end:bytes",
-    "Permission": "permType:Access key:bytes range_end:bytes",
-    "GrantPermission": "name:str perm:Permission",
-    "Permissions": "header:Header perm:*Permission",
-    "Users": "header:Header users:*str",
-    "Roles": "header:Header roles:*str",
-    # Only nodes send these.
-    "Expire": "ID renewed_index",
-    "Login": "name:str password_hash:str digest:bytes is_administrator:bool expires_ms",
-}
-ENUMS: Final = {
-    "Order": ("NONE", "ASCEND", "DESCEND"),
-    "SortTarget": ("KEY", "VERSION", "CREATE", "MOD", "VALUE"),
-    "Relation": ("EQUAL", "GREATER", "LESS", "NOT_EQUAL"),
-    "Target": ("VERSION", "CREATE", "MOD", "VALUE", "LEASE"),
-    "Filter": ("NOPUT", "NODELETE"),
-    "EventType": ("PUT", "DELETE"),
-    "AlarmAction": ("GET", "ACTIVATE", "DEACTIVATE"),
-    "AlarmType": ("NONE", "NOSPACE", "CORRUPT"),
-    "Access": ("READ", "WRITE", "READWRITE"),
-}
-"""Messages hold these names. Their numbers in Protocol Buffers are their positions."""
-_ZEROS: Final = {"int": 0, "bool": False, "bytes": b"", "str": ""} | {kind: names[0] for kind, names in ENUMS.items()}
+
+class Message(msgspec.Struct, array_like=True, gc=False):
+    """A request, a response, or a part of one."""
 
 
-class Field(NamedTuple):
-    """A field of a message."""
-
-    name: str
-    # int, bool, bytes, str, or the name of an enumeration or a message.
-    kind: str
-    is_list: bool
-    default: Any
+class Empty(Message):
+    """A request without fields."""
 
 
-FIELDS: Final[dict[type, dict[int, Field]]] = {}
-"""The fields of each message, by number."""
+class Header(Message):
+    """Which node answered, and at which revision."""
+
+    cluster_id: int = 0
+    member_id: int = 0
+    revision: int = 0
+    raft_term: int = 0
 
 
-def _define(name: str, line: str) -> type:
-    fields, attributes = {}, []
-    for position, word in enumerate(line.split(), 1):
-        declaration, _, number = word.partition("@")
-        label, _, kind = declaration.partition(":")
-        is_list, kind = kind.startswith("*"), kind.lstrip("*") or "int"
-        default = [] if is_list else _ZEROS.get(kind)
-        fields[int(number or position)] = Field(label, kind, is_list, default)
-        item = "str" if kind in ENUMS else kind
-        attributes.append((label, f"list[{item}]" if is_list else f"{item} | None", default))
-    message = msgspec.defstruct(name, attributes, module=__name__, array_like=True, gc=False)
-    FIELDS[message] = fields
-    return message
+class Done(Message):
+    """A response with only a header."""
+
+    header: Header | None = None
 
 
-globals().update({name: _define(name, line) for name, line in _TABLE.items()})
+class KeyValue(Message):
+    """One version of a key."""
+
+    key: bytes = b""
+    create_revision: int = 0
+    mod_revision: int = 0
+    version: int = 0
+    value: bytes = b""
+    lease: int = 0
 
 
-def __getattr__(name: str) -> Any:
-    """Tell type checkers that this module has more names than they see."""
-    raise AttributeError(name)
+class Range(Message):
+    """A read of keys."""
+
+    key: bytes = b""
+    range_end: bytes = b""
+    limit: int = 0
+    revision: int = 0
+    sort_order: Literal["NONE", "ASCEND", "DESCEND"] = "NONE"
+    sort_target: Literal["KEY", "VERSION", "CREATE", "MOD", "VALUE"] = "KEY"
+    serializable: bool = False
+    keys_only: bool = False
+    count_only: bool = False
+    min_mod_revision: int = 0
+    max_mod_revision: int = 0
+    min_create_revision: int = 0
+    max_create_revision: int = 0
+
+
+class RangeResponse(Done):
+    """The keys that were read. `count` ignores the limit and the filters."""
+
+    kvs: list[KeyValue] = []
+    more: bool = False
+    count: int = 0
+
+
+class Put(Message):
+    """A write of one key."""
+
+    key: bytes = b""
+    value: bytes = b""
+    lease: int = 0
+    prev_kv: bool = False
+    ignore_value: bool = False
+    ignore_lease: bool = False
+
+
+class PutResponse(Done):
+    """The result of a write."""
+
+    prev_kv: KeyValue | None = None
+
+
+class Delete(Message):
+    """A deletion of keys."""
+
+    key: bytes = b""
+    range_end: bytes = b""
+    prev_kv: bool = False
+
+
+class DeleteResponse(Done):
+    """The result of a deletion."""
+
+    deleted: int = 0
+    prev_kvs: list[KeyValue] = []
+
+
+class Compare(Message):
+    """A condition on keys. `target` selects the field to compare with."""
+
+    result: Literal["EQUAL", "GREATER", "LESS", "NOT_EQUAL"] = "EQUAL"
+    target: Literal["VERSION", "CREATE", "MOD", "VALUE", "LEASE"] = "VERSION"
+    key: bytes = b""
+    version: int = 0
+    create_revision: int = 0
+    mod_revision: int = 0
+    value: bytes = b""
+    lease: int = 0
+    range_end: Annotated[bytes, 64] = b""
+
+
+class Operation(Message):
+    """A step of a transaction; one field is set."""
+
+    request_range: Range | None = None
+    request_put: Put | None = None
+    request_delete_range: Delete | None = None
+    request_txn: "Txn | None" = None
+
+
+class Result(Message):
+    """The response to a step of a transaction."""
+
+    response_range: RangeResponse | None = None
+    response_put: PutResponse | None = None
+    response_delete_range: DeleteResponse | None = None
+    response_txn: "TxnResponse | None" = None
+
+
+class Txn(Message):
+    """A transaction: `success` runs if all conditions hold, otherwise `failure`."""
+
+    compare: list[Compare] = []
+    success: list[Operation] = []
+    failure: list[Operation] = []
+
+
+class TxnResponse(Done):
+    """The results of the branch that ran."""
+
+    succeeded: bool = False
+    responses: list[Result] = []
+
+
+class Compact(Message):
+    """A request to drop the history before a revision."""
+
+    revision: int = 0
+
+
+class WatchCreate(Message):
+    """A request for a new watcher."""
+
+    key: bytes = b""
+    range_end: bytes = b""
+    start_revision: int = 0
+    progress_notify: bool = False
+    filters: list[Literal["NOPUT", "NODELETE"]] = []
+    prev_kv: bool = False
+    watch_id: int = 0
+    fragment: bool = False
+
+
+class WatchCancel(Message):
+    """A request to end a watcher."""
+
+    watch_id: int = 0
+
+
+class Watch(Message):
+    """A request on a watch stream; one field is set."""
+
+    create_request: WatchCreate | None = None
+    cancel_request: WatchCancel | None = None
+    progress_request: Empty | None = None
+
+
+class Event(Message):
+    """One change of one key."""
+
+    type: Literal["PUT", "DELETE"] = "PUT"
+    kv: KeyValue | None = None
+    prev_kv: KeyValue | None = None
+
+
+class WatchResponse(Done):
+    """Events, progress, or the start or end of a watcher."""
+
+    watch_id: int = 0
+    created: bool = False
+    canceled: bool = False
+    compact_revision: int = 0
+    cancel_reason: str = ""
+    fragment: bool = False
+    events: Annotated[list[Event], 11] = []
+
+
+class Grant(Message):
+    """A request for a lease, in seconds."""
+
+    TTL: int = 0
+    ID: int = 0
+
+
+class Lease(Message):
+    """The id of a lease, and whether to list its keys."""
+
+    ID: int = 0
+    keys: bool = False
+
+
+class LeaseResponse(Done):
+    """A lease that was granted, renewed or looked up."""
+
+    ID: int = 0
+    TTL: int = 0
+    grantedTTL: int = 0
+    keys: list[bytes] = []
+
+
+class Leases(Done):
+    """All leases."""
+
+    leases: list[Lease] = []
+
+
+class Member(Message):
+    """A node of the cluster."""
+
+    ID: int = 0
+    name: str = ""
+    peerURLs: list[str] = []
+    clientURLs: list[str] = []
+    isLearner: bool = False
+
+
+class Members(Done):
+    """All members."""
+
+    members: list[Member] = []
+
+
+class Status(Done):
+    """The state of one node."""
+
+    version: str = ""
+    dbSize: int = 0
+    leader: int = 0
+    raftIndex: int = 0
+    raftTerm: int = 0
+    raftAppliedIndex: int = 0
+    errors: list[str] = []
+    dbSizeInUse: int = 0
+    isLearner: bool = False
+
+
+class AlarmRequest(Message):
+    """A request to list or change alarms."""
+
+    action: Literal["GET", "ACTIVATE", "DEACTIVATE"] = "GET"
+
+
+class Alarm(Message):
+    """A problem of a node."""
+
+    memberID: int = 0
+    alarm: Literal["NONE", "NOSPACE", "CORRUPT"] = "NONE"
+
+
+class Alarms(Done):
+    """The active alarms."""
+
+    alarms: list[Alarm] = []
+
+
+class AuthStatus(Done):
+    """Whether clients must log in."""
+
+    enabled: bool = False
+    authRevision: int = 0
+
+
+class Name(Message):
+    """A user, or a new role."""
+
+    name: str = ""
+
+
+class UserOptions(Message):
+    """The options of a new user."""
+
+    no_password: bool = False
+
+
+class User(Message):
+    """A user with a password; in the log, with its hash."""
+
+    name: str = ""
+    password: str = ""
+    options: UserOptions | None = None
+
+
+class Token(Done):
+    """The result of a login."""
+
+    token: str = ""
+
+
+class GrantRole(Message):
+    """A request to give a role to a user."""
+
+    user: str = ""
+    role: str = ""
+
+
+class RevokeRole(Message):
+    """A request to take a role from a user."""
+
+    name: str = ""
+    role: str = ""
+
+
+class Role(Message):
+    """A role, and the keys of a permission that it should lose."""
+
+    role: str = ""
+    key: bytes = b""
+    range_end: bytes = b""
+
+
+class Permission(Message):
+    """Access to keys."""
+
+    permType: Literal["READ", "WRITE", "READWRITE"] = "READ"
+    key: bytes = b""
+    range_end: bytes = b""
+
+
+class GrantPermission(Message):
+    """A request to add a permission to a role."""
+
+    name: str = ""
+    perm: Permission | None = None
+
+
+class Permissions(Done):
+    """The permissions of a role."""
+
+    perm: list[Permission] = []
+
+
+class Users(Done):
+    """Names of users."""
+
+    users: list[str] = []
+
+
+class Roles(Done):
+    """Names of roles."""
+
+    roles: list[str] = []
+
+
+class Expire(Message):
+    """The leader's decision to end a lease. Only nodes send it."""
+
+    ID: int = 0
+    renewed_index: int = 0
+
+
+class Login(Message):
+    """A token as it is stored. Only nodes send it."""
+
+    name: str = ""
+    password_hash: str = ""
+    digest: bytes = b""
+    is_administrator: bool = False
+    expires_ms: int = 0
