@@ -36,8 +36,8 @@ def files(tmp_path):
 
 @pytest.fixture
 def node(tmp_path, files):
-    tls = TLS(*files("ours/node-1"), redis=True, http=True, dns=True, optional_on=("http",))
-    config = Config(1, str(tmp_path / "data"), {1: "127.0.0.1:1"}, listen=Listen(*["127.0.0.1:0"] * 4), tls=tls)
+    tls = TLS(*files("ours/node-1"), redis=True, http=True, dns=True, etcd=True, optional_on=("http",))
+    config = Config(1, str(tmp_path / "data"), {1: "127.0.0.1:1"}, listen=Listen(*["127.0.0.1:0"] * 5), tls=tls)
     certificates = open_certificates(config)
     with asyncio.Runner(loop_factory=new_loop) as runner:
         server = runner.run(serve_real(config, certificates))
@@ -69,6 +69,17 @@ def test_every_port_refuses_plain_text_old_tls_and_missing_foreign_or_expired_ce
     assert run(open_ports(server, client_context("", "", files("")[2]))) == ["http"]
     assert run(open_ports(server, client_context(*files("ours/client")))) == list(TALKS)
     run(server.node.env.network.listen(server.dns_address, print)).close()  # the node has no UDP socket
+
+
+def test_the_etcd_port_accepts_older_clients_and_prefers_http_1(node, files):
+    run, server, _certificates = node
+    context = client_context(*files("ours/client"))
+    context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_2
+    for offered in (["h2"], ["h2", "http/1.1"]):
+        context.set_alpn_protocols(offered)
+        _reader, writer = run(asyncio.open_connection(*server.etcd_address, ssl=context))
+        assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == offered[-1]
+        writer.transport.abort()
 
 
 def test_unfinished_handshakes_cannot_use_up_the_files_of_a_node(node, files, monkeypatch):

@@ -39,7 +39,13 @@ def write_cluster(directory: Path, hosts: Sequence[str], port: int) -> None:
         "listen": {kind: f"0.0.0.0:{port + offset}" for kind, offset in _PORT_OFFSETS.items()},
         "peers": {},
         "redis": {},
-        "tls": {"authority": "${dir}/ca.pem", "redis": True, "http": True, "optional_on": ["redis", "http"]},
+        "tls": {
+            "authority": "${dir}/ca.pem",
+            "redis": True,
+            "http": True,
+            "etcd": True,
+            "optional_on": ["redis", "http", "etcd"],
+        },
         "access": {"http_login": ["status", "registry"], "trail_key": passwords["trail-key"]},
     }
     nodes = [_add_node(config, node, host) for node, host in enumerate(hosts, 1)]

@@ -12,7 +12,8 @@ from quorate.runtime.tls import client_context, server_context
 
 log = logging.getLogger("quorate.tls")
 
-_PROTOCOLS: Final = {"peer": [], "redis": [], "http": ["http/1.1"], "dns": ["dot"], "etcd": ["h2", "http/1.1"]}
+# In the order of preference. The etcd port serves only gRPC over h2, and gRPC clients offer nothing else.
+_PROTOCOLS: Final = {"peer": [], "redis": [], "http": ["http/1.1"], "dns": ["dot"], "etcd": ["http/1.1", "h2"]}
 """What each port offers through ALPN."""
 
 
@@ -71,6 +72,7 @@ class Certificates:
         for port, protocols in _PROTOCOLS.items():
             contexts[port] = server_context(*files, needs_certificate=port not in optional_ports)
             contexts[port].set_alpn_protocols(protocols)
+        contexts["etcd"].minimum_version = ssl.TLSVersion.TLSv1_2  # older clients, such as etcdctl 3.5.1, stop there
         try:
             expiry = self._verify(files)
         except ConfigError as cause:

@@ -1,5 +1,6 @@
 """Connects the etcd port to a node."""
 
+import logging
 import ssl
 
 from xxhash import xxh3_64_intdigest
@@ -16,10 +17,14 @@ try:
 except ModuleNotFoundError as cause:
     raise ConfigError(f"listen.etcd needs the package {cause.name}: pip install 'quorate-db[etcd]'") from cause
 
+log = logging.getLogger("quorate.server")
+
 
 async def open_etcd_port(node: Node, users: Users, tls: ssl.SSLContext | None) -> tuple[EtcdServer, Address]:
     """Start the port of a running node; return it with its address."""
     config, limits = node.config, node.config.limits
+    if tls is None and users.is_secured and config.tls.certificate:
+        log.warning("the etcd port receives passwords and tokens without TLS; set tls.etcd = true")
     replica = Replica(
         env=node.env,
         node=node,

@@ -113,6 +113,13 @@ def test_etcdctl() -> None:
 
             watch = stack.enter_context(etcdctl.started("watch app/ --prefix --rev 4"))
             assert await lines(watch, 6) == ["PUT", "app/b", "3", "DELETE", "app/b", ""]
+            for node in map(NodeId, (1, 2, 3)):  # the watch survives a rolling restart
+                await system.stop(node, "terminate")
+                while system._children.is_running(node):
+                    await asyncio.sleep(0.2)
+                await system.start(node)
+                while "unhealthy" in etcdctl.run("endpoint health"):
+                    await asyncio.sleep(0.2)
             first = stack.enter_context(etcdctl.started("elect boss first"))
             assert (await lines(first, 2))[1] == "first"
             second = stack.enter_context(etcdctl.started("elect boss second"))

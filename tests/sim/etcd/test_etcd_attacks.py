@@ -79,8 +79,10 @@ async def test_roles_limit_every_way_to_a_key(cluster: Cluster) -> None:
     await root.Put(b"secret", lease=1)
     await root.AuthEnable()
     await root.log_in("root", "password")
-    app = cluster.client(2)
-    app.metadata = (await cluster.client(3).log_in("app", "password")).metadata
+    app = cluster.client(behind := cluster.follower())
+    cluster.world.partitions.isolate(cluster.host_of(behind), cluster.hosts)
+    app.metadata = (await cluster.client(cluster.leader()).log_in("app", "password")).metadata
+    asyncio.get_running_loop().call_later(0.1, cluster.world.partitions.heal)  # the node does not know the token yet
     for call in (
         app.Range(b"a", b"e"),
         app.Put(b"w"),
@@ -144,6 +146,9 @@ async def test_hostile_bytes_get_an_error_and_harm_no_other_client(cluster: Clus
     streams = [frame(HEADERS, END_HEADERS, 1, hpack.Encoder().encode({":path": "/etcdserverpb.KV/Put"}))]
     streams += [frame(HEADERS, END_HEADERS, number, b"\xbe") for number in range(3, 6_500, 2)]
     resets = [one + frame(grpc.RESET, 0, 2 * place + 1, bytes(4)) for place, one in enumerate(streams)]
+    # The same block adds to the table twice, so the first path has moved by two places.
+    paths = [b"\x44\x06/first\x04\x01/", b"\x44\x02/b", b"\x44\x02/b", b"\xc0"]
+    indexed = b"".join(frame(HEADERS, END_HEADERS, 2 * place + 1, block) for place, block in enumerate(paths))
     deep = m.Txn()
     for _ in range(40):
         deep = m.Txn(success=[m.Operation(request_txn=deep)])
@@ -157,6 +162,8 @@ async def test_hostile_bytes_get_an_error_and_harm_no_other_client(cluster: Clus
         (PREFACE + streams[0] + frame(DATA, 0, 1, b"\0\x7f\xff\xff\xff"), b"request is too large"),
         (PREFACE + call(1, "Txn", to_protobuf(deep)), b"64 levels"),
         (post(b'{"compare": [%b{}]}' % (b"{}," * 20_000)), b"10000 fields"),
+        (PREFACE + indexed, b"does not implement /first"),
+        (PREFACE + frame(HEADERS, END_HEADERS, 1, b"\x04\x07/health"), b"needs HTTP/1.1"),
         (post(b"[" * 100_000), b"cannot decode"),
         (post(b"{}", b"Origin: http://evil\r\n"), b"web pages"),
         (post(b"{}") + post(b'{"compare": 1}'), b"wrong type"),

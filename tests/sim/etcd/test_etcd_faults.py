@@ -10,6 +10,7 @@ import pytest
 from grpclib.exceptions import GRPCError, StreamTerminatedError
 
 from quorate.check import Event, History, check, model_named
+from quorate.env import Tracer
 from quorate.kernel import LogIndex, NodeId
 from quorate.server import founding_mark, open_state
 from quorate.server.raft_recovery import SYSTEM_DB
@@ -230,6 +231,27 @@ async def test_a_request_beyond_a_limit_changes_nothing(cluster: Cluster, monkey
         await client.Put(b"a")
     assert (await client.Alarm()).alarms
     assert (await client.DeleteRange(*ALL)).deleted == 1
+
+
+@simulated()
+async def test_a_stream_can_send_more_than_its_first_window(cluster: Cluster) -> None:
+    client = cluster.client()
+    async with client.watch(b"a") as watch:
+        for _ in range(4):
+            await watch.send_message(m.Watch(m.WatchCreate(bytes(1_200_000))))
+            assert "at most 1024 bytes" in (await watch.recv_message()).cancel_reason
+
+
+@simulated()
+async def test_a_call_joins_the_trace_of_its_client(cluster: Cluster) -> None:
+    client, spans = cluster.client(), []
+    cluster.make_tracer = lambda env: Tracer(env, spans.append)
+    cluster.hosts[0].crash()
+    cluster.hosts[0].restart()
+    await asyncio.sleep(3)
+    client.metadata["traceparent"] = f"00-{7:032x}-{9:016x}-01"
+    await client.Put(b"a")
+    assert {"etcdserverpb.KV/Put", "commit"} <= {span.name for span in spans if span.context.trace_id == 7}
 
 
 def test_history_is_freed_and_a_restore_keeps_keys_but_skips_revisions() -> None:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, PRIORITY, RESET, SETTINGS, PUSH, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
 END_STREAM, ACK, END_HEADERS, PADDED, HAS_PRIORITY = 1, 1, 4, 8, 32
-PROTOCOL_ERROR, FLOW_ERROR, SIZE_ERROR, REFUSED, COMPRESSION_ERROR, CALM_DOWN = 1, 3, 6, 7, 9, 11
+PROTOCOL_ERROR, FLOW_ERROR, SIZE_ERROR, REFUSED, COMPRESSION_ERROR, CALM_DOWN, NEEDS_HTTP_1 = 1, 3, 6, 7, 9, 11, 13
 
 STREAM_COUNT_MAX: Final = 1_000
 _CREDIT: Final = 3 * STREAM_COUNT_MAX
@@ -116,7 +116,7 @@ class _Stream(Call):
     def finish(self, error: etcd.EtcdError | None) -> None:
         if not self.is_closed:
             self.close()
-            status = error and {"grpc-status": str(error.code), "grpc-message": quote(error.message, safe=" :,")}
+            status = error and {"grpc-status": str(error.code), "grpc-message": quote(error.message, safe=" :,;/")}
             self._trailers = (b"" if self._has_begun else _RESPONSE) + (header_block(status) if status else _SUCCESS)
             self.drain()
 
@@ -240,6 +240,9 @@ class GRPCSession:
         self._block = None if flags & END_HEADERS else (number, flags, block)
         if self._block is None:
             headers, self._last_stream = self._repeated.get(block) or self._decode(block), number
+            if headers.get(b":path", b"").startswith((b"/health", b"/version", b"/v3/")):
+                # An error of gRPC has the status 200, which other clients would take for success.
+                raise _Violation(NEEDS_HTTP_1, "the JSON gateway needs HTTP/1.1")
             # A call that was reset counts as long as it runs: otherwise resets would lift the limit.
             if len(self.calls) >= self._call_count_max or len(self.connection.running) >= 2 * STREAM_COUNT_MAX:
                 self.connection.write(frame(RESET, 0, number, REFUSED.to_bytes(4)))

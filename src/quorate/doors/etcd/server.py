@@ -64,9 +64,12 @@ class EtcdServer:
             self._listener.close()
         self.replica.node.unwatch(self.service.watches.on_change)
         pending = [task for one in self.connections for call, task in one.running.items() if call.name not in STREAMING]
-        for connection in self.connections:
+        for connection in list(self.connections):
             if isinstance(connection.session, GRPCSession):
                 connection.session.go_away()
+            # Without this status, etcd's client gives up a watch instead of continuing it on another node.
+            for call in [call for call in connection.running if call.name in STREAMING]:
+                call.finish(etcd.EtcdError(etcd.Code.UNAVAILABLE, "server stopped"))
         if self.connections:
             await asyncio.wait([*pending, asyncio.create_task(asyncio.sleep(_GOAWAY_S))], timeout=1)
         for connection in list(self.connections):
