@@ -66,6 +66,7 @@ log = logging.getLogger("quorate.replica")
 
 _SNAPSHOT_RETRY_AFTER: Final = seconds(5)
 _ELEMENTS_PER_ENTRY: Final = 10
+_PAUSED: Final = "the state of this node is being replaced; try again, or connect to another node"
 _WITNESS: Final = "this node is a witness and holds no data; nothing was done. Connect to another node"
 VOCABULARY: Final = Vocabulary(
     encode=lambda commands: BATCHES.encode(Batch(commands)),
@@ -213,8 +214,9 @@ class Replica(Part):
         return reply
 
     def _read_local(self, command: Command, caller: Caller) -> None:
+        refusal = _WITNESS if self.is_witness else _PAUSED if self.group.is_paused else None
         try:
-            reply = ReplyError("UNREACHABLE", _WITNESS) if self.is_witness else self.query(command)
+            reply = ReplyError("UNREACHABLE", refusal) if refusal else self.query(command)
         except StorageError as cause:
             self.context.fail(cause)
             reply = ReplyError("UNREACHABLE", "the node's state cannot be read")
