@@ -165,6 +165,11 @@ class Tracer:
             left_ns -= stage_ns
         root.end("FAILED" if "failed" in stages_ns else "")
 
+    def end_steps(self) -> None:
+        """End the spans of the steps that are complete, after a sync or the answer of a peer."""
+        for log in self.logs:
+            log.end_spans()
+
     def count_lost(self, count: int) -> None:
         """Count spans that the collector did not accept."""
         self.lost_count += count

@@ -179,7 +179,7 @@ class TracedGroup(Group):
             self.end_spans()
             for entry in output.entries:
                 self._on_committed(entry)
-        super().on_output(output)
+        Group.on_output(self, output)  # cheaper than super(), and called several times per batch
         if self._awaited:
             self.end_spans()
 
@@ -214,12 +214,6 @@ class TracedGroup(Group):
                 spans.popleft()[1].end()
             if not spans:
                 del self._awaited[key]
-
-    def end_turn(self) -> None:
-        """Also end the spans of peers whose answer has committed nothing."""
-        super().end_turn()
-        if self._awaited:
-            self.end_spans()
 
     def _tick(self) -> None:
         super()._tick()

@@ -290,6 +290,8 @@ class Node:
     # -- events --------
 
     def _end_turn(self) -> None:
+        if self.tracer is not None and self.tracer.open:
+            self.tracer.end_steps()
         for part in self.parts.values():
             part.end_turn()
 
@@ -298,9 +300,8 @@ class Node:
             part.flush_callers()
 
     def _on_stable(self, ordinal: int) -> None:
-        if self.tracer is not None:
-            for traced in self.tracer.logs:
-                traced.end_spans()
+        if self.tracer is not None and self.tracer.open:
+            self.tracer.end_steps()
         for part in self.parts.values():
             part.stable(ordinal)
         self.turn.ask()
