@@ -65,7 +65,7 @@ class Collector(SpanExporter):
 
     def shutdown(self) -> None:
         """Close the connection; called by the processor."""
-        self._exporter.shutdown()
+        self._exporter.shutdown()  # type: ignore[no-untyped-call]
 
     def close(self) -> None:
         """Send the remaining spans, but do not wait long for a collector that is down."""
