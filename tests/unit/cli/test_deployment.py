@@ -21,6 +21,8 @@ def quorate(*args):
 
 def test_references_are_replaced_once_and_never_by_nothing(tmp_path, monkeypatch):
     path = tmp_path / "node.toml"
+    (tmp_path / "..data").mkdir()
+    path.symlink_to("..data/node.toml")  # as in a secret of Kubernetes
     path.write_text(
         'node = "${env:ID}"\ndata = "${dir}/data"\npassword = "${file:secret}"\nadmin_password = "${ID}$x"\n'
         'peers.2 = "db-${env:ID}:7100"\naccess.dns_networks = ["10.${env:ID}.0.0/16"]  # ${env:UNSET}'
@@ -52,7 +54,8 @@ def test_an_added_node_inherits_settings_and_replaces_the_node_on_its_host(tmp_p
     assert (new.listen.peer, new.listen.redis, new.listen.http) == ("b:7100", "0.0.0.0:6380", "127.0.0.1:80")
     assert new.tls.certificate == f"{tmp_path}/node-4.pem"
     assert "value='b'" in str(x509.load_pem_x509_certificate((tmp_path / "node-4.pem").read_bytes()).extensions)
-    assert (tmp_path / "admin-password").read_text() not in text
+    assert new.password[:7] == new.admin_password[:7] == "scrypt:"
+    assert (new.tls.ports, new.access.http_login) == (["redis", "http"], ("status", "registry"))
     assert {path.suffix for path in tmp_path.iterdir() if path.stat().st_mode & 0o077} <= {".pem"}
     assert "is not empty" in str(quorate("init", tmp_path).exception)
 
