@@ -55,7 +55,7 @@ def test_an_added_node_inherits_settings_and_replaces_the_node_on_its_host(tmp_p
     assert new.tls.certificate == f"{tmp_path}/node-4.pem"
     assert "value='b'" in str(x509.load_pem_x509_certificate((tmp_path / "node-4.pem").read_bytes()).extensions)
     assert new.password[:7] == new.admin_password[:7] == "scrypt:"
-    assert (new.tls.ports, new.access.http_login) == (["redis", "http"], ("status", "registry"))
+    assert (new.tls.redis, new.tls.http, new.access.http_login) == (True, True, ("status", "registry"))
     assert {path.suffix for path in tmp_path.iterdir() if path.stat().st_mode & 0o077} <= {".pem"}
     assert "is not empty" in str(quorate("init", tmp_path).exception)
 
