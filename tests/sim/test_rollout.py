@@ -126,6 +126,24 @@ def test_a_rollout_includes_a_node_that_no_founder_has_in_its_file(operate):
     assert sorted(one.restarted) == [1, 2, 3, 4]
 
 
+def test_a_new_member_is_promoted_although_it_is_faster_than_the_voters(operate):
+    one = operate(node_count=4, founder_count=3)
+    host, leader = one.cluster.host_of(4), one.cluster.leader()
+    host.start(one.cluster._main)
+    for node in {1, 2, 3} - {leader}:
+        one.node(node).wal.sync_delay_s = 0.2
+    one.ask(leader, f"QUORATE.MEMBERS ADD 4 {host.ip}:7100 {host.ip}:6379")
+    assert one.node(leader).first.configuration.voters == (1, 2, 3, 4)
+
+
+@pytest.mark.parametrize("change", [{"group_count": 2}, {"data": "mistyped"}, {"cluster": "other"}])
+def test_a_node_does_not_restart_with_settings_that_its_directory_contradicts(operate, change):
+    one = operate(node_count=1)
+    one.reload(1, **change)
+    with pytest.raises(Refused, match=f"{next(iter(change))} has changed"):
+        one.ask(1, "QUORATE.RESTART")
+
+
 def test_a_reload_applies_what_is_safe_and_names_the_rest(operate):
     one = operate(node_count=1)
     before = one.node(1).config

@@ -17,6 +17,7 @@ from quorate.store import OK, Reply
 log = logging.getLogger("quorate.process")
 
 _CERTIFICATES_INTERVAL_S: Final = 10.0
+_OF_THE_DIRECTORY: Final = ("node", "data", "cluster", "group_count", "replication", "audit")
 
 
 def open_certificates(config: Config) -> Certificates | None:
@@ -114,9 +115,11 @@ class Lifecycle:
     async def _on_restart(self) -> Reply:
         self._require_running()
         try:
-            certificates = open_certificates(self._read())
+            certificates = open_certificates(wanted := self._read())
         except ConfigError as cause:
             raise Refused(f"the node would not start again: {cause}") from cause
+        if fixed := [key for key in changed_keys(self._server.node.config, wanted) if key in _OF_THE_DIRECTORY]:
+            raise Refused(f"the node would not start again with its data, because {fixed[0]} has changed; undo that")
         if certificates is not None and certificates.problem:
             raise Refused(f"the node would not be reachable again: {certificates.problem}")
         self._stop(wants_restart=True)

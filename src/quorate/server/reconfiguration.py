@@ -34,6 +34,11 @@ class Reconfiguration:
             await self._reconfigure(voters, tuple(sorted({*learners, node})))
             if node not in self._machine.witnesses:
                 await self._wait_for_learner(node)
+            # The machine refuses a change until the previous one is committed.
+            await self._context.until(
+                lambda: self._group.configuration == self._machine.configuration,
+                f"node {node} is at most a learner; run the command again",
+            )
             await self._reconfigure(tuple(sorted({*voters, node})), _without(learners, node))
 
     async def remove(self, node: NodeId) -> None:

@@ -67,7 +67,8 @@ def configured_users(passwords: Mapping[str, str], rules: Mapping[str, str]) -> 
         try:
             users[name] = _checked(name, [f"#{fast_hash(w[1:].encode())}" if w[0] == ">" else w for w in words])
         except Refused as cause:
-            raise ConfigError(f"access.users.{name}: {cause}") from None
+            key = f"access.users.{name}" if name in rules else "admin_password" if name == "admin" else "password"
+            raise ConfigError(f"{key}: {cause}") from None
     return users
 
 
