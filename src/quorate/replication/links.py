@@ -265,6 +265,8 @@ class Links:
                 elif isinstance(cause, socket.gaierror):
                     self.log_rarely(f"cannot resolve the address of node {node}, retrying: {cause.strerror}")
                 connection.close()
+                # After a pause, the greeting and the timeout can arrive together. uvloop then reports no loss.
+                connection.connection_lost(None)
             except asyncio.CancelledError:
                 connection.close()
                 raise

@@ -241,3 +241,21 @@ def test_an_oversized_nested_or_damaged_compressed_frame_closes_the_link(net: Ne
         net.on(1, net.parties[1].links.send, NodeId(2), Kind.COMPRESSED, payload)
     net.run(1)
     assert (net.parties[2].heard, net.parties[2].lost) == ([], [1] * 5)
+
+
+def test_a_dial_that_times_out_after_its_greeting_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As with uvloop, the cancelled attempt never reports that its connection is lost."""
+    with World(1) as world:
+        net = Net(world, 2)
+        net.run()
+
+        async def connect(streams: Any, address: Address, factory: Any, **_options: Any) -> None:
+            monkeypatch.undo()
+            peer = next(node for node in net.addresses if net.addresses[node] == address)
+            factory().data_received(net.parties[peer].links.hello())
+            await asyncio.Event().wait()
+
+        monkeypatch.setattr(type(net.parties[1].links.env.streams), "connect", connect)
+        net.on(1, net.parties[1].links.close_older_than, 99)
+        net.run(20)
+        assert (net.up(1), net.up(2)) == ([2], [1])
