@@ -23,6 +23,7 @@ from quorate.resilience import (
     deadline,
     single_flight,
 )
+from quorate.sim import World
 
 
 def failing(*errors: Exception) -> Callable[[], str]:
@@ -291,15 +292,16 @@ def test_errors_of_http_clients_are_recognised() -> None:
 
 def test_impatient_callers_do_not_open_a_breaker() -> None:
     """They had less time than the target usually needs."""
-    policy = Policy(timeout=1.0, breaker=Breaker(calls_min=5))
 
     async def main() -> None:
+        policy = Policy(timeout=1.0, breaker=Breaker(calls_min=5))
         for _ in range(10):
             with deadline(0.002), pytest.raises(TimeoutError):
                 await policy.call(asyncio.sleep, 0.02)
         await policy.call(asyncio.sleep, 0.02)
 
-    asyncio.run(main())
+    with World(1, patch=True) as world:
+        world.run(main())
 
 
 def test_parts_of_a_wrong_type_are_refused_at_once() -> None:

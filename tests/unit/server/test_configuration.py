@@ -25,7 +25,7 @@ def test_the_smallest_configuration_has_three_keys() -> None:
     [
         (MINIMAL + "[storag]\nx = 1", "unknown key storag; did you mean storage?"),
         (MINIMAL + "[listen]\nredis_port = 1", "unknown key listen.redis_port; did you mean listen.redis?"),
-        (MINIMAL + "[listen]\nqqqq = 1", "known are dns, http, peer, redis"),
+        (MINIMAL + "[listen]\nqqqq = 1", "known are dns, etcd, http, peer, redis"),
         (MINIMAL.replace("node = 1", "node = 1\nlisten = 3"), "listen is a table, written as [listen]"),
         (MINIMAL.replace("node = 1", "node = 1\ncluster = { a = 1 }"), "cluster is not a table"),
         (
@@ -68,6 +68,6 @@ def test_the_page_of_the_configuration_is_up_to_date_and_explains_every_key() ->
     assert (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8") == page, (
         "run: python tools/configuration_page.py"
     )
-    rows = [row.split(" | ") for row in page.splitlines() if row.startswith("| `")]
+    rows = [row.split(" | ") for row in page.splitlines() if row.startswith("| `") and not row.startswith("| `$")]
     assert len(rows) > 25
     assert [row[0] for row in rows if not row[3].strip(" |")] == []
