@@ -25,6 +25,7 @@ async def round_trip(path: Path) -> None:
     async with quorate.join(path / "old", name="old", node=7, peers={7: "127.0.0.1:0"}, **options) as old:
         for keyspace in (old, old.keyspace("carts"), old.keyspace("notes"), old.ranges("shop")):
             await keyspace.put("k", '{"size": 1}')
+        await old.queue("mail").put("hello")
         async with quorate.connect(f"quorate://{old.server.redis_address}", user="admin", password="secret") as db:
             backup = await backups.Archiver(db.executor, repository, print).create()
     timeline = backups.Timeline(repository)
@@ -37,6 +38,13 @@ async def round_trip(path: Path) -> None:
         for keyspace in (new, new.keyspace("carts"), new.keyspace("notes")):
             assert await keyspace.get("k") == b'{"size": 1}'
         assert await new.ranges("shop").find("by-size", 1) == [(b"k", b'{"size": 1}')]
+        done = asyncio.Event()
+
+        @new.queue("mail").worker()
+        async def send(_job):
+            done.set()
+
+        await asyncio.wait_for(done.wait(), 120)
 
     assert not repository.objects.create("backups/1", b"")
     backup.images[0].digest = b"wrong"

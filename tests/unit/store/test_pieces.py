@@ -105,7 +105,7 @@ def test_replies_survive_packing_and_unpacking() -> None:
 def test_metadata_of_a_newer_version_is_refused() -> None:
     """With an error of its own. Garbage is reported as corrupt."""
     with pytest.raises(ForeignData):
-        decode_meta(encode_meta(Meta(2, 2, 3, 4, 5, [6], [], b"")))
+        decode_meta(encode_meta(Meta(99, 2, 3, 4, 5, [6], [], b"")))
     for garbage in (b"", b"\xff", b"\x93\x01\x02", b"abc"):
         with pytest.raises(Corrupt):
             decode_meta(garbage)

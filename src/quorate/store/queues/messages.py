@@ -76,7 +76,7 @@ class Step(Struct, array_like=True):
     """A worker reports outcomes and asks for jobs."""
 
     worker: _Label
-    epoch: _Number
+    epoch: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]  # a restore continues above the time in microseconds
     # Grows with every request, from 1.
     number: _Number
     # The last step whose reply arrived. The worker has never seen the jobs of later steps.
