@@ -275,10 +275,16 @@ def check_files(snapshots: Sequence[SnapshotFile]) -> None:
 
 def check_configs(loaded: Sequence[Config]) -> None:
     """Raise ConfigError unless the configurations are those of all nodes of one cluster."""
-    if len({config.cluster for config in loaded}) != 1 or len({tuple(sorted(config.peers)) for config in loaded}) != 1:
-        raise ConfigError("the configurations name different clusters or different peers")
-    if sorted(config.node for config in loaded) != sorted(loaded[0].peers):
-        raise ConfigError(f"give one configuration per node, for the nodes {sorted(loaded[0].peers)}")
+    if len(names := sorted({config.cluster for config in loaded})) != 1:
+        raise ConfigError(f"the configurations name different clusters: {names}")
+    nodes = sorted(config.node for config in loaded)
+    for config in loaded:
+        if sorted(config.peers) != nodes:
+            raise ConfigError(
+                f"give one configuration per node: the files are for nodes {nodes}, but node {config.node} lists "
+                f"{sorted(config.peers)}. If the members have changed, list exactly the new ones under [peers] and "
+                "[redis] in every file, and remove `join`"
+            )
     first = loaded[0]
     if any((one.keyspaces, one.nodes, one.merges) != (first.keyspaces, first.nodes, first.merges) for one in loaded):
         raise ConfigError("the configurations declare different keyspaces, nodes or merges")

@@ -57,8 +57,10 @@ def write_cluster(directory: Path, hosts: Sequence[str], port: int) -> None:
     _write_env(directory, config)
 
 
-def write_next_node(directory: Path, host: str) -> tuple[int, list[str]]:
-    """Write the files of one more node, with the settings of the newest one. It replaces a node with the same address.
+def write_next_node(directory: Path, host: str, replaced_node: int | None = None) -> tuple[int, list[str]]:
+    """Write the files of one more node, with the settings of the newest one.
+
+    It replaces `replaced_node`, and a node with the same address.
 
     Returns:
         Its id, and the commands that make it a member.
@@ -74,7 +76,10 @@ def write_next_node(directory: Path, host: str) -> tuple[int, list[str]]:
     except (tomllib.TOMLDecodeError, KeyError, TypeError) as cause:
         raise UsageError(f"cannot copy {newest} ({cause!r}); correct it, or write the new file by hand") from cause
     peer, redis = config["peers"][str(node)], config["redis"][str(node)]
-    replaced = [old for old, address in config["peers"].items() if address == peer and old != str(node)]
+    others = {old: address for old, address in config["peers"].items() if old != str(node)}
+    if replaced_node is not None and str(replaced_node) not in others:
+        raise UsageError(f"--replace must be one of the nodes {', '.join(others)}, got {replaced_node}")
+    replaced = [old for old, address in others.items() if address == peer or old == str(replaced_node)]
     for table in ("peers", "redis"):
         config[table] = {other: address for other, address in config[table].items() if other not in replaced}
     _write_node(directory, config, host)

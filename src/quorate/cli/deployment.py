@@ -20,6 +20,7 @@ def init(
         int, typer.Option(help="Redis port of a new cluster; peers add 720, HTTP 800.", min=1, max=64_000)
     ] = 6380,
     add: Annotated[str, typer.Option(help="Write the files of one more node, on this host.")] = "",
+    replace: Annotated[int | None, typer.Option(help="With --add: the id of the node that it replaces.")] = None,
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
     from quorate.api import write_cluster, write_next_node
@@ -27,8 +28,10 @@ def init(
 
     if sum(map(bool, (hosts, nodes, add))) > 1:
         raise UsageError("give only one of --hosts, --nodes and --add")
+    if replace is not None and not add:
+        raise UsageError("--replace needs --add with the host of the new node")
     if add:
-        node, commands = write_next_node(directory, add)
+        node, commands = write_next_node(directory, add, replace)
         placed = {node: add}
     else:
         names = [host.strip() for host in hosts.split(",")] if hosts else ["127.0.0.1"] * (nodes or 3)

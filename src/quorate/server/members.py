@@ -230,6 +230,8 @@ class Members:
             return "it is an edge node, or has not been added yet; ask a member"
         if not configuration.voters:
             return "it has not been added yet; run `quorate members add`"
+        if self._links.refused_by:
+            return f"nodes {sorted(self._links.refused_by)} refuse it, as after a lost disk; its log has the reason"
         if configuration.view is not None and 2 * len(reachable) > len(configuration.voters):
             return (
                 f"nodes {reachable} are a majority, but only a node that is in sync can lead. If this lasts, start the "

@@ -68,6 +68,9 @@ def test_nodes_on_one_machine_share_neither_ports_nor_data(tmp_path):
     assert [config.listen.http for config in configs] == [f"127.0.0.1:{port}" for port in range(7180, 7184)]
     assert len({config.data for config in configs}) == 4
     assert ",".join(config.listen.redis for config in configs) in (tmp_path / "env").read_text()
+    assert "got 9" in str(quorate("init", tmp_path, "--add", "127.0.0.1", "--replace", "9").exception)
+    assert "remove 3\n" in quorate("init", tmp_path, "--add", "127.0.0.1", "--replace", "3").output
+    assert configs[2].listen.redis not in (tmp_path / "env").read_text()
 
 
 @pytest.mark.parametrize(
