@@ -95,6 +95,14 @@ def test_a_restored_cluster_has_the_users():
     assert state.spaces[SYSTEM_DB].find(USERS_KEY)
 
 
+def test_rules_may_name_redis_commands_that_are_absent(secured):
+    @secured()
+    async def _(site):
+        assert await site.admin("ACL SETUSER z -migrate -MODULE -restore -swapdb +geoadd -cluster|reset") == b"OK"
+        for rule in ("-migrat", "-module|lod", "-xgroup|destroy"):
+            assert await site.admin(f"ACL SETUSER z {rule}") == "ERR", rule
+
+
 def test_a_change_is_complete_or_refused(secured):
     @secured()
     async def _(site):

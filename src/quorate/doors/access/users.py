@@ -17,6 +17,19 @@ log = logging.getLogger("quorate.access")
 _BUILT_IN: Final = {"default": "~* &* +@all -@admin +@monitor +client|unblock", "admin": "~* &* +@all"}
 _DENIAL_COUNT_MAX: Final = 128
 _CHANGE_RULE_COUNT_MAX: Final = 300
+# Commands of Redis 7 that Quorate lacks; rules may name them. A subcommand that works but has no permission of its
+# own, such as xgroup|destroy, must not be here: the rule would be accepted and forbid nothing.
+_ABSENT: Final = """
+    acl|load cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports
+    cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget cluster|getkeysinslot
+    cluster|links cluster|meet cluster|replicas cluster|replicate cluster|reset cluster|saveconfig
+    cluster|set-config-epoch cluster|setslot cluster|slaves dump function|delete function|dump function|kill
+    function|restore function|stats geoadd geodist geohash geopos georadius georadius_ro georadiusbymember
+    georadiusbymember_ro geosearch geosearchstore hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat
+    hpexpiretime hpttl httl latency|doctor latency|graph latency|histogram lcs memory|doctor memory|malloc-stats
+    memory|purge memory|stats migrate module module|help module|list module|load module|loadex module|unload pfdebug
+    pfselftest replconf restore restore-asking script|debug swapdb waitaof
+"""
 
 
 class Login(NamedTuple):
@@ -49,7 +62,8 @@ def _checked(name: str, rules: Sequence[str]) -> User:
     if not re.fullmatch(r"[\w.@-]{1,64}", name, re.ASCII):
         raise Refused(f"a user name has 1 to 64 letters, digits or characters of _.@-, got {name[:70]!r}")
     user = User(name, rules)
-    if unknown := sorted({one for one in user.commands if not one.startswith("@")}.difference(access.all_names())):
+    named = {one for one in user.commands if not one.startswith("@")}
+    if unknown := sorted(named.difference(access.all_names(), _ABSENT.split())):
         raise Refused(f"Unknown command or category name in ACL: {unknown[0]!r}; see ACL CAT")
     return user
 
