@@ -152,12 +152,13 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     lifecycle = Lifecycle(server, certificates, partial(_read_again, path))
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: _on_loop_error(server, context))
     log.info(
-        "node %d of cluster %r is up: redis %s, http %s, peers %s",
+        "node %d of cluster %r is up: redis %s, http %s, peers %s%s",
         config.node,
         config.cluster,
         server.redis_address,
         server.http_address,
         server.node.peer_address,
+        f", etcd {server.etcd_address}" if server.etcd_address else "",
     )
     await lifecycle.run()
     log.info("node %d has stopped", config.node)
