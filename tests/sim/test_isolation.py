@@ -26,7 +26,7 @@ def world() -> Iterator[World]:
 @pytest.mark.parametrize("trial_count", [4, pytest.param(100, marks=pytest.mark.soak)])
 def test_each_level_shows_exactly_its_anomalies_at_the_predicted_cost(trial_count: int) -> None:
     result = CliRunner().invoke(app, ["isolation", "--trials", str(trial_count)])
-    assert (result.exit_code, result.output.count("SHOWN")) == (0, 10 + 5 + 2), result.output
+    assert (result.exit_code, result.output.count("SHOWN ")) == (0, 10 + 5 + 2), result.output
 
 
 @pytest.mark.parametrize(

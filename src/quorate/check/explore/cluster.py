@@ -6,8 +6,10 @@ every deadline; in a punctual scope, the clock moves exactly to the deadline. Fa
 stays finite.
 """
 
+import ast
 import hashlib
 import pickle
+import re
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, Final
 
@@ -279,7 +281,7 @@ class Cluster(System[ClusterState, Choice]):
         """Return a short description of a choice."""
         match choice.kind:
             case "deliver" | "lose" | "repeat":
-                return f"{choice.kind} {choice.sender}→{choice.node} {short(choice.message)}"
+                return f"{choice.kind} {choice.sender}→{choice.node} {_brief(choice.message)}"
             case "fire":
                 return f"timer {choice.timer} of {choice.node}"
             case "call":
@@ -421,6 +423,20 @@ class _Run(Shell[Machine]):
         kept = self._cluster.observe(self._name, output)
         if kept is not None:
             self.seen.append(kept)
+
+
+def _brief(message: object, limit: int = 60) -> str:
+    """Like `short`, but first cut digests to four hex digits, and drop the names of fields that hold messages."""
+
+    def abridge(literal: re.Match[str]) -> str:
+        value: bytes = ast.literal_eval(literal[0])
+        return literal[0] if value.isascii() or len(value) < 8 else value[:2].hex()
+
+    text = repr(message)
+    if len(text) > limit:
+        text = re.sub(r"""(?<==)b(['"])(?:\\.|[^\\])*?\1""", abridge, text)
+        text = re.sub(r"\w+=(?=[A-Z]\w*\()", "", text)
+    return text if len(text) <= limit else text[:limit].rsplit(" ", 1)[0] + "…"
 
 
 def short(value: object, limit: int = 60) -> str:

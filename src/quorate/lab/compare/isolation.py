@@ -22,6 +22,10 @@ _TRIP_MS, _SYNC_MS, _THINK_MS = 2, 1, 40
 # Round trips are counted on links on which all other waits are shorter than one of them.
 _LONG_TRIP_MS: Final = 10
 _WRITES_PER_S: Final = 8
+_LEGEND: Final = (
+    "SHOWN: the anomaly occurred. -: prevented. aborts: prevented by an abort. Interval time: serializable, and "
+    "commits wait out the clock error, as in Spanner."
+)
 _CAPTION: Final = (
     f"Measured (predicted). A transaction reads two keys in two ranges; an update then writes one of them. Round trip "
     f"{_TRIP_MS} ms, sync {_SYNC_MS} ms, clock error {CLOCK_ERROR_MS} ms. Aborts: it pauses for {_THINK_MS} ms while "
@@ -141,7 +145,7 @@ async def _write_once(shop: RangeKeyspace, key: str) -> None:
 def isolation_table(anomalies: Results, costs: Results) -> Table:
     """Return the results; `!` marks those that contradict their prediction."""
     names = ("read\ncommitted", "snapshot", "serial-\nizable", "strict", "interval\ntime")
-    caption = f"-: a read returns another value. {_CAPTION if costs else ''}"
+    caption = f"{_LEGEND} {_CAPTION}" if costs else _LEGEND
     table = Table("", *names, caption=caption, caption_justify="left", box=None, padding=(0, 1, 0, 0), pad_edge=False)
     for name, cells in (anomalies | costs).items():
         table.add_row(name, *(cell.text if cell.is_predicted else f"[red]{cell.text} ![/]" for cell in cells))

@@ -90,8 +90,8 @@ def _show_example(
     if not rows:
         console.print(f"never happens: {name}", style="bold red", highlight=False)
         return
-    loop = "" if example.loop is None else f"; from choice {example.loop + 1} on it repeats forever"
-    console.print(f"does not hold: {name} ({len(rows)} choices{loop})", style="bold red", highlight=False)
+    loop = "" if example.loop is None else f"; from choice {example.loop} on it repeats forever"
+    console.print(f"does not hold: {name} ({len(example.choices)} choices{loop})", style="bold red", highlight=False)
     console.print(spacetime.to_text(rows), highlight=False, markup=False, soft_wrap=True)
     title = f"{options.name}: {name} does not hold"
     if options.html is not None:

@@ -66,6 +66,7 @@ class _Adversary:
 def coin_attack() -> Iterator[str]:
     """Yield the estimates of the honest nodes in each round, with and without each bug."""
     yield "Three honest nodes start with 0, 0 and 1. A liar controls the network, and sees each coin at once."
+    yield "Each group of three bits shows their values after one round."
     for title, kind in (("without Conf", WithoutConf), ("with Conf", Agreement)):
         adversary, rounds = _Adversary(kind), list[str]()
         nodes = adversary.nodes.values()

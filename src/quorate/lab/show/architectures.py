@@ -84,6 +84,7 @@ async def peer_to_peer(world: World) -> AsyncIterator[str]:
     while len({digest for name in sources for digest in disks[name]}) < len(pieces):  # noqa: ASYNC110  virtual time
         await asyncio.sleep(0.0001)
     world.host("origin").power_cut()
+    yield "Three peers download a file. A fourth is a liar, and answers every request with garbage."
     yield f"The origin fails when the peers have {[len(disks[name]) for name in sources]} of {len(pieces)} pieces."
     await asyncio.sleep(10)
     rows = [(name, count["origin"], count["peers"], count["rejected"]) for name, count in sources.items()]

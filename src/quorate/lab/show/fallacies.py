@@ -79,7 +79,7 @@ async def chatty(world: World) -> AsyncIterator[str]:
             span_ms = await elapsed_ms(world, read(db))
             packets = _packets(observer)[before:]
             rows.append((name, f"{span_ms} ms", len(packets), sum(map(len, packets))))
-    yield "A page needs 20 prices from a store that is 10 ms away."
+    yield "A page needs 20 prices from a store; a round trip takes 10 ms."
     yield table("interface|time|packets|payload bytes", rows)
 
 

@@ -33,13 +33,13 @@ async def cap(world: World) -> AsyncIterator[str]:
     first, second, _ = await start_store(world, 3, carts=available)
     alone, *others = (world.host(f"store-{node}") for node in (1, 2, 3))
     rows, client = [], world.lab.host
-    for side, url, groups in (("1 of 3", first, [[alone, client], others]), ("2 of 3", second, [[alone], others])):
+    for side, url, groups in (("minority", first, [[alone, client], others]), ("majority", second, [[alone], others])):
         world.partitions.heal()
         world.partitions.split(groups)
         await asyncio.sleep(1)
         async with connect(url, timeout=2) as db:
             counted = await outcome(db.keyspace("carts").increment("x"))
-            rows.append((f"add 1 at {side} nodes", await outcome(db.increment("x")), counted))
+            rows.append((f"add 1 on the {side} side", await outcome(db.increment("x")), counted))
     world.partitions.heal()
     await asyncio.sleep(4)
     async with connect(first) as db:
