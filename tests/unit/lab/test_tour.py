@@ -24,7 +24,7 @@ FIGURES = {
     "bandwidth": "JSON 44890 36…MessagePack 24619…zlib",
     "secure": "AUTH admin simulated…card 4111-1111",
     "topology": "ConnectionRefusedError…counts to 2.",
-    "administrator": "only the user admin…the last voter cannot be removed",
+    "administrator": "no permissions…the last voter cannot be removed",
     "transport": "raft 5.…multipaxos 5.…leaderless 2.",
     "homogeneous": "$-1 _…*2 $3 tea $1 2 %1",
     "partial-failure": " 0 2 crashed, 3 slow",
