@@ -162,6 +162,7 @@ async def test_hostile_bytes_get_an_error_and_harm_no_other_client(cluster: Clus
         (PREFACE + streams[0] + frame(DATA, 0, 1, b"\0\x7f\xff\xff\xff"), b"request is too large"),
         (PREFACE + call(1, "Txn", to_protobuf(deep)), b"64 levels"),
         (post(b'{"compare": [%b{}]}' % (b"{}," * 20_000)), b"10000 fields"),
+        (post(b'{"x": [%b0]}' % (b"[[[[]]]]," * 10_001)), b"brackets and commas"),
         (PREFACE + indexed, b"does not implement /first"),
         (PREFACE + frame(HEADERS, END_HEADERS, 1, b"\x04\x07/health"), b"needs HTTP/1.1"),
         (post(b"[" * 100_000), b"cannot decode"),

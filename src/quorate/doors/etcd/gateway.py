@@ -31,6 +31,8 @@ _STATUS: Final = {
     etcd.Code.UNAUTHENTICATED: 401,
 }
 _CHUNK_COUNT_MAX: Final = 4_096
+# Brackets and commas, which Base64 does not contain: enough for the fields that `Decoder` accepts.
+_MARK_COUNT_MAX: Final = 50_000
 _JSON: Final = msgspec.json.Decoder()
 
 
@@ -48,6 +50,8 @@ class _Exchange(Call):
         return len(self.input)
 
     def _decode(self, shape: type, data: bytes) -> list[Any]:
+        if sum(map(data.count, b"[{,")) > _MARK_COUNT_MAX:  # the parser also builds the values of unknown fields
+            raise ValueError(f"it has more than {_MARK_COUNT_MAX} brackets and commas")
         decoder, contents = Decoder(), _JSON.decode_lines(data)
         if len(contents) > BATCH_COUNT_MAX:
             raise too_large()
