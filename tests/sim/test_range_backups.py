@@ -7,8 +7,9 @@ import pytest
 
 from quorate.api import range_backup, restore_backup, save_backup
 from quorate.client.ranges import feed
-from quorate.kernel.errors import Corrupt, HistoryCollected, Refused, UsageError
+from quorate.kernel.errors import Corrupt, HistoryCollected, Refused, TooLarge, UsageError
 from quorate.server import Index
+from quorate.store import range_calls
 from tests.sim.test_ranges import Bed, simulated, transfer
 
 
@@ -121,3 +122,16 @@ async def test_collections_expiry_and_indexes_survive_a_restore(bed: Bed, tmp_pa
     await restore_backup(bed.shop, [file])
     assert await asyncio.gather(*map(ask, ["SCARD s:a", "HGET s:b f", "ZSCORE s:c m", "TTL s:d"])) == [1, b"v", 2, 99]
     assert await bed.shop.find("by_n", 1) == [(b"e", wanted[b"e"])]
+
+
+@simulated()
+async def test_a_value_that_no_backup_could_hold_is_refused(bed: Bed, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(range_calls, "ROW_BYTES_MAX", 2_000)
+    ask, push = await bed.redis(), "RPUSH s:l " + "x" * 1_000
+    await ask(push)
+    await bed.shop.put("a", bytes(1_998))
+    with pytest.raises(TooLarge):
+        await ask(push)
+    with pytest.raises(TooLarge):
+        await bed.shop.put("a", bytes(1_999))
+    await save_backup(bed.shop, tmp_path / "full")

@@ -30,7 +30,7 @@ from quorate.kernel.errors import (
     UsageError,
     WrongType,
 )
-from quorate.store import ARGUMENT_BYTES_MAX
+from quorate.store import ARGUMENT_BYTES_MAX, range_calls
 
 Row: TypeAlias = tuple[bytes, int, bytes | None]
 
@@ -40,7 +40,6 @@ MARKER: Final = b"quorate:restore"
 # Each block is restored by one transaction.
 BLOCK_ROW_COUNT: Final = 1_000
 _BLOCK_BYTES: Final = 512 << 10
-_ROW_BYTES_MAX: Final = ARGUMENT_BYTES_MAX - 256
 _FRAME: Final = struct.Struct("<II")
 
 
@@ -122,8 +121,8 @@ async def _export(keyspace: RangeKeyspace, header: Header) -> AsyncIterator[byte
         if block and (len(block) == BLOCK_ROW_COUNT or size_bytes + row_bytes > _BLOCK_BYTES):
             yield _ROWS.encode(block)
             block, size_bytes = [], 0
-        if row_bytes > _ROW_BYTES_MAX:
-            raise Refused(f"nothing was saved: {key!r} has {row_bytes:,} bytes, and the limit is {_ROW_BYTES_MAX:,}")
+        if row_bytes > (limit := range_calls.ROW_BYTES_MAX):
+            raise Refused(f"nothing was saved: {key!r} has {row_bytes:,} bytes, and the limit is {limit:,}")
         block.append((key, time, value))
         size_bytes += row_bytes
     if block:

@@ -28,7 +28,7 @@ from quorate.server.part import Part
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
 from quorate.storage import chunks_of
-from quorate.store import ARGUMENT_BYTES_MAX, OK, Answer, Command, Reply
+from quorate.store import OK, Answer, Command, Reply, range_calls
 
 if TYPE_CHECKING:
     from quorate.server.node import Node
@@ -39,8 +39,6 @@ _VIEW_COUNT_MAX: Final = 16
 _IDLE_TIMEOUT: Final = seconds(120)
 _RECENT_BYTES_MAX: Final = 64 << 20
 _ENTRY_OVERHEAD_BYTES: Final = 256
-# A restore writes each row of a keyspace in ranges in a transaction.
-_ROW_BYTES_MAX: Final = ARGUMENT_BYTES_MAX - 256
 
 
 class Layout(msgspec.Struct, frozen=True):
@@ -239,10 +237,8 @@ async def _rows(keyspace: RangeKeyspace, since: int | None, until: int) -> Async
     size_bytes = 0
     async for row in keyspace.stored_rows(since, until):
         key, value = row[0], row[2] or b""
-        if len(key) + len(value) > _ROW_BYTES_MAX:
-            raise TooLarge(
-                f"{key!r} in {keyspace.name} is above {_ROW_BYTES_MAX:,} bytes and cannot be saved; split it"
-            )
+        if len(key) + len(value) > (limit := range_calls.ROW_BYTES_MAX):
+            raise TooLarge(f"{key!r} in {keyspace.name} is above {limit:,} bytes and cannot be saved; split it")
         pairs.append((key, value) if since is None else (len(pairs).to_bytes(8), encode(row)))
         size_bytes += len(key) + len(value)
         if size_bytes >= _CHUNK_BYTES:

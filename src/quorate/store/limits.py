@@ -14,6 +14,8 @@ BYTES_PER_ELEMENT: Final = 1_024
 """Copying or counting this many bytes of a string costs 1."""
 LOADED_BYTES_PER_ELEMENT: Final = 32
 """Reading this many bytes of a value from disk costs 1."""
+CREATED_BYTES_PER_ELEMENT: Final = 128
+"""Adding this many bytes to the next checkpoint costs 1."""
 ARGUMENT: Final = 4
 """Each argument of a command with more than `WIDE_ARG_COUNT` arguments."""
 WIDE_ARG_COUNT: Final = 1_000
@@ -50,6 +52,8 @@ class Limits:
     command_element_count_max: int = 250_000
     # The same for all expensive commands of one log entry; the rest are refused with OVERLOADED.
     entry_element_count_max: int = 1_000_000
+    # Bytes that one command or transaction stores by copying or padding, so without having them in its arguments.
+    created_bytes_max: int = 64 * 1024 * 1024
     # Client sessions remembered; the least recently used one is evicted first.
     session_count_max: int = 10_000
     # Expired keys removed at the start of a batch. The rest are already invisible and are removed by later batches.

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import isnan
 from typing import Final, NamedTuple, TypeAlias
 
 from quorate.kernel import LogIndex
@@ -19,7 +20,7 @@ from quorate.protocols.transactions import (
 from quorate.storage import MemoryBase
 from quorate.store.command import COMMANDS, Command, keys_of
 from quorate.store.commands.transactions import Watch, transaction_body
-from quorate.store.limits import Limits
+from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
 from quorate.store.reply import NIL_ARRAY, CommandError, Reply, ReplyError, unknown_command
 from quorate.store.state.machine import KeyValueStore
 from quorate.store.state.undo import Undo
@@ -28,6 +29,8 @@ from quorate.store.state.values import KINDS, Entry, Hash, List, Set, SortedSet,
 Plain: TypeAlias = bytes | list[bytes] | set[bytes] | dict[bytes, bytes] | dict[bytes, float]
 """A string, list, set, hash or sorted set."""
 
+ROW_BYTES_MAX: Final = ARGUMENT_BYTES_MAX - 256
+"""Bytes of a key and its stored value, so that one request can restore them from a backup."""
 _LIMITS: Final = Limits(database_count=1)
 _VERSIONS: Final = b"QUORATE.VERSIONS"
 # The commands that use nothing but the values of their keys: all of these modules, and some others.
@@ -107,10 +110,11 @@ def run_calls(
         space.find(key)  # deletes it if it has expired, so it cannot return on a node with a slower clock
 
     def run(args: list[bytes]) -> Reply:
-        return [read.at for _key in args[1:]] if args[0] == _VERSIONS else store.proceed([Command(0, args)])[0]
+        return [read.at for _key in args[1:]] if args[0] == _VERSIONS else store.run(Command(0, args))
 
     replies: list[Reply] = []
     for call in calls:
+        store.reset_cost()  # the commands of a transaction count together
         if call.watches is None:
             replies.append(run(call.commands[0]))
         elif any(times[watch.key] > watch.version or watch.key in space.dirty for watch in call.watches):
@@ -165,9 +169,18 @@ def is_valid(stored: bytes | None) -> bool:
     if value != stored and not 0 < expires_ms < 1 << 63:
         return False
     try:
-        return value[:1] == STRING or (type_name(value) != "stream" and bool(to_plain(stored)))
+        if value[:1] != COLLECTION or type_name(value) in ("string", "stream"):
+            return value[:1] == STRING
+        found = _decode(stored).value
     except (Corrupt, IndexError):
         return False
+    return 0 < len(found) <= _LIMITS.element_count_max and (not isinstance(found, SortedSet) or _is_well_formed(found))
+
+
+def _is_well_formed(value: SortedSet) -> bool:
+    return len(value.order) == len(value.scores) and all(
+        type(member) is bytes and type(score) is float and not isnan(score) for score, member in value.order
+    )
 
 
 def _decode(stored: bytes) -> Entry[Value]:

@@ -69,6 +69,23 @@ def test_parts_of_a_reply_are_the_reply(protocol):
         assert b"".join(encode_parts(reply, protocol)) == encode(reply, protocol)
 
 
+def test_long_items_after_short_ones_are_not_encoded_together():
+    for reply in ([None] * 200 + [BIG] * 500, Pairs([(b"", b"")] * 200 + [(b"", BIG)] * 500)):
+        parts = list(encode_parts(reply, RESP3))
+        assert max(map(len, parts)) < 2 * len(BIG)
+        assert b"".join(parts) == encode(reply, RESP3)
+
+
+def test_the_cost_of_channel_patterns_is_limited(desk, monkeypatch):
+    monkeypatch.setattr("quorate.doors.resp.commands.subscriptions._PATTERN_WEIGHT_MAX", 100)
+    listener, slow, long = desk.connect(), "*" + "?" * 400, "a" * 50_000
+    assert b"TOOLARGE" not in desk.ask(listener, f"PSUBSCRIBE {slow}", "PSUBSCRIBE a*", f"SUBSCRIBE {long}b")
+    assert desk.ask(desk.connect(), f"PUBLISH {long[:1024]} x", f"PUBLISH {long} x") == b":2\r\n:1\r\n"
+    for line in ("PSUBSCRIBE *a", f"PUBSUB CHANNELS {slow}"):
+        assert desk.ask(desk.connect(), line).startswith(b"-TOOLARGE")
+    assert b"TOOLARGE" not in desk.ask(listener, "PUNSUBSCRIBE", "PSUBSCRIBE *a")
+
+
 def test_a_transaction_above_its_limit_is_refused_and_nothing_of_it_is_kept(make_desk):
     desk = make_desk(RespConfig(bulk_bytes_max=4096, request_bytes_max=10_000))
     client = desk.connect()

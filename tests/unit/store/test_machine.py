@@ -292,9 +292,9 @@ def test_sessions_forget_long_replies_first(driven) -> None:
     sessions = Sessions(count_max=10, long_bytes_max=10_000)
     for client in range(5):
         sessions.open(client)
-        sessions.apply_once(RequestKey(client, 1), lambda: b"x" * 4_000)
+        sessions.apply_once(RequestKey(client, 1), lambda: b"x" * 4_000, 2)
     assert [reply for _, _, reply in sessions.dump()[-2:]] == [b"x" * 4_000] * 2
-    lost = sessions.apply_once(RequestKey(0, 1), lambda: b"again")
+    lost = sessions.apply_once(RequestKey(0, 1), lambda: b"again", 2)
     assert isinstance(lost, ReplyError) and lost.code == "SESSION" and "was applied" in lost.text
 
     driven.do("SET k v")

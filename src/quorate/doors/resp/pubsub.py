@@ -53,18 +53,21 @@ class Patterns(Subscribers[bytes]):
     def __init__(self) -> None:
         super().__init__(lambda session: session.patterns)
         self.globs: dict[bytes, Glob] = {}
+        # The sum of their weights, which each message may cost.
+        self.weight = 0
 
     def add(self, connection: "Connection", name: bytes) -> None:
         """Add a subscriber to a pattern. Idempotent."""
         if name not in self:
             self.globs[name] = Glob(name)
+            self.weight += self.globs[name].weight
         super().add(connection, name)
 
     def remove(self, connection: "Connection", name: bytes) -> None:
         """Remove a subscriber from a pattern. Idempotent."""
         super().remove(connection, name)
-        if name not in self:
-            self.globs.pop(name, None)
+        if name not in self and name in self.globs:
+            self.weight -= self.globs.pop(name).weight
 
 
 class PubSub:
@@ -95,7 +98,7 @@ class PubSub:
         else:
             count = push(self.channels.get(channel, {}), [b"message", channel, payload], change)
             for pattern, subscribers in self.patterns.items():
-                if self.patterns.globs[pattern].matches(channel):
+                if self.patterns.globs[pattern].matches_cheaply(channel):
                     count += push(subscribers, [b"pmessage", pattern, channel, payload], change)
         self.delivered_count += count
         return count

@@ -97,7 +97,10 @@ def encode_parts(reply: DoorReply, protocol: int) -> Iterator[bytes]:
                 out.clear()
                 yield from encode_parts(item, protocol)
             else:
-                out.append(encode(item, protocol))
+                out.append(data := encode(item, protocol))
+                if len(data) >= _TABLE_COUNT:  # `count` is an estimate from earlier items, which may have been short
+                    yield b"".join(out)
+                    out.clear()
         part = b"".join(out)
         yield part
         start += count

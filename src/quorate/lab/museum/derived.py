@@ -112,9 +112,9 @@ Its next retry is refused, or applied a second time.""",
 class SessionOfAnActiveClientForgotten(Sessions):
     """Evicts the most recently active clients."""
 
-    def apply_once(self, key: RequestKey, run: Callable[[], Reply]) -> Reply:
+    def apply_once(self, key: RequestKey, run: Callable[[], Reply], store_format: int) -> Reply:
         """Move an active client to the front of the eviction order."""
-        reply = super().apply_once(key, run)
+        reply = super().apply_once(key, run, store_format)
         if key.client in self._last:
             self._last.move_to_end(key.client, last=False)
         return reply

@@ -120,7 +120,7 @@ If a client retries after a timeout, its command is applied twice.""",
 class NoSessionCheck(Sessions):
     """Applies every request."""
 
-    def apply_once(self, key: RequestKey, run: Callable[[], Reply]) -> Reply:
+    def apply_once(self, key: RequestKey, run: Callable[[], Reply], store_format: int) -> Reply:
         """Apply the request."""
         return run()
 

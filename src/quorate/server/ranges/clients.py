@@ -28,6 +28,7 @@ from quorate.protocols.transactions import (
     COMMAND,
     DONE,
     END,
+    KEY_BYTES_MAX,
     KEY_COUNT_MAX,
     REQUESTS,
     RESPONSES,
@@ -211,6 +212,7 @@ class Clients:
             raise TooLarge(
                 f"the values that a request changes may have {ARGUMENT_BYTES_MAX:,} bytes, got {size_bytes:,}"
             )
+        _check_rows(writes, range_calls.ROW_BYTES_MAX - KEY_BYTES_MAX)  # with an index, a restore sends the key twice
         outcome = await self._indexer.commit(Commit(self._gateway.new_id(), since, keys, writes, owner))
         if outcome.kind == "forgotten":
             raise TimedOut("the outcome of the request is no longer known; it may have been executed")
@@ -246,6 +248,7 @@ def _validate(request: Request) -> int:
             keys, time = Keys(request.keys), 0
         case Commit():
             keys, time = request.compared, max(request.since, born_at(request.id) - _DRIFT_US_MAX)
+            _check_rows(request.writes, range_calls.ROW_BYTES_MAX)
             values = request.writes.values()
             if (
                 not 0 < len(values) <= KEY_COUNT_MAX
@@ -259,6 +262,12 @@ def _validate(request: Request) -> int:
     if not is_ordered or len(keys) > KEY_COUNT_MAX or not (keys or isinstance(request, Commit)):
         raise Refused(f"a request must have 1 to {KEY_COUNT_MAX:,} sorted keys or spans")
     return time
+
+
+def _check_rows(writes: dict[bytes, bytes | None], bytes_max: int) -> None:
+    for key, value in writes.items():
+        if value and (size_bytes := len(key) + len(value)) > bytes_max:
+            raise TooLarge(f"a key and its value may have {bytes_max:,} bytes, got {size_bytes:,}; nothing was written")
 
 
 def _are_ordered(spans: list[Span]) -> bool:

@@ -45,10 +45,10 @@ class KeyListing:
         while start < end:
             page = await self._gateway.scan(Scan(start, end, at, limit))
             start = page.resume[0]
-            keys: list[Reply] = []
+            keys = []
             for key, _time, stored in page.rows:
                 expires_ms, value = split_expiry(stored or b"")
                 has_type = options.type_name in (None, range_calls.type_name(value))
-                if has_type and options.takes(key) and not 0 < expires_ms <= at // 1_000:
+                if has_type and not 0 < expires_ms <= at // 1_000:
                     keys.append(key)
-            yield keys, start if start < end else None
+            yield list(options.matching(keys)), start if start < end else None

@@ -44,7 +44,7 @@ class _Grant(NamedTuple):
 
     def covers(self, start: bytes, end: bytes | None) -> bool:
         if end is None or end == start + b"\0":
-            return self.glob.matches(start)
+            return self.glob.matches_cheaply(start)
         limit = prefix_end(self.glob.prefix)
         return self.glob.is_prefix and self.glob.matches(start) and (limit is None or b"" < end <= limit)
 
@@ -161,7 +161,7 @@ class User:
         """Return whether a channel is allowed. A pattern must be equal to an allowed one, as in Redis."""
         if is_pattern:
             return any(rule.encode() in (b"&*", b"&" + name) for rule in self.channels)
-        return any(glob.matches(name) for glob in self.channels.values())
+        return any(glob.matches_cheaply(name) for glob in self.channels.values())
 
     @cached_property
     def has_all_keys(self) -> bool:

@@ -1,16 +1,16 @@
 """Shared by the commands: key positions, limits, counts, expiry options, ranges, random selection, and cursors."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from itertools import zip_longest
 from typing import Any, Final
 from zlib import crc32
 
 from quorate.store.commands.numbers import INT_MAX, integer, syntax_error
-from quorate.store.glob import PATTERN_BYTES_MAX, Glob
+from quorate.store.glob import PATTERN_BYTES_MAX, Glob, check_cost
 from quorate.store.limits import BYTES_PER_ELEMENT, ORDERED
 from quorate.store.reply import CommandError
 from quorate.store.state.space import Space
-from quorate.store.state.values import Hash, List, Set, SortedSet
+from quorate.store.state.values import Hash, List, Set, SortedSet, value_bytes
 
 # First key, last key, step.
 ONE: Final = (1, 1, 1)
@@ -75,7 +75,9 @@ def store_collection(
     check_elements(space, (), len(elements))
     space.store.spend(cost)
     if elements:
-        space.put(key, kind(elements))
+        value = kind(elements)
+        space.store.spend_created(value_bytes(value))
+        space.put(key, value)
     else:
         space.delete(key)
     return len(elements)
@@ -231,11 +233,13 @@ class ScanOptions:
         # Only the last MATCH counts, and only it is charged for.
         self.glob = None if pattern is None else Glob(pattern)
 
-    def takes(self, name: bytes) -> bool:
-        """Return whether a name matches MATCH."""
-        return self.glob is None or self.glob.matches(name)
+    def matching(self, names: list[bytes], spend: Callable[[int], None] = check_cost) -> list[bytes]:
+        """Return the names that match MATCH; see `Glob.select`."""
+        return names if self.glob is None else self.glob.select(names, spend)
 
-    def select(self, names: Iterable[bytes], name_count: int) -> tuple[bytes, list[bytes]]:
+    def select(
+        self, names: Iterable[bytes], name_count: int, spend: Callable[[int], None] = check_cost
+    ) -> tuple[bytes, list[bytes]]:
         """Return the next cursor and the names of this step, for a collection in memory.
 
         The cursor is a position in the range of 32-bit checksums, and each step covers a part of that range. So a full
@@ -244,10 +248,10 @@ class ScanOptions:
         Complexity: O(name_count) per step.
         """
         if name_count <= SCAN_WHOLE_COUNT:
-            return b"0", [name for name in names if self.takes(name)]
+            return b"0", self.matching(list(names), spend)
         width = max((self.count << 32) // name_count, (1 << 32) // SCAN_STEP_COUNT_MAX)
         low, high = self.cursor, self.cursor + width
-        found = [name for name in names if low <= crc32(name) < high and self.takes(name)]
+        found = self.matching([name for name in names if low <= crc32(name) < high], spend)
         return (b"0" if high >= 1 << 32 else b"%d" % high), found
 
 
@@ -259,4 +263,7 @@ def scan_collection(space: Space, args: list[bytes], kind: type[Hash | Set | Sor
         return b"0", []
     options = ScanOptions(args, 2)
     space.store.spend(options.element_count + len(value) // 2)
-    return options.select(value, len(value))
+    # For the checksums. One step must remain possible on a collection of any size.
+    count_max = space.store.limits.command_element_count_max // 4
+    space.store.spend_since_2(min(sum(map(len, value)) // BYTES_PER_ELEMENT, count_max))
+    return options.select(value, len(value), space.store.spend_since_2)

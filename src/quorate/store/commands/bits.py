@@ -26,8 +26,9 @@ def _setbit(space: Space, args: list[bytes]) -> Reply:
         raise CommandError("ERR", "bit is not an integer or out of range")
     check_size(space, offset // 8 + 1)
     before = space.value(args[1], bytes)
+    space.store.spend(len(before) // BYTES_PER_ELEMENT)
+    space.store.spend_created(offset // 8 - len(before))
     data = bytearray(before)
-    space.store.spend(len(data) // BYTES_PER_ELEMENT)
     data.extend(bytes(max(0, offset // 8 + 1 - len(data))))
     mask = 0x80 >> offset % 8
     old = int(bool(data[offset // 8] & mask))
@@ -119,6 +120,7 @@ def _bitop(space: Space, args: list[bytes]) -> Reply:
     width = max(len(value) for value in values)
     space.store.spend(8 * width * len(values) // BYTES_PER_ELEMENT)
     check_key(space, args[2])
+    space.store.spend_created(width)
     numbers = [int.from_bytes(value.ljust(width, b"\0"), "big") for value in values]
     match word:
         case b"AND":
@@ -195,6 +197,7 @@ def _bitfield(space: Space, args: list[bytes]) -> Reply:
     check_size(space, size_bytes)
     before = space.value(args[1], bytes)
     space.store.spend(len(args) + max(len(before), size_bytes) // BYTES_PER_ELEMENT)
+    space.store.spend_created(size_bytes - len(before))
     data = bytearray(before.ljust(size_bytes, b"\0"))
     replies: list[Reply] = [field.apply(data) for field in fields]
     if data != before:

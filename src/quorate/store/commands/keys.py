@@ -12,7 +12,7 @@ from quorate.store.reply import OK, CommandError, Reply, ReplyError, SimpleStrin
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end, random_key
 from quorate.store.state.space import Space
 from quorate.store.state.streams import Stream
-from quorate.store.state.values import KINDS, copy_value, decode_entry, encode_entry
+from quorate.store.state.values import KINDS, copy_value, decode_entry, encode_entry, value_bytes
 
 # Number of keys between two checks of the cost limit.
 _STRIDE = 1_000
@@ -86,6 +86,7 @@ def _copy(space: Space, args: list[bytes]) -> Reply:
         space.store.spend(ORDERED * (len(entry.value.blocks) + entry.value.record_count))
     elif not isinstance(entry.value, bytes):
         space.store.spend(LOOKED_UP * len(entry.value))
+    space.store.spend_created(value_bytes(entry.value))
     target.put(args[2], copy_value(entry.value), entry.expires_ms)
     return 1
 
@@ -107,13 +108,12 @@ def _move(space: Space, args: list[bytes]) -> Reply:
 def _keys(space: Space, args: list[bytes]) -> Reply:
     glob = glob_of(args[1])
     space.store.spend(PATTERN_BYTE * len(args[1]))
-    found: list[Reply] = []
+    keys = []
     for position, key in enumerate(keys_in_order(space, glob.prefix, prefix_end(glob.prefix)), 1):
         if position % _STRIDE == 0:
             space.store.spend(ORDERED * _STRIDE)
-        if glob.matches(key):
-            found.append(key)
-    return found
+        keys.append(key)
+    return list(glob.select(keys, space.store.spend_since_2))
 
 
 @command("SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]", -2, "readonly")
@@ -127,7 +127,7 @@ def _scan(space: Space, args: list[bytes]) -> Reply:
     if len(seen) > options.count:
         seen.pop()
         cursor = space.store.cursors.give(space.db, seen[-1])
-    found = [key for key in seen if options.takes(key)]
+    found = options.matching(seen, space.store.spend_since_2)
     if options.type_name is not None:
         found = [key for key in found if _type_name(space, key) == options.type_name]
     return [b"%d" % cursor, list(found)]
@@ -149,7 +149,9 @@ def _range_scan(space: Space, args: list[bytes]) -> Reply:
             data = space.store.base.get(space.prefix + key)
             assert data is not None, "a visible key is in the table or in the base"
             entry = decode_entry(data)
-        rows.append([key, entry.value if isinstance(entry.value, bytes) else None, entry.version])
+        value = entry.value if isinstance(entry.value, bytes) else None
+        space.store.spend_since_2(len(value or b"") // BYTES_PER_ELEMENT)
+        rows.append([key, value, entry.version])
     return rows
 
 
@@ -189,8 +191,10 @@ def _memory(space: Space, args: list[bytes]) -> Reply:
     if entry is None:
         return None
     space.store.spend(0 if isinstance(entry.value, bytes) else len(entry.value) // 2)
+    space.store.spend_since_2(value_bytes(entry.value) // BYTES_PER_ELEMENT)
     size_bytes = len(args[2]) + len(encode_entry(entry))
-    space.store.spend(size_bytes // BYTES_PER_ELEMENT)
+    if space.store.format < 2:
+        space.store.spend(size_bytes // BYTES_PER_ELEMENT)
     return size_bytes
 
 

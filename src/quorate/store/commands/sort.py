@@ -7,7 +7,7 @@ from typing import Final
 from quorate.store.command import command
 from quorate.store.commands.arguments import ONE, store_collection
 from quorate.store.commands.numbers import integer, real, syntax_error
-from quorate.store.limits import ORDERED
+from quorate.store.limits import BYTES_PER_ELEMENT, ORDERED
 from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space, WrongTypeError
 from quorate.store.state.values import Hash, List, Set, SortedSet
@@ -74,6 +74,7 @@ def _look_up(space: Space, pattern: bytes, element: bytes) -> bytes | None:
     """Return the value that a BY or GET pattern refers to for an element, or None."""
     if pattern == b"#":
         return element
+    space.store.spend_since_2((len(pattern) + len(element)) // BYTES_PER_ELEMENT)
     name, star, rest = pattern.partition(b"*")
     if not star:
         return None
@@ -83,8 +84,11 @@ def _look_up(space: Space, pattern: bytes, element: bytes) -> bytes | None:
     if entry is None:
         return None
     if is_field:
-        return entry.value.get(hash_field) if isinstance(entry.value, Hash) else None
-    return entry.value if isinstance(entry.value, bytes) else None
+        found = entry.value.get(hash_field) if isinstance(entry.value, Hash) else None
+    else:
+        found = entry.value if isinstance(entry.value, bytes) else None
+    space.store.spend_since_2(len(found or b"") // BYTES_PER_ELEMENT)
+    return found
 
 
 def _weight(space: Space, options: _Options, element: bytes) -> float:

@@ -150,8 +150,9 @@ def _mset(space: Space, args: list[bytes], *, must_be_new: bool = False) -> Repl
 
 @command("APPEND key value", 3, "write denyoom fast", ONE)
 def _append(space: Space, args: list[bytes]) -> Reply:
-    value = space.value(args[1], bytes) + args[2]
-    check_size(space, len(value))
+    old = space.value(args[1], bytes)
+    check_size(space, len(old) + len(args[2]))
+    value = old + args[2]
     space.put(args[1], value, None)
     return len(value)
 
@@ -186,6 +187,7 @@ def _setrange(space: Space, args: list[bytes]) -> Reply:
     if not part:
         return len(old)
     check_size(space, max(offset + len(part), len(old)))
+    space.store.spend_created(offset - len(old))
     value = old[:offset].ljust(offset, b"\0") + part + old[offset + len(part) :]
     space.put(args[1], value, None)
     return len(value)

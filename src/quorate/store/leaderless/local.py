@@ -25,7 +25,7 @@ def _keys(args: list[bytes], cells: Mapping[bytes, bytes], rule: Rule) -> Reply:
         raise CommandError(
             "TOOLARGE", f"this node holds {len(cells)} keys, KEYS returns at most {KEYS_COUNT_MAX}; use SCAN"
         )
-    return [key for key in living(cells, rule) if glob.matches(key)]
+    return list(glob.select(list(living(cells, rule))))
 
 
 def _scan(args: list[bytes], cells: Mapping[bytes, bytes], rule: Rule) -> Reply:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.kernel import FORMAT, LogIndex, RequestKey, marks
 from quorate.kernel.errors import ForeignData, QuorateError
 from quorate.store.command import COMMANDS, Command, needs_format
-from quorate.store.limits import ARGUMENT, LOOKED_UP, WIDE_ARG_COUNT, Limits
+from quorate.store.limits import ARGUMENT, CREATED_BYTES_PER_ELEMENT, LOOKED_UP, WIDE_ARG_COUNT, Limits
 from quorate.store.random_stream import Stream
 from quorate.store.reply import NEEDS_LOG, OK, CommandError, NeedsLog, Reply, ReplyError, unknown_command
 from quorate.store.state.cache import Cache
@@ -40,6 +40,7 @@ RAISE_FORMAT: Final = b"QUORATE.FORMAT"
 SLICE_ELEMENT_COUNT: Final = 20_000
 # Cheaper commands are never refused because of other commands.
 EXPENSIVE_ELEMENT_COUNT: Final = 5_000
+EXPENSIVE_CREATED_BYTES: Final = 16_384
 TIDY_KEY_COUNT: Final = 20_000
 
 
@@ -101,6 +102,8 @@ class KeyValueStore:
         self.is_changed = False
         # Cost of the current command / of all commands since the caller last reset it.
         self._command_element_count = self.element_count = 0
+        # What the current command has passed to `spend_created`.
+        self._created_bytes = 0
         # Cost of the commands since the last checkpoint, which a restart repeats.
         self.applied_element_count = 0
         # Cost of the expensive commands of the current entry.
@@ -162,7 +165,7 @@ class KeyValueStore:
         stop_count = start_count + SLICE_ELEMENT_COUNT
         replies: list[Reply] = []
         for command in commands:
-            self._command_element_count = 0
+            self._command_element_count = self._created_bytes = 0
             self._is_admitted = False
             self.element_count += LOOKED_UP
             replies.append(self.run(command) if command.key is None else self._run_once(command, command.key))
@@ -179,7 +182,7 @@ class KeyValueStore:
         spec = COMMANDS.get(command.args[0]) if command.args else None
         if spec is not None and spec.is_readonly and spec.since <= self.format:
             return self.run(command)  # it can be repeated, so its reply is not stored
-        return self.sessions.apply_once(key, lambda: self.run(command))
+        return self.sessions.apply_once(key, lambda: self.run(command), self.format)
 
     def query(self, command: Command, wall_ms: int) -> Reply | NeedsLog:
         """Execute a read-only command on the current state.
@@ -250,6 +253,11 @@ class KeyValueStore:
         self.format = max(self.format, number)
         return OK
 
+    def reset_cost(self) -> None:
+        """Begin a command or transaction that is passed to `run`. `proceed` does the same without a call."""
+        self._command_element_count = self._created_bytes = 0
+        self._is_admitted = False
+
     def spend(self, element_count: int) -> None:
         """Add the cost of a step before executing it. For commands that may process many elements.
 
@@ -269,6 +277,30 @@ class KeyValueStore:
             self._entry_element_count += element_count
         self._command_element_count = count
         self.element_count += element_count
+
+    def spend_since_2(self, element_count: int) -> None:
+        """Like `spend`, for a cost that format 1 does not have. A query is not replicated, so it always pays."""
+        if element_count and (self.format >= 2 or self.is_querying):
+            self.spend(element_count)
+
+    def spend_created(self, size_bytes: int) -> None:
+        """Count bytes before storing them by copying or padding. Copies share memory only until the next checkpoint.
+
+        Raises:
+            CommandError: the command or transaction creates too many bytes; or see `admit`.
+        """
+        if size_bytes <= 0 or self.format < 2:
+            return
+        total_bytes, limit = self._created_bytes + size_bytes, self.limits.created_bytes_max
+        if total_bytes > limit:
+            raise CommandError(
+                "TOOLARGE", f"command or transaction would store {total_bytes} bytes, the limit is {limit}; split it"
+            )
+        if total_bytes > EXPENSIVE_CREATED_BYTES:
+            self.admit()
+            self._entry_element_count += size_bytes // CREATED_BYTES_PER_ELEMENT
+        self._created_bytes = total_bytes
+        self.element_count += size_bytes // CREATED_BYTES_PER_ELEMENT
 
     def admit(self) -> None:
         """Allow the current command to be expensive. A transaction is admitted once for all its commands.

@@ -6,6 +6,7 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
+from quorate.store.limits import LOOKED_UP
 from quorate.store.state.space import NeedsLogError, Space
 from quorate.store.state.values import Entry, Value, due_of
 
@@ -77,6 +78,9 @@ def keys_in_order(space: Space, start: bytes = b"", end: bytes | None = None) ->
         if key in space.table:
             entry = space.table[key]
             if entry is None:
+                # Not `spend`: replicas drop deleted keys at different times. This only ends the slice of `apply` and
+                # brings the checkpoint that drops them forward.
+                store.element_count += LOOKED_UP
                 continue
             expires_ms = entry.expires_ms
         elif data is not None:

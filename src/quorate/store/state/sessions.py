@@ -16,10 +16,18 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.kernel import RequestKey, marks
-from quorate.store.reply import Reply, ReplyError, reply_bytes
+from quorate.store.reply import Pairs, Reply, ReplyError, reply_bytes
 
 LONG_REPLY_BYTES: Final = 1_024
 """Replies of this size or more count towards `long_bytes_max`."""
+_FORGOTTEN: Final = ReplyError("SESSION", "the request was applied, but its long reply is no longer stored")
+
+
+def _uncounted_bytes(reply: Reply) -> int:
+    """Return the size of the values of HRANDFIELD. `reply_bytes` omits them, and stored sessions depend on that."""
+    if type(reply) is list:
+        return sum(map(_uncounted_bytes, reply))
+    return sum(len(value) for _, value in reply.items if type(value) is bytes) if type(reply) is Pairs else 0
 
 
 class Sessions:
@@ -48,7 +56,7 @@ class Sessions:
         if client not in self._last:
             self._store(client, 0, None)
 
-    def apply_once(self, key: RequestKey, run: Callable[[], Reply]) -> Reply:
+    def apply_once(self, key: RequestKey, run: Callable[[], Reply], store_format: int) -> Reply:
         """Return the reply to a request; run it only if it was not applied before."""
         last = self._last.get(key.client)
         if last is None:
@@ -61,7 +69,8 @@ class Sessions:
         reply = run()
         if isinstance(reply, ReplyError) and reply.code == "OVERLOADED":
             return reply  # nothing was executed, and the client retries with the same sequence
-        self._store(key.client, key.sequence, reply)
+        is_kept = store_format < 2 or _uncounted_bytes(reply) < LONG_REPLY_BYTES
+        self._store(key.client, key.sequence, reply if is_kept else _FORGOTTEN)
         return reply
 
     def _store(self, client: int, sequence: int, reply: Reply) -> None:
@@ -79,8 +88,7 @@ class Sessions:
         while self._long_bytes > self._long_bytes_max:
             oldest = next(iter(self._long))
             self._forget_long(oldest)
-            error = ReplyError("SESSION", "the request was applied, but its long reply is no longer stored")
-            self._last[oldest] = (self._last[oldest][0], error)
+            self._last[oldest] = (self._last[oldest][0], _FORGOTTEN)
 
     def _forget_long(self, client: int) -> None:
         self._long_bytes -= self._long.pop(client, 0)

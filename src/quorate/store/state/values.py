@@ -206,6 +206,16 @@ _NUMBERS: Final = {kind: number for number, kind in enumerate(KINDS)}
 _BY_NUMBER: Final = list(KINDS.values())
 
 
+def value_bytes(value: Value) -> int:
+    """Return the total length of the strings in a value. Complexity: O(elements)."""
+    if isinstance(value, bytes):
+        return len(value)
+    if isinstance(value, Stream):
+        names = chain(value.groups, *(group.consumers for group in value.groups.values()))
+        return value.size_bytes + sum(map(len, names))
+    return sum(map(len, chain(value, value.values()) if isinstance(value, Hash) else value))
+
+
 def copy_value(value: Value) -> Value:
     """Return a copy that shares no mutable state."""
     if isinstance(value, bytes):

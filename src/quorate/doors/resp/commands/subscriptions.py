@@ -7,10 +7,12 @@ from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.pubsub import Subscribers
 from quorate.doors.resp.table import NO_REPLY, Container, InMulti, NoReply, door_command
 from quorate.doors.resp.wire import DoorReply, Push, encode
-from quorate.store import SHARD_MARK, Glob, ReplyError
+from quorate.store import SHARD_MARK, CommandError, Glob, ReplyError
 
 # To translate them takes up to 8 µs a byte; other connections get their turn between two commands.
 _PATTERN_BYTES_MAX: Final = 8_192
+# Of all patterns on a node; `a*b` has 3.
+_PATTERN_WEIGHT_MAX: Final = 30_000
 # It applies no entries, so its subscribers would miss keyspace events and the messages of scripts.
 _WITNESS: Final = ReplyError("UNREACHABLE", "this node is a witness; nothing was done. Connect to another node")
 
@@ -41,6 +43,10 @@ _declare = partial(
 def _subscribe(connection: Connection, args: list[bytes], *, kind: Kind) -> ReplyError | NoReply:
     if kind == "p" and sum(map(len, args)) > _PATTERN_BYTES_MAX:
         return ReplyError("TOOLARGE", f"the patterns of one command may have {_PATTERN_BYTES_MAX} bytes together")
+    patterns = connection.server.pubsub.patterns
+    is_full = kind == "p" and patterns.weight > _PATTERN_WEIGHT_MAX
+    if is_full and any(name not in patterns and Glob(name).weight for name in args[1:]):
+        return ReplyError("TOOLARGE", "this node has too many patterns that continue after a *; subscribe to a prefix")
     refusal = _WITNESS if connection.server.is_witness() else connection.get_session().name_limit_error()
     if refusal is not None:
         return refusal
@@ -94,7 +100,10 @@ pubsub = Container("PUBSUB", "Returns information about subscriptions on this no
 )
 def _channels(connection: Connection, args: list[bytes], *, kind: Kind) -> DoorReply:
     glob = Glob(args[2] if len(args) > 2 else b"*")
-    return [channel for channel in _registry(connection, kind) if glob.matches(channel)]
+    try:
+        return list(glob.select(_registry(connection, kind)))
+    except CommandError as refused:
+        return refused.reply
 
 
 @pubsub(
