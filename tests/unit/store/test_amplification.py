@@ -7,7 +7,7 @@ from msgspec.msgpack import encode
 
 from quorate.kernel import LogIndex, RequestKey
 from quorate.protocols.transactions import Rows
-from quorate.store import Command, CommandError, Glob, Limits, ScanOptions, range_calls, transaction
+from quorate.store import Command, CommandError, Glob, Limits, ScanOptions, access, range_calls, transaction
 
 BIG, SLOW = "a" * 20_000, "*" + "[ab]" * 30 + "b*"
 FILL = (f"SET big {BIG}", f"SADD s {BIG}", f"ZADD z 1 {BIG}", f"HSET h {BIG} {BIG}", f"XADD x * f {BIG}")
@@ -74,6 +74,12 @@ def test_only_patterns_that_search_are_limited() -> None:
     assert [Glob(pattern).matches_cheaply(BIG.encode()) for pattern in (b"a*", b"?a*", b"*a")] == [True, True, False]
     with pytest.raises(CommandError, match="simpler pattern"):
         ScanOptions([b"0", b"MATCH", SLOW.encode()], 0).select([bytes(1 << 20)], 1)
+
+
+def test_acl_patterns_do_not_search_long_names() -> None:
+    user = access.User("u", ["~*a", "&*a"])
+    for name, is_allowed in ((b"a" * 1_024, True), (b"a" * 1_025, False)):
+        assert user.may("R", name, None, "") is user.may_use_channel(name) is is_allowed
 
 
 def test_deleted_keys_bring_the_checkpoint_forward_but_refuse_nothing(drive) -> None:
