@@ -23,7 +23,7 @@ _pbft = partial(exhibit, layer="pbft", level="core", design="pbft", caught_by=("
     name="view-change-without-certificates",
     story="A ViewChange does not report prepared blocks, so the next primary replaces a decided one. No node lies.",
     source="dedis/cothority#2079: a fork of ByzCoin; Castro & Liskov 1999, §4.4",
-    first_seed=4,
+    first_seed=42,
 )
 class _NoCertificates(PBFT):
     def _certificates(self) -> tuple[Certificate[Prepare], ...]:

@@ -23,6 +23,7 @@ After a restart it votes again in the same term: two leaders in one term, and ac
     layer="raft",
     caught_by=("invariant",),
     level="core",
+    first_seed=35,
     conditions={
         "aims": {"restart a voter at once": 0.9, "isolate a new leader": 0.6, "crash a proposing leader": 0.3},
         "latency_ms": 30,
