@@ -21,17 +21,14 @@ import pytest
 
 from quorate.kernel import NodeId
 from quorate.lab import Links
+from quorate.runtime import free_address
 
 START_TIMEOUT_S = 90.0
 ADMIN_PASSWORD = "tests"
 
 
 def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for one in sockets:
-            one.bind(("127.0.0.1", 0))
-        return [one.getsockname()[1] for one in sockets]
+    return [free_address().port for _ in range(count)]
 
 
 class RealNode:

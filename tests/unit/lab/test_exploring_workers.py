@@ -123,7 +123,10 @@ def test_a_search_that_was_killed_goes_on_from_its_file_with_the_same_counts(tmp
     alone = io.StringIO()
     run_exploration(ExploreOptions(**CRASHING), Console(file=alone, width=200))
     assert status == 0
-    assert output.getvalue() == alone.getvalue()
+    resumed, whole = (
+        [line for line in one.getvalue().splitlines() if "states/s" not in line] for one in (output, alone)
+    )
+    assert resumed == whole  # without the progress that a slow machine prints
 
 
 def test_workers_share_only_what_can_be_shared():
