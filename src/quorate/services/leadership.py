@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import sys
+from types import TracebackType
 
 from quorate.client import Database, Held, Lock
 from quorate.kernel.errors import Fenced
@@ -35,9 +36,11 @@ class Leadership(Lock):
             self._sigterm = stack.pop_all()
         return held
 
-    async def __aexit__(self, *error: object) -> None:
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         with self._sigterm:
-            await super().__aexit__(*error)
+            await super().__aexit__(kind, error, trace)
 
     async def _obtain(self) -> tuple[int, float]:
         while True:

@@ -104,9 +104,11 @@ class SyncLeadership(SyncLock):
             self._sigterm = stack.pop_all()
         return held
 
-    def __exit__(self, *error: object) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         with self._sigterm:
-            super().__exit__(*error)
+            super().__exit__(kind, error, trace)
 
 
 class SyncKeyspace(Twin[Keyspace]):
