@@ -105,6 +105,8 @@ def compare(addresses: list[Address], seed: int, count: int) -> None:
         def both(path: str, body: Any) -> None:
             responses = [post(connection, path, body) for connection in connections]
             ours, theirs = ((one.status, json.loads(one.read(), object_hook=comparable)) for one in responses)
+            if theirs[0] == 412:  # etcd 3.4 has this status for FAILED_PRECONDITION; later versions have 400
+                theirs = (400, theirs[1])
             assert ours == theirs, (path, body)
             requests.revision = int(ours[1].get("header", {}).get("revision", requests.revision))
 
