@@ -84,7 +84,7 @@ class ChunkReader:
         self._ordinal = 0
         self._payload_bytes = 0
         self._crc = 0
-        self._rest = b""
+        self._rest = bytearray()
         self._last_key: bytes | None = None
 
     def feed(self, chunk: bytes) -> list[tuple[bytes, bytes]]:
@@ -132,7 +132,11 @@ class ChunkReader:
         return kind, payload
 
     def _pairs(self, payload: bytes) -> list[tuple[bytes, bytes]]:
-        data = self._rest + payload
+        rest = self._rest
+        rest += payload
+        if len(rest) < _LENGTHS.size or len(rest) < _LENGTHS.size + sum(_LENGTHS.unpack_from(rest)):
+            return []  # without a copy, which would make a long value quadratic
+        data = bytes(rest)
         found: list[tuple[bytes, bytes]] = []
         offset = 0
         while offset + _LENGTHS.size <= len(data):
@@ -147,7 +151,7 @@ class ChunkReader:
             self._last_key = key
             found.append((key, data[begin + key_bytes : end]))
             offset = end
-        self._rest = data[offset:]
+        del rest[:offset]
         self.pair_count += len(found)
         return found
 

@@ -486,16 +486,16 @@ def _open_environment(path: Path) -> lmdb.Environment:
 
 def _put_all(transaction: lmdb.Transaction, table: Any, pairs: Iterable[tuple[bytes, bytes | None]]) -> None:
     # Sorted, so that adjacent keys use the same pages; `putmulti` loops in C.
-    items: list[tuple[bytes, bytes]] = []
+    items: list[tuple[bytes, bytes, bytes]] = []
     for key, value in sorted(dict(pairs).items()):
         if value is None:
             transaction.delete(_encode_key(key), db=table)
         else:
-            stored = _encode_key(key)
-            items.append((stored, _seal(stored, _encode_value(key, value))))
+            items.append((_encode_key(key), key, value))
     if items:
         with transaction.cursor(table) as cursor:
-            cursor.putmulti(items)
+            # Sealing copies a value, so only one at a time is sealed.
+            cursor.putmulti((stored, _seal(stored, _encode_value(key, value))) for stored, key, value in items)
 
 
 def _commit(transaction: lmdb.Transaction, meta: bytes) -> None:
