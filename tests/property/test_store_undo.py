@@ -8,7 +8,7 @@ import pytest
 from quorate.kernel import LogIndex
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
 from quorate.store.state.ordered_keys import keys_in_order
-from quorate.store.state.values import KINDS, Hash, Set, Stream, Value, copy_value
+from quorate.store.state.values import KINDS, Hash, Set, Stream, Value, copy_value, value_bytes
 
 SHAPES = {
     "string": "SET k w;SET k w PX 9000;INCR k;MSET k w k w",
@@ -16,7 +16,7 @@ SHAPES = {
     "list": "RPUSH k w w w w;LPUSH k w w w;LPOP k;RPOP k 2;LMOVE k k LEFT RIGHT;RPOPLPUSH k k;LREM k 0 w;LTRIM k 1 -2;"
     "LTRIM k 2 3;LTRIM k 9 1;LINSERT k AFTER w w;LSET k -1 w",
     "set": "SADD k w w w;SREM k w;SPOP k 2;SMOVE k k w;SUNIONSTORE k k k",
-    "sorted set": "ZADD k w w w w w w;ZINCRBY k 1 w;ZREM k w;ZPOPMAX k 2;ZREMRANGEBYRANK k 0 0",
+    "sorted set": "ZADD k w w w w w w;ZADD k XX w w w w;ZINCRBY k 1 w;ZREM k w;ZPOPMAX k 2;ZREMRANGEBYRANK k 0 0",
     "stream": "XADD k * w w;XADD k * w w;XADD k MAXLEN 4 * w w;XDEL k i;XTRIM k MAXLEN 3;XGROUP CREATE k g 0 MKSTREAM;"
     "XREADGROUP GROUP g w COUNT 2 STREAMS k >;XREADGROUP GROUP g w STREAMS k 0;XACK k g i i;XAUTOCLAIM k g w 0 0;"
     "XGROUP DELCONSUMER k g w;XGROUP SETID k g 0;XGROUP CREATE k w $;XGROUP DESTROY k w",
@@ -36,6 +36,7 @@ def content(store: KeyValueStore) -> object:
         rows.append((space.count, dict(space.due)))
         for key in list(keys_in_order(space)):
             entry = space.find(key)
+            assert entry.size_bytes in (None, value_bytes(entry.value)), "replicas must refuse the same insertions"
             rows.append((key, plain(entry.value), entry.version, entry.expires_ms))
     return rows, store.next_expiry_ms()
 
@@ -46,7 +47,7 @@ def test_a_failed_transaction_changes_and_reports_nothing(kind: str) -> None:
     """Also after a restart, and with values that were not in memory."""
     rng, store, changes = random.Random(kind), KeyValueStore(MemoryBase(), Limits(cache_bytes_max=1)), []
     store.on_change = changes.append
-    fillers = {"k": "ab", "w": "1234", "i": [f"1-{number}" for number in range(8)]}
+    fillers = {"k": "ab", "w": ["1", "22", "333", "4444"], "i": [f"1-{number}" for number in range(8)]}
 
     def draw() -> Command:
         shape = rng.choice((ANY_TYPE if rng.random() < 0.12 else SHAPES[kind]).split(";"))

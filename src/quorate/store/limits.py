@@ -44,6 +44,8 @@ class Limits:
     value_bytes_max: int = 1536 * 1024
     # Elements of one collection. A collection is written as a whole, so this bounds the longest step of a checkpoint.
     element_count_max: int = 250_000
+    # Bytes of all strings in one list, hash, set or sorted set, from format 2 on.
+    collection_bytes_max: int = 128 * 1024 * 1024
     # Bytes of the entries of one stream / its pending entries, consumers and groups. They bound that step too.
     stream_bytes_max: int = 32 * 1024 * 1024
     stream_record_count_max: int = 100_000

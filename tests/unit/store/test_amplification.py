@@ -1,5 +1,6 @@
 """Short requests that store, return or search many bytes, and malformed values."""
 
+import asyncio
 from math import inf, nan
 
 import pytest
@@ -33,6 +34,35 @@ def test_bytes_count_from_format_2(drive, line: str) -> None:
     assert driven.store.revision == revision
     driven.store.format = 1
     assert codes([driven.do(line)]) == [""]
+
+
+@pytest.mark.parametrize(
+    ("add", "refused", "remove"),
+    [
+        (
+            "RPUSH {} {}",
+            "LINSERT k AFTER aaa c;LSET k 0 aaaa;LMOVE other k LEFT LEFT",
+            "LPOP k;LTRIM k 1 1;LREM k 1 aaa",
+        ),
+        ("SADD {} {}", "SMOVE other k c", "SREM k aaa;SPOP k;SMOVE k other aaa"),
+        ("ZADD {} 1 {}", "ZINCRBY k 1 c", "ZREM k aaa;ZPOPMIN k;ZREMRANGEBYRANK k 0 0"),
+        ("HSET {} {} ~", "HSET k aaa v;HINCRBY k c 1", "HDEL k aaa"),
+    ],
+)
+def test_a_collection_has_a_limit_in_bytes_also_after_a_restart(drive, add: str, refused: str, remove: str) -> None:
+    for removal in remove.split(";"):
+        driven = drive(Limits(collection_bytes_max=6))
+        assert not any(codes(driven.do(add.format(*pair)) for pair in (("k", "aaa"), ("k", "bbb"), ("other", "c"))))
+        for _ in range(2):
+            assert {driven.do(line).code for line in (add.format("k", "c"), *refused.split(";"))} == {"TOOLARGE"}
+            asyncio.run(driven.store.checkpoint())
+            driven.restart()
+        for line in (add.format("k", "c"), removal, "RENAME k moved", "MOVE moved 1"):
+            driven.do(line)
+        assert driven.store.spaces[1].find(b"moved").size_bytes == 3, "no cheap command causes another count"
+        assert codes(driven.do(add.format("moved", name), db=1) for name in ("ccc", "d")) == ["", "TOOLARGE"]
+        driven.store.format = 1
+        assert driven.do(add.format("moved", "d"), db=1) in (1, 3)
 
 
 def test_copies_add_up_in_a_transaction_a_script_and_an_entry(drive) -> None:

@@ -59,6 +59,23 @@ def check_elements(space: Space, elements: Iterable[bytes], count: int) -> None:
         )
 
 
+def bytes_of(elements: Iterable[bytes]) -> int:
+    """Return the total length of some elements."""
+    return sum(map(len, elements))
+
+
+def check_growth(space: Space, key: bytes, grown_bytes: int) -> int:
+    """Return `grown_bytes`; raise CommandError if a collection from `Space.mutable` has no room for them."""
+    entry, limit = space.table.get(key), space.store.limits.collection_bytes_max
+    # A request is too short to exceed the limit with a new collection.
+    if entry is not None and grown_bytes > 0 and space.store.format >= 2:
+        if entry.size_bytes is None:
+            entry.size_bytes = value_bytes(entry.value)
+        if entry.size_bytes + grown_bytes > limit:
+            raise CommandError("TOOLARGE", f"collection would have more than {limit} bytes; use several keys")
+    return grown_bytes
+
+
 def store_collection(
     space: Space, key: bytes, kind: type[List | Set | SortedSet], elements: Collection[Any], cost: int = 0
 ) -> int:

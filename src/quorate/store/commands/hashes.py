@@ -3,7 +3,7 @@
 from typing import cast
 
 from quorate.store.command import command
-from quorate.store.commands.arguments import ONE, check_elements, draw, draw_count, scan_collection
+from quorate.store.commands.arguments import ONE, check_elements, check_growth, draw, draw_count, scan_collection
 from quorate.store.commands.long_double import add, extended, printed
 from quorate.store.commands.numbers import INT_MAX, INT_MIN, arity_error, integer
 from quorate.store.limits import LOOKED_UP
@@ -19,9 +19,13 @@ def _hset(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Hash)
     old_count = len(value)
     check_elements(space, args[2:], old_count + len(args) // 2 - 1)
+    fields, grown_bytes = dict(zip(args[2::2], args[3::2], strict=True)), 0
+    for field, new in fields.items():
+        grown_bytes += len(new) + (-len(value[field]) if field in value else len(field))
+    check_growth(space, args[1], grown_bytes)
     space.keep(value, args[2::2])
-    value.update(zip(args[2::2], args[3::2], strict=True))
-    space.save(args[1], value)
+    value.update(fields)
+    space.save(args[1], value, grown_bytes)
     return len(value) - old_count
 
 
@@ -51,10 +55,10 @@ def _hmget(space: Space, args: list[bytes]) -> Reply:
 def _hdel(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Hash)
     space.keep(value, args[2:])
-    removed_count = sum(value.pop(field, None) is not None for field in args[2:])
-    if removed_count:
-        space.save(args[1], value)
-    return removed_count
+    sizes = [len(field) + len(value.pop(field)) for field in args[2:] if field in value]
+    if sizes:
+        space.save(args[1], value, -sum(sizes))
+    return len(sizes)
 
 
 @command("HLEN key", 2, "readonly fast", ONE)

@@ -53,7 +53,7 @@ def _rename(space: Space, args: list[bytes], *, replaces: bool) -> Reply:
     if not replaces and space.find(target) is not None:
         return 0
     space.remove(source)
-    space.put(target, entry.value, entry.expires_ms)
+    space.put(target, entry.value, entry.expires_ms, entry.size_bytes)
     return OK if replaces else 1
 
 
@@ -100,7 +100,7 @@ def _move(space: Space, args: list[bytes]) -> Reply:
     if entry is None or target.find(args[1]) is not None:
         return 0
     space.remove(args[1])
-    target.put(args[1], entry.value, entry.expires_ms)
+    target.put(args[1], entry.value, entry.expires_ms, entry.size_bytes)
     return 1
 
 

@@ -7,7 +7,9 @@ from quorate.store.command import command
 from quorate.store.commands.arguments import (
     ONE,
     TWO,
+    bytes_of,
     check_elements,
+    check_growth,
     check_key,
     clamp,
     pop_count,
@@ -29,8 +31,9 @@ def _push(space: Space, args: list[bytes], *, is_left: bool, must_exist: bool = 
     if must_exist and not value:
         return 0
     check_elements(space, args[2:], len(value) + len(args) - 2)
+    grown_bytes = check_growth(space, args[1], bytes_of(args[2:]))
     _add(space, value, args[2:], is_left=is_left)
-    space.save(args[1], value)
+    space.save(args[1], value, grown_bytes)
     return len(value)
 
 
@@ -56,9 +59,9 @@ def _replace(space: Space, value: List, elements: list[bytes]) -> None:
 
 def _take(space: Space, key: bytes, value: List, count: int, *, is_left: bool) -> list[Reply]:
     """Remove up to `count` elements from one end of a list and return them."""
-    taken: list[Reply] = [*_remove(space, value, min(count, len(value)), is_left=is_left)]
-    space.save(key, value)
-    return taken
+    taken = _remove(space, value, min(count, len(value)), is_left=is_left)
+    space.save(key, value, -bytes_of(taken))
+    return [*taken]
 
 
 @command("LPOP key [count]", -2, "write fast", ONE, is_left=True)
@@ -127,9 +130,11 @@ def _lset(space: Space, args: list[bytes]) -> Reply:
         raise CommandError("ERR", "index out of range")
     check_elements(space, args[3:], 0)
     space.store.spend(len(value) // 1_024)
-    space.on_undo(value.__setitem__, position, value[position])
+    old = value[position]
+    grown_bytes = check_growth(space, args[1], len(args[3]) - len(old))
+    space.on_undo(value.__setitem__, position, old)
     value[position] = args[3]
-    space.save(args[1], value)
+    space.save(args[1], value, grown_bytes)
     return OK
 
 
@@ -144,10 +149,10 @@ def _ltrim(space: Space, args: list[bytes]) -> Reply:
     space.store.spend(removed_count // SKIPPED_PER_ELEMENT)
     if removed_count > len(value) // 2:
         _replace(space, value, list(islice(value, first, stop)))
+        space.save(args[1], value)
     else:
-        _remove(space, value, len(value) - stop, is_left=False)
-        _remove(space, value, first, is_left=True)
-    space.save(args[1], value)
+        taken = _remove(space, value, len(value) - stop, is_left=False) + _remove(space, value, first, is_left=True)
+        space.save(args[1], value, -bytes_of(taken))
     return OK
 
 
@@ -165,9 +170,10 @@ def _linsert(space: Space, args: list[bytes]) -> Reply:
         position = value.index(args[3]) + (word == b"AFTER")
     except ValueError:
         return -1
+    grown_bytes = check_growth(space, args[1], len(args[4]))
     value.insert(position, args[4])
     space.on_undo(value.__delitem__, position)
-    space.save(args[1], value)
+    space.save(args[1], value, grown_bytes)
     return len(value)
 
 
@@ -186,7 +192,7 @@ def _lrem(space: Space, args: list[bytes]) -> Reply:
     removed_count = len(value) - len(kept)
     if removed_count:
         _replace(space, value, kept[::-1] if count < 0 else kept)
-        space.save(args[1], value)
+        space.save(args[1], value, -removed_count * len(args[3]))
     return removed_count
 
 
@@ -247,14 +253,16 @@ def _lmove(space: Space, args: list[bytes]) -> Reply:
         return None
     target = space.mutable(args[2], List)
     check_key(space, args[2])
+    moved_bytes = 0
     if target is not source:
         check_elements(space, (), len(target) + 1)
+        moved_bytes = check_growth(space, args[2], len(source[0 if ends[0] == b"LEFT" else -1]))
     [element] = _remove(space, source, 1, is_left=ends[0] == b"LEFT")
     _add(space, target, [element], is_left=ends[1] == b"LEFT")
     # Save the target first: if both are the same list, it must not be removed as empty.
-    space.save(args[2], target)
+    space.save(args[2], target, moved_bytes)
     if target is not source:
-        space.save(args[1], source)
+        space.save(args[1], source, -moved_bytes)
     return element
 
 

@@ -8,7 +8,9 @@ from quorate.store.commands.arguments import (
     ALL,
     ONE,
     TWO,
+    bytes_of,
     check_elements,
+    check_growth,
     check_key,
     draw,
     limit_of,
@@ -28,21 +30,22 @@ from quorate.store.state.values import Set
 def _sadd(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Set)
     check_elements(space, args[2:], len(value) + len(args) - 2)
+    check_growth(space, args[1], bytes_of(filterfalse(value.has, args[2:])))
     space.keep(value, args[2:])
-    added_count = sum(map(value.add, args[2:]))
-    if added_count:
-        space.save(args[1], value)
-    return added_count
+    added = [member for member in args[2:] if value.add(member)]
+    if added:
+        space.save(args[1], value, bytes_of(added))
+    return len(added)
 
 
 @command("SREM key member …", -3, "write fast", ONE)
 def _srem(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Set)
     space.keep(value, args[2:])
-    removed_count = sum(map(value.discard, args[2:]))
-    if removed_count:
-        space.save(args[1], value)
-    return removed_count
+    removed = [member for member in args[2:] if value.discard(member)]
+    if removed:
+        space.save(args[1], value, -bytes_of(removed))
+    return len(removed)
 
 
 @command("SCARD key", 2, "readonly fast", ONE)
@@ -80,12 +83,13 @@ def _smove(space: Space, args: list[bytes]) -> Reply:
         return 1
     check_key(space, args[2])
     check_elements(space, (), len(target) + 1)
+    check_growth(space, args[2], len(args[3]))
     space.keep(source, args[3:])
     space.keep(target, args[3:])
     source.discard(args[3])
-    space.save(args[1], source)
+    space.save(args[1], source, -len(args[3]))
     if target.add(args[3]):
-        space.save(args[2], target)
+        space.save(args[2], target, len(args[3]))
     return 1
 
 
@@ -104,7 +108,7 @@ def _spop(space: Space, args: list[bytes]) -> Reply:
         drawn.append(value[stream.below(len(value))])
         value.discard(drawn[-1])
         space.on_undo(value.add, drawn[-1])
-    space.save(args[1], value)
+    space.save(args[1], value, -bytes_of(drawn))
     return drawn[0] if count is None else ReplySet(drawn)
 
 

@@ -244,6 +244,7 @@ def _zremrange(space: Space, args: list[bytes], *, bounds: Callable[[bytes, byte
     if stop <= first:
         return 0
     space.store.spend(LOOKED_UP * (stop - first))
-    space.on_undo(value.extend, value.cut(first, stop))
-    space.save(args[1], value)
+    taken = value.cut(first, stop)
+    space.on_undo(value.extend, taken)
+    space.save(args[1], value, -sum(len(member) for _, member in taken))
     return stop - first

@@ -5,7 +5,9 @@ from math import isnan
 from quorate.store.command import command
 from quorate.store.commands.arguments import (
     ONE,
+    bytes_of,
     check_elements,
+    check_growth,
     draw,
     draw_count,
     pop_count,
@@ -61,6 +63,8 @@ def _zadd(space: Space, args: list[bytes]) -> Reply:
     flags, pairs = _zadd_flags(args)
     value = space.mutable(args[1], SortedSet)
     check_elements(space, (member for _, member in pairs), len(value) + len(pairs))
+    new_sizes = {} if b"XX" in flags else {member: len(member) for _, member in pairs if member not in value.scores}
+    grown_bytes = check_growth(space, args[1], sum(new_sizes.values()))
     space.keep(value, (member for _, member in pairs))
     if b"INCR" in flags:
         ((increment, member),) = pairs
@@ -70,7 +74,7 @@ def _zadd(space: Space, args: list[bytes]) -> Reply:
             return None
         if old != score:
             value.set(member, score + 0.0)
-            space.save(args[1], value)
+            space.save(args[1], value, grown_bytes)
         return score
     added_count = updated_count = 0
     for score, member in pairs:
@@ -82,7 +86,7 @@ def _zadd(space: Space, args: list[bytes]) -> Reply:
         added_count += old is None
         updated_count += old is not None
     if added_count + updated_count:
-        space.save(args[1], value)
+        space.save(args[1], value, grown_bytes)
     return added_count + updated_count if b"CH" in flags else added_count
 
 
@@ -95,10 +99,10 @@ def _zincrby(space: Space, args: list[bytes]) -> Reply:
 def _zrem(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], SortedSet)
     space.keep(value, args[2:])
-    removed_count = sum(map(value.discard, args[2:]))
-    if removed_count:
-        space.save(args[1], value)
-    return removed_count
+    removed = [member for member in args[2:] if value.discard(member)]
+    if removed:
+        space.save(args[1], value, -bytes_of(removed))
+    return len(removed)
 
 
 @command("ZCARD key", 2, "readonly fast", ONE)
@@ -133,7 +137,7 @@ def _take(space: Space, key: bytes, value: SortedSet, count: int, *, is_min: boo
     count = min(count, len(value))
     taken = value.cut(0, count) if is_min else value.cut(len(value) - count, len(value))[::-1]
     space.on_undo(value.extend, taken)
-    space.save(key, value)
+    space.save(key, value, -sum(len(member) for _, member in taken))
     return [(member, score) for score, member in taken]
 
 

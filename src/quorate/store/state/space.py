@@ -135,7 +135,7 @@ class Space:
 
     def _keep_entry(self, key: bytes) -> None:
         entry = self.table.get(key)
-        self.on_undo(self._restore_entry, key, entry and Entry(entry.value, entry.version, entry.expires_ms))
+        self.on_undo(self._restore_entry, key, entry and msgspec.structs.replace(entry))
 
     def _restore_entry(self, key: bytes, entry: Entry[Value] | None) -> None:
         was_absent = self.table.get(key) is None
@@ -147,8 +147,11 @@ class Space:
         self.table[key] = entry
         self._set_due(key, 0 if entry is None else entry.expires_ms)
 
-    def save(self, key: bytes, value: V) -> None:
-        """Record that a value from `mutable` was modified; remove the key if the value is empty."""
+    def save(self, key: bytes, value: V, grown_bytes: int | None = None) -> None:
+        """Record that a value from `mutable` was modified; remove the key if the value is empty.
+
+        `grown_bytes` is the exact change of its `value_bytes`. Without it, the next insertion counts all elements.
+        """
         entry = self.table.get(key)
         if entry is None:
             if value:
@@ -156,18 +159,21 @@ class Space:
         elif value:
             if self.store.undo is not None:
                 self._keep_entry(key)
+            if entry.size_bytes is not None:
+                entry.size_bytes = None if grown_bytes is None else entry.size_bytes + grown_bytes
             entry.version = self.store.revision + 1
             self.note_change(key, "put")
         else:
             self.remove(key)
 
-    def put(self, key: bytes, value: Value, expires_ms: int | None = 0) -> None:
+    def put(self, key: bytes, value: Value, expires_ms: int | None = 0, size_bytes: int | None = None) -> None:
         """Set the value of a key.
 
         Args:
             key: the key.
             value: owned by the store from now on.
             expires_ms: expiry in ms since 1970; 0: never; None: that of the old value.
+            size_bytes: see `Entry`.
         """
         old = self.find(key)
         if expires_ms is None:
@@ -184,7 +190,7 @@ class Space:
             self.encode_frozen(key)
         if self.store.undo is not None:
             self._keep_entry(key)
-        self.table[key] = Entry(value, self.store.revision + 1, expires_ms)
+        self.table[key] = Entry(value, self.store.revision + 1, expires_ms, size_bytes)
         if expires_ms or (old is not None and old.expires_ms):
             self._set_due(key, expires_ms)
         self.note_change(key, "put")

@@ -168,6 +168,8 @@ class Entry(msgspec.Struct, Generic[V], gc=False, eq=False):
     version: int
     # ms since 1970, 0: never.
     expires_ms: int
+    # `value_bytes` of a collection; None if it must be counted first. It is not stored.
+    size_bytes: int | None = None
 
 
 _FLAT: Final = msgspec.msgpack.Decoder(list[bytes])
