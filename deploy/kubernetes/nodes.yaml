@@ -65,8 +65,8 @@ spec:
           livenessProbe: {httpGet: {scheme: HTTPS, port: https, path: /live}, timeoutSeconds: 5, failureThreshold: 6}
           readinessProbe: {httpGet: {scheme: HTTPS, port: https, path: /ready}, timeoutSeconds: 3, periodSeconds: 5}
           resources:  # no CPU limit: throttling causes elections
-            requests: {cpu: "1", memory: 2Gi}
-            limits: {memory: 2Gi}
+            requests: {cpu: "1", memory: 4Gi}
+            limits: {memory: 4Gi}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}

@@ -73,6 +73,10 @@ class Applying:
         self.entries: deque[Entry] = deque()
         # A partly applied entry, which exceeded the work of one turn.
         self.unfinished: Applied | None = None
+        # Payload of all entries that were applied.
+        self.applied_bytes = 0
+        # Returns whether the next entry must wait.
+        self.is_held: Callable[[], bool] = lambda: False
         self._state = state
         self._vocabulary = vocabulary
         self._node = node
@@ -81,7 +85,7 @@ class Applying:
         self._is_stopped = False
 
     def __bool__(self) -> bool:
-        return not self._is_stopped and (bool(self.entries) or self.unfinished is not None)
+        return not self._is_stopped and (self.unfinished is not None or (bool(self.entries) and not self.is_held()))
 
     def stop(self) -> None:
         """Stop applying entries."""
@@ -115,6 +119,7 @@ class Applying:
             entry = self.entries.popleft()
             if entry.index <= self._state.applied_index:
                 return None
+            self.applied_bytes += len(entry.payload)
             time_ms, token, commands = self._read(entry)
             work = Applied(entry, token, commands, self._state.apply(LogIndex(entry.index), time_ms, commands))
         self.unfinished = work if len(work.replies) < len(work.commands) else None

@@ -13,6 +13,44 @@ log = logging.getLogger("quorate.checkpoints")
 _RETRY_AFTER: Final = seconds(5)
 _SEGMENT_COUNT_KEPT: Final = 2
 """Number of log files that may be kept. Above it, a part writes a checkpoint if only it still needs the oldest file."""
+# Changes in memory, in units of the growth that starts a checkpoint: those that `Throttle` allows at full speed / those
+# that it adds every 200 ms. The smallest unit is large enough that no write waits for a small checkpoint.
+_BACKLOG_MAX, _BACKLOG_STEP = 2.0, 0.02
+_UNIT_ENTRY_COUNT_MIN, _UNIT_BYTES_MIN = 25_000, 16 << 20
+
+
+class Throttle:
+    """Slows a part down while it changes data faster than checkpoints write it, also when it replays its log.
+
+    It never stops the part: leases must be renewed during a long checkpoint, and keys deleted after a failed one.
+    """
+
+    def __init__(self, part: Part) -> None:
+        self.held_count = 0
+        self._part = part
+        self._allowed = _BACKLOG_MAX
+
+    def _backlog(self) -> float:
+        (entry_count, log_bytes), storage = self._part.growth, self._part.context.config.storage
+        return max(
+            entry_count / max(storage.checkpoint_entry_count, _UNIT_ENTRY_COUNT_MIN),
+            log_bytes / max(storage.checkpoint_log_bytes, _UNIT_BYTES_MIN),
+        )
+
+    def is_held(self) -> bool:
+        """Return whether the next entry must wait."""
+        return self._backlog() > self._allowed
+
+    def look(self) -> None:
+        """Allow some more changes; called every 200 ms."""
+        if self.is_held():
+            self.held_count += 1
+            self._allowed += _BACKLOG_STEP
+            self._part.context.turn.ask()
+
+    def reset(self) -> None:
+        """Handle the end of a checkpoint."""
+        self._allowed = _BACKLOG_MAX
 
 
 class Checkpoints:

@@ -283,7 +283,8 @@ class Node:
 
     def _look_at_space(self) -> None:
         if not self.is_stopped and not self.failed.done():
-            self.context.space.measure([part.base for part in self.parts.values()])
+            bases = [part.base for part in self.parts.values()]
+            self.context.space.measure(bases, self.config.storage.state_bytes_max)
             for part in self.parts.values():
                 part.adapt_to_space()
 

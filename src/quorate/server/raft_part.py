@@ -41,12 +41,13 @@ from quorate.replication import (
     TracedGroup,
     Vocabulary,
 )
+from quorate.server.checkpoints import Throttle
 from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
 from quorate.server.part import Lanes, Part, PartContext, Seat
 from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
 from quorate.server.reconfiguration import Reconfiguration
-from quorate.server.space import DISK_FULL, MAJORITY_SHORT
+from quorate.server.space import DISK_FULL, majority_short
 from quorate.storage import Base
 from quorate.store import (
     BATCHES,
@@ -93,10 +94,13 @@ class Replica(Part):
         self.leader_change_count = 0
         # Set while a backup program follows the log.
         self.on_committed: Callable[[Sequence[Entry]], None] | None = None
-        self._log_bytes = 0  # payload bytes committed since the last checkpoint
+        # What `Applying.applied_bytes` was at the last checkpoint.
+        self._checkpointed_bytes = 0
         self._checkpointed_index = self.state.applied_index
         self._promises = context.config.design.promises(context.config.node_ids)
         self.group = self._make_group()
+        self._throttle = Throttle(self)
+        self.group.applying.is_held = self._throttle.is_held
         self._journal = open_journal(context, group_id)
         self.machine = self.make_machine()
         self._tentative = TentativeEntries(self.machine, self.group, self._reload)
@@ -255,7 +259,6 @@ class Replica(Part):
         had_leader = self.group.leader is not None
         self._tentative.on_output(output)
         if isinstance(output, Committed):
-            self._log_bytes += sum(len(entry.payload) for entry in output.entries)
             if self.on_committed is not None:
                 self.on_committed(output.entries)
         elif isinstance(output, Revoked):
@@ -293,8 +296,7 @@ class Replica(Part):
         elif context.wal.is_full:
             group.write_refusal, group.is_exempt = ("DISKFULL", DISK_FULL), lambda _command: False
         elif is_short:
-            text = MAJORITY_SHORT.format(context.config.storage.free_bytes_min)
-            group.write_refusal, group.is_exempt = ("DISKFULL", text), _is_exempt
+            group.write_refusal, group.is_exempt = ("DISKFULL", majority_short(context.config.storage)), _is_exempt
         else:
             group.write_refusal = None
         if context.space.hands_over and group.is_leader and not is_short:
@@ -303,10 +305,11 @@ class Replica(Part):
                 self.host.call(TransferLeadership(max(successors, key=self.match_index_of), 0))
 
     def look(self) -> None:
-        """Measure the leases of tenures, and undo revoked entries."""
+        """Undo revoked entries, measure the leases of tenures, and continue throttled entries."""
         if not self._lock.locked():
             self._tentative.undo()
         self._leases.look()
+        self._throttle.look()
 
     # -- checkpoints --------
 
@@ -317,7 +320,8 @@ class Replica(Part):
         Expensive entries, such as scripts, count as several, so that a restart has a bounded amount of work.
         """
         entry_count = self.state.applied_index - self._checkpointed_index
-        return max(entry_count, self.state.applied_element_count // _ELEMENTS_PER_ENTRY), self._log_bytes
+        log_bytes = self.group.applying.applied_bytes - self._checkpointed_bytes if entry_count else 0
+        return max(entry_count, self.state.applied_element_count // _ELEMENTS_PER_ENTRY), log_bytes
 
     async def checkpoint(self) -> LogIndex:
         """Make the applied state durable and release the log before it; return the index."""
@@ -325,15 +329,15 @@ class Replica(Part):
             await self._tentative.settle()
             index = self.state.applied_index
             if index > self._checkpointed_index:
-                log_bytes = self._log_bytes
+                applied_bytes = self.group.applying.applied_bytes
                 self.state.applied_term = self.group.applied_epoch
                 mark = Mark(self.group.applied_epoch, self.group.configuration, has_log=True)
                 self.state.host_bytes = msgspec.msgpack.encode(mark)
                 await self.state.checkpoint()
-                self._log_bytes -= log_bytes
-                self._checkpointed_index = index
+                self._checkpointed_index, self._checkpointed_bytes = index, applied_bytes
                 self.checkpointed_at = self.context.env.clock.now()
                 self.checkpoint_count += 1
+                self._throttle.reset()
                 if not self.context.failed.done():
                     is_whole = self.context.wal.is_tight
                     self.host.call(Compact(index, is_whole))
@@ -448,6 +452,7 @@ class Replica(Part):
             "lost_in_leader_change": counters.lost_count,
             "overloaded": counters.overloaded_count,
             "checkpoints": self.checkpoint_count,
+            "checkpoint_waits": self._throttle.held_count,
             "snapshots_sent": self.snapshots.sent_count,
             "snapshots_received": self.snapshots.received_count,
             "malformed": self.host.malformed_count,

@@ -6,7 +6,7 @@ log, and every entry that has a place in the order is applied. The result is onl
 
 from collections.abc import Sequence
 from random import Random
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorate.kernel import GroupId, Instant, NodeId, Record, Started
 from quorate.kernel.errors import UsageError
@@ -19,6 +19,9 @@ from quorate.store import KeyValueStore
 
 if TYPE_CHECKING:
     from quorate.protocols.multipaxos import MultiPaxos
+
+# Short commands can copy much data, which stays in memory until a checkpoint.
+_UNSAVED_ELEMENT_COUNT_MAX: Final = 2_000_000
 
 
 class Tail(NamedTuple):
@@ -85,6 +88,9 @@ async def apply_tail(state: KeyValueStore, entries: Sequence[Entry]) -> None:
     applying.entries.extend(entries)
     while applying:
         state.element_count = 0
-        applying.step()
+        applied = applying.step()
+        if applied is not None and state.applied_element_count > _UNSAVED_ELEMENT_COUNT_MAX:
+            state.applied_term = applied.entry.epoch
+            await state.checkpoint()
     state.applied_term = entries[-1].epoch
     await state.checkpoint()

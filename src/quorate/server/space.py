@@ -6,7 +6,7 @@
   expiry and membership changes are accepted.
 - If the node cannot append to its log, it refuses every write from its clients.
 
-See docs/decisions/0013-full-disk.md.
+A node whose state exceeds its quota is short of space too. See docs/decisions/0013-full-disk.md.
 """
 
 import logging
@@ -16,6 +16,7 @@ from typing import Final
 from quorate.env import Env
 from quorate.kernel import Instant, NodeId, seconds
 from quorate.replication import Kind, Links
+from quorate.server.config import Storage
 from quorate.storage import Base, WriteAheadLog
 
 log = logging.getLogger("quorate.space")
@@ -28,11 +29,15 @@ _HAND_OVER_INTERVAL: Final = seconds(5)
 # More than any disk has; used for nodes that have not reported a shortage.
 _UNKNOWN: Final = 1 << 62
 
-MAJORITY_SHORT: Final = (
-    "a majority of the nodes has less than {:,} bytes (storage.free_bytes_min) of disk space left; "
-    "deletes and reads still work, nothing was done"
-)
 DISK_FULL: Final = "no space is left on this node's disk; reads still work, nothing was done"
+
+
+def majority_short(storage: Storage) -> str:
+    """Return why writes that need space are refused."""
+    cause = f"less than {storage.free_bytes_min:,} bytes (storage.free_bytes_min) of disk space left"
+    if storage.state_bytes_max:
+        cause = f"more than {storage.state_bytes_max:,} bytes (storage.state_bytes_max) of data, or {cause}"
+    return f"a majority of the nodes has {cause}; deletes and reads still work, nothing was done"
 
 
 class DiskSpace:
@@ -45,6 +50,7 @@ class DiskSpace:
         self.free_bytes = 0
         # For drills: act as if the disk were short of space.
         self.is_drilled = False
+        self._is_above_quota = False
         self._env = env
         self._links = links
         self._wal = wal
@@ -55,7 +61,7 @@ class DiskSpace:
         self._hand_over_at = Instant(0)
         links.on_frame(Kind.SHORT_OF_SPACE, self._on_short_peer)
 
-    def measure(self, bases: Collection[Base]) -> None:
+    def measure(self, bases: Collection[Base], quota_bytes: int) -> None:
         """Measure the free space, also in the stored states of all parts, and inform the peers if it is short."""
         wal = self._wal
         reusable_bytes = sum(base.usage.reusable_bytes for base in bases)
@@ -63,15 +69,19 @@ class DiskSpace:
         # The next checkpoint must fit on the disk before the old log files are deleted.
         self._log_bytes_max = self.free_bytes // (2 * len(bases))
         wal.reusable_bytes = reusable_bytes
-        is_short = wal.is_short_of_space or self.is_drilled
+        if quota_bytes:  # only a checkpoint shows how much of it is used
+            self._log_bytes_max = min(self._log_bytes_max, quota_bytes // 8)
+        self._is_above_quota = quota_bytes > 0 and sum(base.usage.used_bytes for base in bases) > quota_bytes
+        is_short = wal.is_short_of_space or self._is_above_quota or self.is_drilled
         has_changed = is_short != self.is_short
         if has_changed:
             self.is_short = is_short
             log.warning(
-                "node %d: the disk %s: %d MiB are free",
+                "node %d: the disk %s: %d MiB are free%s",
                 self._env.node,
                 "is short of space" if is_short else "has enough space again",
                 self.free_bytes >> 20,
+                ", but the state exceeds storage.state_bytes_max" if self._is_above_quota else "",
             )
         if is_short or has_changed:
             room_bytes = self.free_bytes + reusable_bytes if is_short else _UNKNOWN
@@ -117,4 +127,4 @@ class DiskSpace:
         wal = self._wal
         if log_bytes > self._log_bytes_max or (wal.is_tight and wal.log_bytes > self.free_bytes // 4):
             return True
-        return wal.is_tight and self._env.clock.now() - last_at > _CHECKPOINT_INTERVAL
+        return (wal.is_tight or self._is_above_quota) and self._env.clock.now() - last_at > _CHECKPOINT_INTERVAL

@@ -30,6 +30,7 @@ _RANGES: Final = {
     "segment_bytes_max": (64 << 10, 4 << 30),
     "reserve_bytes": (0, 1 << 30),
     "free_bytes_min": (0, 1 << 50),
+    "state_bytes_max": (0, 1 << 50),
 }
 """The smallest and largest value of keys in [limits], [timing] and [storage]. Others must be above 0."""
 

@@ -134,6 +134,8 @@ class Storage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     inline_sync_bytes_max: int = 256 << 10
     # A node with less free space transfers leadership. If a majority has less, writes are refused with DISKFULL.
     free_bytes_min: int = 64 << 20
+    # A quota: a node whose checkpoints hold more counts as short of space. 0: no quota.
+    state_bytes_max: int = 0
 
 
 class Tracing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

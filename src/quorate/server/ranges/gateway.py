@@ -37,7 +37,7 @@ from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import Ask, Changes, Question, Result
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.replica import RangeReplica
-from quorate.server.space import MAJORITY_SHORT
+from quorate.server.space import majority_short
 
 _DELAY_S_MIN: Final = 0.002
 _DELAY_S_MAX: Final = 0.1
@@ -295,7 +295,7 @@ class Gateway:
         if context.space.is_any_short and any(commit.writes.values()):
             for report in self._shared.directory.cover(keys) or ():
                 if 2 * sum(map(context.space.is_short_at, report.voters)) >= len(report.voters):
-                    raise DiskFull(MAJORITY_SHORT.format(context.config.storage.free_bytes_min))
+                    raise DiskFull(majority_short(context.config.storage))
 
     async def _resolve(self, coordinator: Coordinator) -> None:
         with contextlib.suppress(Unreachable):  # the leaders of the ranges call `recover`

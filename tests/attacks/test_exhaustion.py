@@ -1,0 +1,67 @@
+"""A client that may write cannot fill the memory or the disks of the nodes."""
+
+import asyncio
+
+import pytest
+
+from quorate.client import Database, RemoteExecutor
+from quorate.kernel import seconds
+from quorate.kernel.errors import DiskFull
+from quorate.lab.campaigns.cluster import SimCluster
+from quorate.server import Storage
+from quorate.sim import World
+from quorate.sim.env import make_env
+from quorate.storage import DiskBase
+
+pytestmark = pytest.mark.slow
+
+
+def start(world: World, **storage: int) -> tuple[SimCluster, Database]:
+    cluster = SimCluster(world, node_count=3, storage=Storage(reserve_bytes=0, free_bytes_min=0, **storage))
+    cluster.start()
+    addresses = [cluster.address_of(place) for place in range(3)]
+    return cluster, Database(RemoteExecutor(make_env(world.lab), addresses, timeout=seconds(20)))
+
+
+def test_copies_wait_for_slow_checkpoints_but_never_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+    is_stuck, write = [False], DiskBase.checkpoint
+
+    async def write_late(*args: object) -> None:
+        while is_stuck[0]:
+            await asyncio.sleep(0.1)
+        await write(*args)
+
+    monkeypatch.setattr(DiskBase, "checkpoint", write_late)
+
+    async def main() -> None:
+        await db.put("big", bytes(1_000_000))
+        for _ in range(2):
+            is_stuck[0], times = True, []
+            for _ in range(110):
+                await db.execute("COPY", "big", "copy", "REPLACE")
+                times.append(asyncio.get_running_loop().time())
+            # 64 MB pass at once, and then 3.2 MB per second.
+            assert times[60] - times[0] < 3
+            assert 5 < times[89] - times[69] < 8
+            assert all(server.node.first.counters()["checkpoint_waits"] for server in cluster.live().values())
+            is_stuck[0] = False
+            await asyncio.sleep(3)
+
+    with World(1) as world:
+        cluster, db = start(world, checkpoint_entry_count=25_000)
+        world.run(main(), timeout=seconds(600))
+
+
+def test_above_the_quota_only_deletes_are_accepted() -> None:
+    async def main() -> None:
+        await db.put("big", bytes(200_000))
+        await asyncio.sleep(2)
+        with pytest.raises(DiskFull, match=r"more than 100,000 bytes \(storage.state_bytes_max\)"):
+            await db.put("small", 1)
+        await db.delete("big")
+        await asyncio.sleep(3)
+        await db.put("small", 1)
+
+    with World(1) as world:
+        _, db = start(world, state_bytes_max=100_000)
+        world.run(main(), timeout=seconds(600))
