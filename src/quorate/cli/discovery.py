@@ -13,7 +13,7 @@ from rich.console import Console
 from rich.table import Table
 
 from quorate.cli.access import Access, for_clients
-from quorate.cli.envoy import Bootstrap
+from quorate.cli.envoy import LOGIN_VARIABLE, Bootstrap
 from quorate.env import Address
 from quorate.kernel.errors import UsageError
 
@@ -72,7 +72,9 @@ def register(
     raise typer.Exit(asyncio.run(work))
 
 
+@for_clients
 def gateway(
+    access: Access,
     routes: Annotated[list[str], typer.Argument(help="/PREFIX=SERVICE, such as /orders=orders /=web.")],
     listen: Annotated[str, typer.Option(help="Address for clients, ip:port.")] = "127.0.0.1:8000",
     nodes: _Nodes = "127.0.0.1:7180",
@@ -81,7 +83,7 @@ def gateway(
 ) -> None:
     """Run Envoy as a gateway that routes requests to services by their path."""
     by_prefix = _pairs(routes, "/PREFIX=SERVICE", start="/")
-    bootstrap = _bootstrap(nodes, mtls, list(by_prefix.values()))
+    bootstrap = _bootstrap(access, nodes, mtls, list(by_prefix.values()))
     bootstrap.route_by_path(_address(listen, "--listen"), by_prefix)
     command = _envoy(bootstrap, only_print)
     os.execv(command[0], command)
@@ -107,7 +109,7 @@ def sidecar(
     from quorate.services import health_check
 
     public, local = _address(listen, "--listen"), Address("127.0.0.1", port)
-    bootstrap = _bootstrap(nodes, mtls, upstream or [])
+    bootstrap = _bootstrap(access, nodes, mtls, upstream or [])
     bootstrap.forward(public, local)
     if upstream:
         bootstrap.route_by_host(_address(outbound, "--outbound"), upstream)
@@ -158,12 +160,23 @@ def _address(text: str, option: str) -> Address:
     return parse_address(text, option)
 
 
-def _bootstrap(nodes: str, tls: tuple[str, str, str] | None, names: list[str]) -> Bootstrap:
+def _bootstrap(access: Access, nodes: str, tls: tuple[str, str, str] | None, names: list[str]) -> Bootstrap:
     from quorate.services import check_label
 
     for name in names:
         check_label(name)
-    return Bootstrap([_address(text, "--nodes") for text in nodes.split(",")], tls)
+    bootstrap = Bootstrap([_address(text.rpartition("://")[2], "--nodes") for text in nodes.split(",")], tls)
+    login = access.login
+    if nodes.startswith("http://"):
+        return bootstrap
+    if login["authority"]:
+        bootstrap.use_tls_to_nodes(login["certificate"], login["key"], login["authority"])
+    elif "://" in nodes:
+        raise UsageError(f"--nodes {nodes} needs --authority; without TLS, give host:port")
+    if login["password"]:
+        os.environ[LOGIN_VARIABLE] = f"{login['user']}:{login['password']}"
+        bootstrap.log_in_to_nodes()
+    return bootstrap
 
 
 def _envoy(bootstrap: Bootstrap, only_print: bool) -> list[str]:

@@ -12,6 +12,8 @@ _NODES: Final = "quorate_nodes"
 _LOCAL: Final = "local_program"
 # Only requests that no instance has received are repeated.
 _RETRY_ON: Final = "connect-failure,refused-stream,reset-before-request"
+# Envoy reads the login from this variable, so that it is neither on its command line nor in its configuration.
+LOGIN_VARIABLE: Final = "QUORATE_ENVOY_LOGIN"
 
 
 def _extension(kind: str, **fields: object) -> Json:
@@ -28,6 +30,20 @@ def _fixed_cluster(name: str, addresses: Sequence[Address]) -> Json:
     return {"name": name, "type": "STRICT_DNS", "dns_lookup_family": "V4_PREFERRED", "load_assignment": assignment}
 
 
+def _security(side: str, files: tuple[str, str, str] | None, names: Sequence[str], **fields: object) -> Json:
+    """Return the TLS settings for certificate, key and authority. The other side must have one of the names, if any."""
+    if files is None:
+        return {}
+    certificate, key, authority = ({"filename": path} for path in files)
+    matchers = [{"san_type": kind, "matcher": {"exact": name}} for name in names for kind in ("DNS", "IP_ADDRESS")]
+    fields["common_tls_context"] = {
+        "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
+        "tls_certificates": [{"certificate_chain": certificate, "private_key": key}] if files[0] else [],
+        "validation_context": {"trusted_ca": authority, "match_typed_subject_alt_names": matchers},
+    }
+    return {"transport_socket": _extension(f"transport_sockets.tls.v3.{side}TlsContext", **fields)}
+
+
 class Bootstrap:
     """The listeners and clusters of one Envoy.
 
@@ -37,7 +53,7 @@ class Bootstrap:
     """
 
     def __init__(self, nodes: Sequence[Address], tls: tuple[str, str, str] | None) -> None:
-        self._tls = tls
+        self._nodes, self._tls = nodes, tls
         self._listeners: list[Json] = []
         # A node that is cut off answers from an old state, so prefer those that know a leader.
         check = {
@@ -48,6 +64,24 @@ class Bootstrap:
         }
         checks = [{**check, "healthy_threshold": 1, "unhealthy_threshold": 1}]
         self._clusters = {_NODES: {**_fixed_cluster(_NODES, nodes), "health_checks": checks}}
+
+    def use_tls_to_nodes(self, certificate: str, key: str, authority: str) -> None:
+        """Check the certificates of the nodes. The own certificate and its key may be empty."""
+        hosts = [node.host for node in self._nodes]
+        self._clusters[_NODES] |= _security("Upstream", (certificate, key, authority), hosts)
+
+    def log_in_to_nodes(self) -> None:
+        """Send the `user:password` in `LOGIN_VARIABLE` to the nodes."""
+        header = {"key": "Authorization", "value": f"Bearer %ENVIRONMENT({LOGIN_VARIABLE})%"}
+        mutations = {"request_mutations": [{"append": {"header": header}}]}
+        filters = [
+            _extension("filters.http.header_mutation.v3.HeaderMutation", mutations=mutations),
+            _extension("filters.http.upstream_codec.v3.UpstreamCodec"),
+        ]
+        kind = "upstreams.http.v3.HttpProtocolOptions"
+        options = _extension(kind, explicit_http_config={"http_protocol_options": {}}, http_filters=filters)
+        by_name = {f"envoy.extensions.{kind}": options["typed_config"]}
+        self._clusters[_NODES]["typed_extension_protocol_options"] = by_name
 
     def route_by_path(self, address: Address, services: dict[str, str]) -> None:
         """Listen, and send each request to the service with the longest matching prefix of its path."""
@@ -62,7 +96,7 @@ class Bootstrap:
         """Listen for other Envoys, and send all requests to the local program."""
         self._clusters[_LOCAL] = _fixed_cluster(_LOCAL, [program])
         routes = [{"match": {"prefix": "/"}, "route": {"cluster": _LOCAL}}]
-        self._listen(address, {"*": routes}, **self._security("Downstream", {}, require_client_certificate=True))
+        self._listen(address, {"*": routes}, **_security("Downstream", self._tls, [], require_client_certificate=True))
 
     def to_json(self) -> Json:
         """Return the configuration."""
@@ -86,7 +120,6 @@ class Bootstrap:
 
     def _route(self, prefix: str, service: str) -> Json:
         source = {"api_type": "REST", "transport_api_version": "V3", "cluster_names": [_NODES], "refresh_delay": "0.5s"}
-        identity = {"match_typed_subject_alt_names": [{"san_type": "DNS", "matcher": {"exact": service}}]}
         self._clusters[service] = {
             "name": service,
             "type": "EDS",
@@ -95,7 +128,7 @@ class Bootstrap:
             "lb_policy": "LEAST_REQUEST",
             "outlier_detection": {"interval": "1s", "base_ejection_time": "1s", "max_ejection_percent": 50},
             "circuit_breakers": {"thresholds": [{"retry_budget": {"min_retry_concurrency": 10}}]},
-            **self._security("Upstream", identity, sni=service),
+            **_security("Upstream", self._tls, [service], sni=service),
         }
         retries = {
             "retry_on": _RETRY_ON,
@@ -105,15 +138,3 @@ class Bootstrap:
         }
         match = {"path_separated_prefix": prefix.rstrip("/")} if prefix.rstrip("/") else {"prefix": "/"}
         return {"match": match, "route": {"cluster": service, "retry_policy": retries}}
-
-    def _security(self, side: str, validation: Json, **fields: object) -> Json:
-        if self._tls is None:
-            return {}
-        certificate, key, authority = ({"filename": path} for path in self._tls)
-        validation = {"trusted_ca": authority, **validation}
-        fields["common_tls_context"] = {
-            "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
-            "tls_certificates": [{"certificate_chain": certificate, "private_key": key}],
-            "validation_context": validation,
-        }
-        return {"transport_socket": _extension(f"transport_sockets.tls.v3.{side}TlsContext", **fields)}
