@@ -25,7 +25,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.joining import join_snapshots, member_addresses
     from quorate.api.maintenance import examine
     from quorate.api.process import run_local_cluster, run_node, serve_real, write_local_configs
-    from quorate.api.provisioning import write_cluster, write_next_node
+    from quorate.api.provisioning import rewrite_for_restore, write_cluster, write_next_node
     from quorate.api.range_backup import restore_backup, save_backup
 
 __all__ = [
@@ -53,6 +53,7 @@ __all__ = [
     "restore_backup",
     "restore_backup_sync",
     "restore_snapshot",
+    "rewrite_for_restore",
     "run_local_cluster",
     "run_node",
     "save_backup",

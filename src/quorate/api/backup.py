@@ -283,7 +283,7 @@ def check_configs(loaded: Sequence[Config]) -> None:
             raise ConfigError(
                 f"give one configuration per node: the files are for nodes {nodes}, but node {config.node} lists "
                 f"{sorted(config.peers)}. If the members have changed, list exactly the new ones under [peers] and "
-                "[redis] in every file, and remove `join`"
+                "[redis] in every file, and remove `join`; `quorate init DIRECTORY --for-restore IDS` does that"
             )
     first = loaded[0]
     if any((one.keyspaces, one.nodes, one.merges) != (first.keyspaces, first.nodes, first.merges) for one in loaded):

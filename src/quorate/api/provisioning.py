@@ -87,6 +87,21 @@ def write_next_node(directory: Path, host: str, replaced_node: int | None = None
     return node, [*(f"quorate members remove {old}" for old in replaced), f"quorate members add {node} {peer} {redis}"]
 
 
+def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> None:
+    """Make some nodes the founders in all files, so that removed nodes cannot start. Keep the old files as `.old`."""
+    try:
+        configs = {path: tomllib.loads(read_text(path)) for path in sorted(directory.glob("node-*.toml"))}
+        own = {str(config["node"]): config for config in configs.values()}
+        tables = {table: {node: own[node][table][node] for node in nodes} for table in ("peers", "redis")}
+    except (tomllib.TOMLDecodeError, KeyError, TypeError) as cause:
+        raise UsageError(f"{directory} needs a valid file for each of the nodes {list(nodes)} ({cause!r})") from cause
+    for path, config in configs.items():
+        _write_secret(path.with_suffix(".old"), read_text(path))
+        config.pop("join", None)
+        _write_config(path, config | tables)
+    _write_env(directory, tables)
+
+
 def _check_hosts(hosts: Sequence[str]) -> None:
     for host in hosts:
         if not re.fullmatch(r"[\w-]{1,63}(\.[\w-]{1,63})*", host, re.ASCII) or host == "0.0.0.0":
@@ -116,7 +131,11 @@ def _add_node(config: Table, node: int, host: str) -> Table:
 def _write_node(directory: Path, config: Table, host: str) -> None:
     name = f"node-{config['node']}"
     make_certificates(directory, [name], hosts=sorted({host, *_LOOPBACK}))
-    _write_secret(directory / f"{name}.toml", "# See docs/configuration.md.\n" + "".join(_toml_lines(config)))
+    _write_config(directory / f"{name}.toml", config)
+
+
+def _write_config(path: Path, config: Table) -> None:
+    _write_secret(path, "# See docs/configuration.md.\n" + "".join(_toml_lines(config)))
 
 
 def _toml_lines(table: Table, prefix: str = "") -> Iterator[str]:

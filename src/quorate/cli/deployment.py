@@ -21,15 +21,22 @@ def init(
     ] = 6380,
     add: Annotated[str, typer.Option(help="Write the files of one more node, on this host.")] = "",
     replace: Annotated[int | None, typer.Option(help="With --add: the id of the node that it replaces.")] = None,
+    for_restore: Annotated[str, typer.Option(help="Rewrite the files for a restore to these ids, such as 1,3,4.")] = "",
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
-    from quorate.api import write_cluster, write_next_node
+    from quorate.api import rewrite_for_restore, write_cluster, write_next_node
     from quorate.kernel.errors import UsageError
 
-    if sum(map(bool, (hosts, nodes, add))) > 1:
-        raise UsageError("give only one of --hosts, --nodes and --add")
+    if sum(map(bool, (hosts, nodes, add, for_restore))) > 1:
+        raise UsageError("give only one of --hosts, --nodes, --add and --for-restore")
     if replace is not None and not add:
         raise UsageError("--replace needs --add with the host of the new node")
+    shown = shlex.quote(str(directory))
+    if for_restore:
+        rewrite_for_restore(directory, ids := for_restore.split(","))
+        options = " ".join(f"--config {shown}/node-{one}.toml" for one in ids)
+        typer.echo(f"The previous files end in .old. Run:\n  quorate backup restore REPOSITORY {options}")
+        return
     if add:
         node, commands = write_next_node(directory, add, replace)
         placed = {node: add}
@@ -37,7 +44,6 @@ def init(
         names = [host.strip() for host in hosts.split(",")] if hosts else ["127.0.0.1"] * (nodes or 3)
         write_cluster(directory, names, port)
         placed, commands = dict(enumerate(names, 1)), ["quorate status"]
-    shown = shlex.quote(str(directory))
     typer.echo(f"The files are in {shown}. A node needs only its node-ID.* and ca.pem. Start:")
     for node, host in placed.items():
         typer.echo(f"  quorate serve --config {shown}/node-{node}.toml    # on {host}")

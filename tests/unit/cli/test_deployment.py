@@ -71,6 +71,11 @@ def test_nodes_on_one_machine_share_neither_ports_nor_data(tmp_path):
     assert "got 9" in str(quorate("init", tmp_path, "--add", "127.0.0.1", "--replace", "9").exception)
     assert "remove 3\n" in quorate("init", tmp_path, "--add", "127.0.0.1", "--replace", "3").output
     assert configs[2].listen.redis not in (tmp_path / "env").read_text()
+    assert "needs a valid file" in str(quorate("init", tmp_path, "--for-restore", "1,9").exception)
+    assert quorate("init", tmp_path, "--for-restore", "1,2,4").exit_code == 0
+    assert {load_config(tmp_path / f"node-{node}.toml").founders for node in (1, 2, 4)} == {(1, 2, 4)}
+    quorate("init", tmp_path, "--add", "127.0.0.1")
+    assert [*load_config(tmp_path / "node-6.toml").peers] == [1, 2, 4, 6]
 
 
 @pytest.mark.parametrize(
