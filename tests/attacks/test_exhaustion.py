@@ -65,3 +65,11 @@ def test_above_the_quota_only_deletes_are_accepted() -> None:
     with World(1) as world:
         _, db = start(world, state_bytes_max=100_000)
         world.run(main(), timeout=seconds(600))
+
+
+def test_leaderless_collections_stay_small(secured) -> None:
+    @secured(3, {"carts": {"replication": {"by": "leaderless"}, "prefix": "c:"}})
+    async def _(site):
+        big = bytes(1_100_000)
+        assert [await site.admin(f"HSET c:h {field}", big) for field in "aab"] == [1, 0, "TOOLARGE"]
+        assert [await site.admin("SADD c:s", big + end) for end in (b"a", b"b")] == [1, "TOOLARGE"]

@@ -29,6 +29,7 @@ _HAND_OVER_INTERVAL: Final = seconds(5)
 # More than any disk has; used for nodes that have not reported a shortage.
 _UNKNOWN: Final = 1 << 62
 
+NODE_SHORT: Final = "this node is short of disk space or above its quota; deletes and reads work, nothing was done"
 DISK_FULL: Final = "no space is left on this node's disk; reads still work, nothing was done"
 
 

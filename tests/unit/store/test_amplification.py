@@ -15,7 +15,8 @@ FILL = (f"SET big {BIG}", f"SADD s {BIG}", f"ZADD z 1 {BIG}", f"HSET h {BIG} {BI
 REFUSED = (
     "SORT n BY nosort LIMIT 0 1 GET * STORE u", "COPY big u", "COPY s u", "COPY z u", "COPY h u", "COPY x u",
     "SUNIONSTORE u s", "ZUNIONSTORE u 1 z", "ZRANGESTORE u z 0 -1", "SETRANGE u 20000 x", "SETBIT u 160000 1",
-    "BITFIELD u SET u8 160000 1", "BITOP NOT u big", "SORT n BY * ALPHA", f"SORT n BY *{BIG}", f"KEYS {SLOW}",
+    "BITFIELD u SET u8 160000 1", "BITOP NOT u big", "GETRANGE big 1 -1",
+    "SORT n BY * ALPHA", f"SORT n BY *{BIG}", f"KEYS {SLOW}",
     f"SCAN 0 COUNT 99 MATCH {SLOW}", f"SSCAN s 0 MATCH {SLOW}", f"HSCAN h 0 MATCH {SLOW}", f"ZSCAN z 0 MATCH {SLOW}",
 )  # fmt: skip
 
@@ -81,6 +82,14 @@ def test_reads_of_long_values_add_up_in_a_transaction(drive, line: str) -> None:
     for one in FILL[:2]:
         driven.do(one)
     assert codes(driven.send(transaction(0, [], [driven.command(line)] * 4))) == ["", "", "", "TOOLARGE"]
+
+
+def test_a_transaction_stops_after_several_refusals(drive) -> None:
+    driven = drive(Limits(command_element_count_max=150))
+    driven.do(FILL[1])
+    commands = [driven.command("SORT s ALPHA LIMIT 0 0"), driven.command("INCR n")] * 4
+    assert codes(driven.send(transaction(0, [], commands))) == ["TOOLARGE", ""] * 3 + ["TOOLARGE"] * 2
+    assert driven.do("GET n") == b"3"
 
 
 def test_a_transaction_in_ranges_has_one_budget() -> None:

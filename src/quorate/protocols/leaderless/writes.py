@@ -134,7 +134,7 @@ class Writes:
         if isinstance(change, Put | Delete) and len(change.note) > config.key_bytes_max:
             raise ChangeRefused("TOOLARGE", f"a note has at most {config.key_bytes_max} bytes")
         if bytes_in(change) > config.value_bytes_max:
-            raise ChangeRefused("TOOLARGE", f"a value has at most {config.value_bytes_max} bytes")
+            raise ChangeRefused("TOOLARGE", f"a value has at most {config.value_bytes_max} bytes per write")
         assert wall_ns is not None, "a batch reports the wall clock"
         tokens = (rule.token(mine) if mine else b"", context)
         seen = [stamp for token in tokens if token and (stamp := rule.stamp(token)) is not None]

@@ -40,7 +40,7 @@ from quorate.server.leaderless.machine_config import load_merges, machine_config
 from quorate.server.leaderless.repair import TIMEOUT_MS, TIMEOUT_MS_MAX, Repair
 from quorate.server.leaderless.topologies import Agreement, first_topology
 from quorate.server.part import KeyspacePart, PartContext
-from quorate.server.space import DISK_FULL
+from quorate.server.space import NODE_SHORT
 from quorate.storage import Base
 from quorate.store import Caller, Reply, ReplyError, leaderless
 
@@ -219,7 +219,7 @@ class LeaderlessReplica(KeyspacePart):
 
     def adapt_to_space(self) -> None:
         """Refuse writes while this node's disk is short of space."""
-        self.jobs.write_refusal = ReplyError("DISKFULL", DISK_FULL) if self.context.space.is_short else None
+        self.jobs.write_refusal = ReplyError("DISKFULL", NODE_SHORT) if self.context.space.is_short else None
 
     def _on_output(self, output: Output) -> None:
         match output:

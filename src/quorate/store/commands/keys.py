@@ -148,7 +148,7 @@ def _range_scan(space: Space, args: list[bytes]) -> Reply:
             # Bypass the cache, so that a long scan does not evict the values that other commands use.
             data = space.store.base.get(space.prefix + key)
             assert data is not None, "a visible key is in the table or in the base"
-            entry = decode_entry(data)
+            entry = decode_entry(data, has_elements=False)
         value = entry.value if isinstance(entry.value, bytes) else None
         space.store.spend_since_2(len(value or b"") // BYTES_PER_ELEMENT)
         rows.append([key, value, entry.version])

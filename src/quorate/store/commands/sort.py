@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorate.store.command import command
-from quorate.store.commands.arguments import ONE, store_collection
+from quorate.store.commands.arguments import ONE, bytes_of, store_collection
 from quorate.store.commands.numbers import integer, real, syntax_error
 from quorate.store.limits import BYTES_PER_ELEMENT, ORDERED
 from quorate.store.reply import CommandError, Reply
@@ -67,6 +67,7 @@ def _elements(space: Space, key: bytes) -> list[bytes]:
     if not isinstance(value, List | Set | SortedSet):
         raise WrongTypeError
     space.store.spend(ORDERED * len(value))
+    space.store.spend_since_2(ORDERED * bytes_of(value) // BYTES_PER_ELEMENT)
     return list(value)
 
 

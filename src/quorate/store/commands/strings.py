@@ -174,6 +174,8 @@ def _getrange(space: Space, args: list[bytes]) -> Reply:
     start = max(start + length, 0) if start < 0 else start
     # Unlike in LRANGE, an end before the first byte is treated as the first byte.
     end = max(end + length, 0) if end < 0 else end
+    if not space.store.is_querying:  # every replica holds the replies of a whole entry
+        space.store.spend_created(min(end + 1, length) - start)
     return value[start : end + 1]
 
 

@@ -8,7 +8,7 @@ An absent key has version 0. For WATCH, which must also notice that a key was cr
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -54,6 +54,8 @@ class _Transaction(msgspec.Struct, array_like=True, gc=False):
     is_atomic: bool = False
 
 
+_REFUSED_COUNT_MAX: Final = 4
+_SKIPPED: Final = ReplyError("TOOLARGE", "not executed, because several earlier commands were too large")
 _TRANSACTIONS: Codec[_Transaction] = Codec(_Transaction)
 
 
@@ -148,7 +150,7 @@ def _exec(space: Space, args: list[bytes]) -> Reply:
     store.admit()
     store.spend(ORDERED * len(body.commands))
     if not body.is_atomic:
-        return [store.run(inner) for inner in body.commands]
+        return _run_each(space, body.commands)
     replies: list[Reply] = []
     with Undo(store):
         for inner in body.commands:
@@ -156,6 +158,17 @@ def _exec(space: Space, args: list[bytes]) -> Reply:
             if isinstance(reply, ReplyError):
                 raise CommandError(reply.code, reply.text)
             replies.append(reply)
+    return replies
+
+
+def _run_each(space: Space, commands: Sequence[Command]) -> list[Reply]:
+    """Run commands although some fail. Stop after several TOOLARGE, because the work before each is not charged."""
+    replies: list[Reply] = []
+    refused_count = 0
+    for inner in commands:
+        reply = _SKIPPED if refused_count >= _REFUSED_COUNT_MAX else space.store.run(inner)
+        refused_count += isinstance(reply, ReplyError) and reply.code == "TOOLARGE" and space.store.format >= 2
+        replies.append(reply)
     return replies
 
 

@@ -7,11 +7,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from quorate.protocols.leaderless import Add, Remove, RemoveFields, Seen, SetFields
-from quorate.store.commands.arguments import ScanOptions
+from quorate.store.commands.arguments import ScanOptions, bytes_of
 from quorate.store.leaderless.steps import Call, Outcome, Step, Work, check_kind, honoured, read_one
 from quorate.store.reply import OK, CommandError, ReplySet, wrong_arity
 
 ELEMENT_COUNT_MAX: Final = 10_000
+BYTES_MAX: Final = 2 << 20
 
 
 def _members(call: Call, outcome: Outcome) -> dict[bytes, None]:
@@ -35,13 +36,13 @@ def _look(call: Call) -> Step:
     return Step(call.args[1], level="ONE", is_optional=True)
 
 
-def _check_count(count: int) -> None:
-    """Raise CommandError if a set or hash may get too many elements: every command decodes all of them."""
-    if count > ELEMENT_COUNT_MAX:
+def _check_size(count: int, size_bytes: int) -> None:
+    """Raise CommandError if a set or hash may get too large: every command decodes and sends all of it."""
+    if count > ELEMENT_COUNT_MAX or size_bytes > BYTES_MAX:
         raise CommandError(
             "TOOLARGE",
-            f"sets and hashes of leaderless keyspaces have at most {ELEMENT_COUNT_MAX} elements, this one could have "
-            f"{count}; use several keys, or a keyspace on Raft",
+            f"sets and hashes of leaderless keyspaces have at most {ELEMENT_COUNT_MAX} elements and {BYTES_MAX} bytes, "
+            f"this one could have {count} and {size_bytes}; use several keys, or a keyspace on Raft",
         )
 
 
@@ -54,7 +55,7 @@ def sadd(call: Call) -> Work:
     members = tuple(dict.fromkeys(call.args[2:]))
     (look,) = yield (_look(call),)
     held = _members(call, look)
-    _check_count(len(held) + len(members))
+    _check_size(len(held) + len(members), bytes_of(held | dict.fromkeys(members)))
     yield (Step(call.args[1], Add(members)),)
     return sum(member not in held for member in members)
 
@@ -95,7 +96,8 @@ def _set_fields(call: Call) -> Work:
     wanted = dict(zip(call.args[2::2], call.args[3::2], strict=True))
     (look,) = yield (_look(call),)
     held = _fields(call, look)
-    _check_count(len(held) + len(wanted))
+    merged = held | wanted
+    _check_size(len(held) + len(wanted), bytes_of(merged) + bytes_of(merged.values()))
     yield (Step(call.args[1], SetFields(tuple(wanted.items()))),)
     return sum(field not in held for field in wanted)
 

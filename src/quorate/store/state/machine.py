@@ -294,7 +294,7 @@ class KeyValueStore:
         total_bytes, limit = self._created_bytes + size_bytes, self.limits.created_bytes_max
         if total_bytes > limit:
             raise CommandError(
-                "TOOLARGE", f"command or transaction would store {total_bytes} bytes, the limit is {limit}; split it"
+                "TOOLARGE", f"command or transaction would copy {total_bytes} bytes, the limit is {limit}; split it"
             )
         if total_bytes > EXPENSIVE_CREATED_BYTES:
             self.admit()

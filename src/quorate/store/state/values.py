@@ -245,8 +245,8 @@ def encode_entry(entry: Entry[Value]) -> bytes:
     return _HEADER.pack(_FORMAT | _NUMBERS[kind], entry.expires_ms, entry.version) + payload
 
 
-def decode_entry(data: bytes) -> Entry[Value]:
-    """Decode a stored entry.
+def decode_entry(data: bytes, *, has_elements: bool = True) -> Entry[Value]:
+    """Decode a stored entry. Without `has_elements`, every collection becomes an empty list.
 
     Raises:
         Corrupt: the bytes are not an entry, or have a newer format.
@@ -256,6 +256,8 @@ def decode_entry(data: bytes) -> Entry[Value]:
     tag, expires_ms, version = _HEADER.unpack_from(data)
     if tag == _FORMAT:
         return Entry(data[_HEADER.size :], version, expires_ms)
+    if not has_elements:
+        return Entry(List(), version, expires_ms)
     kind = _BY_NUMBER[tag & 15]
     try:
         return Entry(kind.load(kind.decoder.decode(memoryview(data)[_HEADER.size :])), version, expires_ms)
