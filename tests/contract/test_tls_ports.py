@@ -10,8 +10,8 @@ import pytest
 import quorate
 from quorate.api import serve_real
 from quorate.api.lifecycle import open_certificates
-from quorate.kernel.errors import ConfigError
-from quorate.runtime import Certificates, client_context, make_certificates, new_loop
+from quorate.kernel.errors import ConfigError, UsageError
+from quorate.runtime import Certificates, client_context, following_context, make_certificates, new_loop
 from quorate.server import Config, Listen
 from quorate.server.config.schema import TLS
 
@@ -99,10 +99,15 @@ def test_unfinished_handshakes_cannot_use_up_the_files_of_a_node(node, files, mo
 
 def test_a_removed_authority_is_refused_without_a_restart(node, files, tmp_path):
     run, server, certificates = node
+    running_client = following_context("", "", files("")[2])
     shutil.copy(tmp_path / "theirs/ca.pem", tmp_path / "ours/ca.pem")
+    with pytest.raises(UsageError, match="does not belong"):
+        make_certificates(tmp_path / "ours", ["node-1"], renews=True)
     assert certificates.load(files("theirs/node-1"), ["redis"])
     assert run(open_ports(server, client_context(*files("ours/client")))) == []
     assert run(open_ports(server, client_context(*files("theirs/client")))) == list(TALKS)
+
+    assert run(open_ports(server, running_client)) == ["redis"]
 
     async def put():
         async with quorate.connect(f"quorate://{server.redis_address}", authority=files("")[2], timeout=120) as db:

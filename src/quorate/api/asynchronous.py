@@ -11,7 +11,7 @@ from quorate.client import LocalExecutor, RemoteExecutor
 from quorate.env import Env, parse_address
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import ConfigError, Unreachable, UsageError
-from quorate.runtime import client_context, real_env
+from quorate.runtime import following_context, real_env
 from quorate.services import Client
 
 if TYPE_CHECKING:  # `connect` does not load a server
@@ -154,7 +154,7 @@ async def connect(
         raise UsageError(f"timeout must be positive, got {timeout}")
     if (certificate or key) and not all((certificate, key, authority)):
         raise UsageError("certificate, key and authority are needed together")
-    tls = client_context(certificate, key, authority) if authority else None
+    tls = following_context(certificate, key, authority) if authority else None
     executor = RemoteExecutor(client_env(), addresses, user=user, password=password, timeout=seconds(timeout), tls=tls)
     async with Client(executor) as database:
         yield database

@@ -1,6 +1,6 @@
 """`Env` on a real machine: clocks, sockets, files. Only this package uses the operating system directly."""
 
-from quorate.runtime.certificates import Certificates
+from quorate.runtime.certificates import Certificates, following_context
 from quorate.runtime.clock import RealClock
 from quorate.runtime.directory import DirectoryLock, lock_directory, read_formats, read_identity, write_identity
 from quorate.runtime.disk import RealDisk
@@ -22,6 +22,7 @@ __all__ = [
     "RealStreams",
     "client_context",
     "fitting_connection_count",
+    "following_context",
     "free_address",
     "lock_directory",
     "make_certificates",

@@ -30,6 +30,8 @@ def create_authority(directory: Path) -> None:
 def issue(directory: Path, name: str, hosts: Sequence[str], day_count: int) -> None:
     """Write a certificate, or renew it if it exists."""
     signer, path = _read_key(directory / "ca.key"), directory / f"{name}.pem"
+    if not _has_certificate(directory / "ca.pem", signer):
+        raise UsageError(f"{directory}/ca.key does not belong to ca.pem; copy the key of the current authority there")
     key = (_read_key if path.exists() else _new_key)(path.with_suffix(".key"))
     names = x509.SubjectAlternativeName(map(_host_name, hosts or ("127.0.0.1", "localhost")))
     if path.exists() and not hosts:
@@ -40,6 +42,13 @@ def issue(directory: Path, name: str, hosts: Sequence[str], day_count: int) -> N
         except (ValueError, x509.ExtensionNotFound) as cause:
             raise UsageError(f"cannot read the hosts of {path}; give them with --hosts") from cause
     _sign(_draft(name, key, day_count).add_extension(names, critical=False), signer, path)
+
+
+def _has_certificate(path: Path, key: ec.EllipticCurvePrivateKey) -> bool:
+    try:
+        return any(one.public_key() == key.public_key() for one in x509.load_pem_x509_certificates(path.read_bytes()))
+    except (FileNotFoundError, ValueError):
+        return False
 
 
 def _host_name(host: str) -> x509.GeneralName:

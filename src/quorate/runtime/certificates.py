@@ -27,6 +27,23 @@ class NodeContext(ssl.SSLContext):
         return self.newest().wrap_bio(*args, **options)
 
 
+def following_context(certificate: str, key: str, authority: str) -> ssl.SSLContext:
+    """Like `client_context`, but each connection uses the newest usable content of the files."""
+    files = [path and str(Path(path).absolute()) for path in (certificate, key, authority)]
+    current, contents = client_context(certificate, key, authority), list[bytes]()
+
+    def newest() -> ssl.SSLContext:
+        nonlocal current, contents
+        with contextlib.suppress(OSError, ConfigError):
+            if (found := [Path(path).read_bytes() for path in files if path]) != contents:
+                current, contents = client_context(*files), found
+        return current
+
+    context = NodeContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.newest = newest
+    return context
+
+
 class Certificates:
     """The TLS contexts of all ports of a node.
 
