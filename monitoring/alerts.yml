@@ -161,7 +161,7 @@ groups:
           runbook: docs/runbook.md#quoratereloadfailed
       - alert: QuorateBackupStale
         expr: >-
-          time() - max by (job) (quorate_backup_time_seconds) > 26 * 3600
+          time() - max by (job) (max_over_time(quorate_backup_time_seconds[7d])) > 26 * 3600
           or time() - max by (job) (quorate_backup_log_time_seconds) > 900 < 7 * 24 * 3600
         for: 5m
         labels: {severity: ticket}

@@ -99,7 +99,7 @@ def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> None:
         _write_secret(path.with_suffix(".old"), read_text(path))
         config.pop("join", None)
         _write_config(path, config | tables)
-    _write_env(directory, tables)
+    _write_env(directory, own[nodes[0]] | tables)
 
 
 def _check_hosts(hosts: Sequence[str]) -> None:
@@ -157,6 +157,8 @@ def _write_env(directory: Path, config: Table) -> None:
         "ADMIN_PASSWORD": f"@{here}/admin-password",
         "TRAIL_KEY": f'"$(cat {here}/trail-key)"',
     }
+    if http := config["listen"].get("http"):
+        values["HTTP"] = f"https://127.0.0.1:{parse_address(http, 'http').port}"
     _write_secret(directory / "env", "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items()))
 
 

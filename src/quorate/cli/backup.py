@@ -125,6 +125,7 @@ def restore(
         nodes = [msgspec.structs.replace(one, data=str(directory / f"node-{one.node}")) for one in nodes]
     asyncio.run(backups.restore(timeline, point, nodes, typer.echo))
     typer.echo("\n".join(f"the data directory of node {one.node} is {one.data}" for one in nodes))
+    typer.echo("this is a new cluster: point your backups and restore tests to a new repository")
 
 
 @app.command()

@@ -21,6 +21,7 @@ _Name = Annotated[str, typer.Argument(help="Name of the service.")]
 _Port = Annotated[int, typer.Option(help="Port of the program.", min=1, max=65_535)]
 _Check = Annotated[str, typer.Option(help="tcp, or an HTTP path that must answer with 2xx.")]
 _Zone = Annotated[str, typer.Option(help="Zone of the instance.")]
+_Meta = Annotated[list[str] | None, typer.Option(help="KEY=VALUE, such as version=8; may be repeated.")]
 _Drain = Annotated[float, typer.Option(help="Seconds between leaving the registry and stopping.")]
 _Nodes = Annotated[str, typer.Option(help="HTTP addresses of the nodes, host:port, separated by commas.")]
 _Print = Annotated[bool, typer.Option("--print", help="Print Envoy's configuration and exit.")]
@@ -63,7 +64,7 @@ def register(
     deep_check: Annotated[str | None, typer.Option(help="HTTP path that also checks dependencies.")] = None,
     zone: _Zone = "",
     weight: Annotated[int, typer.Option(help="Share of the calls, relative to other instances.")] = 1,
-    meta: Annotated[list[str] | None, typer.Option(help="KEY=VALUE; may be repeated.")] = None,
+    meta: _Meta = None,
     drain: _Drain = 2.0,
 ) -> None:
     """Keep any program in the registry, until it ends or until SIGINT or SIGTERM."""
@@ -99,6 +100,7 @@ def sidecar(
     outbound: Annotated[str, typer.Option(help="Address of the HTTP proxy for these calls.")] = "127.0.0.1:15001",
     check: _Check = "tcp",
     zone: _Zone = "",
+    meta: _Meta = None,
     drain: _Drain = 2.0,
     nodes: _Nodes = "127.0.0.1:7180",
     mtls: _TLS = None,
@@ -120,7 +122,8 @@ def sidecar(
             await one()
 
     command = _envoy(bootstrap, only_print)
-    work = _run_registered(access, name, command, check=check_both, zone=zone, drain=drain, **public._asdict())
+    record = {"zone": zone, "meta": _pairs(meta or [], "KEY=VALUE"), **public._asdict()}
+    work = _run_registered(access, name, command, check=check_both, drain=drain, **record)
     raise typer.Exit(asyncio.run(work))
 
 

@@ -28,6 +28,7 @@ _HOUSEKEEPING_INTERVAL: Final = SECOND
 _LEADERLESS_MAX: Final = seconds(5)
 # The end of this event loop iteration.
 _SOON: Final = Duration(0)
+_STOPPING: Final = ReplyError("UNREACHABLE", "the node is stopping; connect to another one")
 _TOO_MANY: Final = ReplyError("ERR", "max number of clients reached")
 
 assert commands.__name__, "importing the package registers the commands"
@@ -153,7 +154,7 @@ class RespServer:
         self.accounts.drop_strangers(min(self.config.stranger_count_max, room_count) - 1)
         if len(self.connections) >= self.config.connection_count_max or self._is_stopping:
             self.refused_count += 1
-            return _TOO_MANY
+            return _STOPPING if self._is_stopping else _TOO_MANY
         self.accepted_count += 1
         self.connections[connection.id] = connection
         if self.pause_until_ns:
