@@ -16,14 +16,17 @@ from quorate.storage import DiskBase
 pytestmark = pytest.mark.slow
 
 
-def start(world: World, **storage: int) -> tuple[SimCluster, Database]:
-    cluster = SimCluster(world, node_count=3, storage=Storage(reserve_bytes=0, free_bytes_min=0, **storage))
+def start(world: World, node_count: int = 3, **storage: int) -> tuple[SimCluster, Database]:
+    cluster = SimCluster(world, node_count=node_count, storage=Storage(reserve_bytes=0, free_bytes_min=0, **storage))
     cluster.start()
-    addresses = [cluster.address_of(place) for place in range(3)]
+    addresses = [cluster.address_of(place) for place in range(node_count)]
     return cluster, Database(RemoteExecutor(make_env(world.lab), addresses, timeout=seconds(20)))
 
 
-def test_copies_wait_for_slow_checkpoints_but_never_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("node_count", "args"), [(3, ["COPY", "big", "k", "REPLACE"]), (1, ["SET", "k", bytes(10**6)])]
+)
+def test_copies_wait_for_slow_checkpoints_but_never_stop(monkeypatch, node_count: int, args: list) -> None:
     is_stuck, write = [False], DiskBase.checkpoint
 
     async def write_late(*args: object) -> None:
@@ -38,7 +41,7 @@ def test_copies_wait_for_slow_checkpoints_but_never_stop(monkeypatch: pytest.Mon
         for _ in range(2):
             is_stuck[0], times = True, []
             for _ in range(110):
-                await db.execute("COPY", "big", "copy", "REPLACE")
+                await db.execute(*args)
                 times.append(asyncio.get_running_loop().time())
             # 64 MB pass at once, and then 3.2 MB per second.
             assert times[60] - times[0] < 3
@@ -48,7 +51,7 @@ def test_copies_wait_for_slow_checkpoints_but_never_stop(monkeypatch: pytest.Mon
             await asyncio.sleep(3)
 
     with World(1) as world:
-        cluster, db = start(world, checkpoint_entry_count=25_000)
+        cluster, db = start(world, node_count, checkpoint_entry_count=25_000, checkpoint_log_bytes=32_000_000)
         world.run(main(), timeout=seconds(600))
 
 
