@@ -15,7 +15,7 @@ FILL = (f"SET big {BIG}", f"SADD s {BIG}", f"ZADD z 1 {BIG}", f"HSET h {BIG} {BI
 REFUSED = (
     "SORT n BY nosort LIMIT 0 1 GET * STORE u", "COPY big u", "COPY s u", "COPY z u", "COPY h u", "COPY x u",
     "SUNIONSTORE u s", "ZUNIONSTORE u 1 z", "ZRANGESTORE u z 0 -1", "SETRANGE u 20000 x", "SETBIT u 160000 1",
-    "BITFIELD u SET u8 160000 1", "BITOP NOT u big", "GETRANGE big 1 -1",
+    "BITFIELD u SET u8 160000 1", "BITOP NOT u big", "GETRANGE big 1 -1", "QUORATE.SCAN b c 1",
     "SORT n BY * ALPHA", f"SORT n BY *{BIG}", f"KEYS {SLOW}",
     f"SCAN 0 COUNT 99 MATCH {SLOW}", f"SSCAN s 0 MATCH {SLOW}", f"HSCAN h 0 MATCH {SLOW}", f"ZSCAN z 0 MATCH {SLOW}",
 )  # fmt: skip

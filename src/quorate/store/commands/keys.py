@@ -151,6 +151,8 @@ def _range_scan(space: Space, args: list[bytes]) -> Reply:
             entry = decode_entry(data, has_elements=False)
         value = entry.value if isinstance(entry.value, bytes) else None
         space.store.spend_since_2(len(value or b"") // BYTES_PER_ELEMENT)
+        if not space.store.is_querying:  # every replica may hold a copy from its disk
+            space.store.spend_created(len(value or b""))
         rows.append([key, value, entry.version])
     return rows
 
