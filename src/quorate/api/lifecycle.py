@@ -98,6 +98,8 @@ class Lifecycle:
         pending = changed_keys(new, wanted)
         numbers |= {"config_reload_failed": 0, "config_keys_awaiting_restart": len(pending)}
         summary = f"changed {', '.join(applied) or 'nothing'}"
+        if self._certificates is not None and not applied:  # the node may have noticed new files by itself
+            summary += "; the current certificate files are in use"
         if pending:
             summary += f"; a restart is needed for {', '.join(pending)}"
         if new.log.level != old.log.level:

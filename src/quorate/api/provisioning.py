@@ -94,7 +94,7 @@ def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> None:
         own = {str(config["node"]): config for config in configs.values()}
         tables = {table: {node: own[node][table][node] for node in nodes} for table in ("peers", "redis")}
     except (tomllib.TOMLDecodeError, KeyError, TypeError) as cause:
-        raise UsageError(f"{directory} needs a valid file for each of the nodes {list(nodes)} ({cause!r})") from cause
+        raise UsageError(f"{directory} needs a valid file for each of the nodes {', '.join(nodes)}") from cause
     for path, config in configs.items():
         _write_secret(path.with_suffix(".old"), read_text(path))
         config.pop("join", None)
