@@ -1,4 +1,4 @@
-"""A client that may write cannot fill the memory or the disks of the nodes."""
+"""A client that may write tries to fill the memory or the disks of the nodes."""
 
 import asyncio
 

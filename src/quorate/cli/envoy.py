@@ -66,7 +66,7 @@ class Bootstrap:
         self._clusters = {_NODES: {**_fixed_cluster(_NODES, nodes), "health_checks": checks}}
 
     def use_tls_to_nodes(self, certificate: str, key: str, authority: str) -> None:
-        """Check the certificates of the nodes. The own certificate and its key may be empty."""
+        """Check the certificates of the nodes. Envoy's certificate and its key may be empty."""
         hosts = [node.host for node in self._nodes]
         self._clusters[_NODES] |= _security("Upstream", (certificate, key, authority), hosts)
 
