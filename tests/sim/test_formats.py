@@ -98,7 +98,7 @@ def test_an_upgrade_is_finalized_only_with_all_nodes_and_lasts(monkeypatch, capl
         await asyncio.sleep(2)
         await ask("QUORATE.SNAPSHOT")
         await restart(1)
-        with pytest.raises(Refused, match="node 3 does not support format 2"):
+        with pytest.raises(Refused, match=f"node 3 does not support format {FORMAT}"):
             await ask("QUORATE.FINALIZE")
         cluster.host_of(3).crash()
         old.clear()
@@ -123,7 +123,7 @@ def test_an_upgrade_is_finalized_only_with_all_nodes_and_lasts(monkeypatch, capl
         cluster.host_of(4).crash()
         await ask("QUORATE.SNAPSHOT")
         await restart(1, 2, 3)
-        assert (formats(), saved[2]) == ({2}, (1, 2))
+        assert (formats(), saved[2]) == ({FORMAT}, (1, FORMAT))
         old.add(3)
         await restart(3)
         assert not cluster.live()[1].node.links.is_up(3)

@@ -8,8 +8,8 @@ from quorate.kernel.errors import QuorateError
 
 T = TypeVar("T")
 
-FORMAT: Final = 2
-"""The newest format of commands, states and frames that this version supports. Version 0.1.0 has format 1."""
+FORMAT: Final = 3
+"""The newest format of commands, states and frames that this version supports; see docs/releases.md."""
 
 
 class Malformed(QuorateError):
