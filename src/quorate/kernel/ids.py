@@ -14,7 +14,7 @@ LogIndex = NewType("LogIndex", int)
 """Position of an entry in a replicated log; the first entry has 1, and 0 means before the first."""
 
 
-class RequestKey(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
+class RequestKey(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True, forbid_unknown_fields=True):
     """Identifies a request across all its attempts, so that a retry is applied only once.
 
     Source: Liskov & Cowling 2012, section 4.1 (client table).

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 @final
-class Command(msgspec.Struct, array_like=True, gc=False):
+class Command(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """One command of one caller. Immutable."""
 
     # Number of the database it runs in; 0 or more.

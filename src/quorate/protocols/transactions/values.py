@@ -3,8 +3,10 @@
 value = [EXPIRING, ms since 1970] (STRING, bytes | COLLECTION, encoded Redis collection)
 """
 
+import re
 import struct
 from collections.abc import Iterable
+from itertools import accumulate
 from typing import Any, Final
 
 import msgspec
@@ -16,6 +18,13 @@ EXPIRING: Final = b"\2"
 TERM_BYTES_MAX: Final = 160
 """Index entries hold only this much of a term, so readers compare the whole term again."""
 _SIGN: Final = 1 << 63
+# Arrays and objects at a greater depth count as null. Far below the recursion limit, which depends on the caller.
+_DEPTH_MAX: Final = 64
+_STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+_STRING_OR_BRACKET: Final = re.compile(_STRING.pattern + rb"|[\[{]|[\]}]", re.DOTALL)
+# Translate brackets to the signed bytes 1 and -1, and delete all other bytes.
+_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+_OTHERS: Final = bytes(range(256)).translate(None, b"[{]}")
 
 
 def split_expiry(stored: bytes) -> tuple[int, bytes]:
@@ -49,11 +58,31 @@ def term_of(stored: bytes | None, field: str) -> bytes:
     if value[:1] != STRING or not (text := value[1:].lstrip()).startswith(b"{"):
         return b""
     try:
-        found = msgspec.json.decode(text)
+        found = msgspec.json.decode(_shallow(text))
         for name in field.split("."):
             if not isinstance(found, dict) or name not in found:
                 return b""
             found = found[name]
         return encode_ordered([None if isinstance(found, list | dict) else found])
-    except (msgspec.DecodeError, ValueError, OverflowError, RecursionError):
+    except (msgspec.DecodeError, ValueError, OverflowError):
         return encode_ordered([None])
+
+
+def _shallow(text: bytes) -> bytes:
+    """Replace what is nested too deeply in JSON by null, so that every replica and client can parse it."""
+    if text.count(b"[") + text.count(b"{") <= _DEPTH_MAX:
+        return text
+    steps = memoryview(_STRING.sub(b"", text).translate(_STEPS, _OTHERS)).cast("b")
+    if max(accumulate(steps), default=0) <= _DEPTH_MAX:
+        return text
+    kept, start, depth = [], 0, 0
+    for token in _STRING_OR_BRACKET.finditer(text):
+        if token[0] in (b"[", b"{"):
+            depth += 1
+            if depth == _DEPTH_MAX + 1:
+                kept += text[start : token.start()], b"null"
+        elif token[0] in (b"]", b"}"):
+            depth -= 1
+            if depth == _DEPTH_MAX:
+                start = token.end()
+    return b"".join(kept) + (text[start:] if depth <= _DEPTH_MAX else b"")

@@ -16,7 +16,7 @@ from quorate.store.access.classes import name_of
 from quorate.store.access.user import User
 from quorate.store.command import Command, CommandSpec, find, keys_of
 from quorate.store.commands.tenures import GRANTED_PREFIX
-from quorate.store.commands.transactions import transaction_parts
+from quorate.store.commands.transactions import transaction_body, transaction_parts
 from quorate.store.glob import fixed_prefix
 from quorate.store.leaderless.options import unwrap
 from quorate.store.reply import CommandError, ReplyError, printable
@@ -130,6 +130,8 @@ class Guard(NamedTuple):
                     self._check_need(need, db, named)
         if name == "quorate.exec":
             parts = transaction_parts(Command(db, args))
+            if not parts and transaction_body(args) is None:  # a replica of format 2 with more stack might decode it
+                raise CommandError("ERR", "the transaction cannot be decoded")
             _limit(len(parts) if self.user.has_all_keys else sum(len(part.args) for part in parts))
             for part in parts:
                 self._check_inner(part.db, part.args, named, level)

@@ -5,10 +5,11 @@ from typing import Final
 
 import msgspec
 
-from quorate.kernel import Codec, Malformed
+from quorate.kernel import Malformed
 from quorate.kernel.errors import Refused
 from quorate.store.access.needs import LEVELS, WRAPPERS, Area, Guard
 from quorate.store.access.user import User
+from quorate.store.bodies import BodyCodec
 from quorate.store.commands.transactions import transaction_body
 from quorate.store.leaderless.options import unwrap
 from quorate.store.limits import ARGUMENT_BYTES_MAX
@@ -17,7 +18,7 @@ from quorate.store.reply import CommandError, ReplyError
 SCRIPTS: Final = ("eval", "evalsha", "eval_ro", "evalsha_ro")
 
 
-class _Scope(msgspec.Struct, array_like=True):
+class _Scope(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     # The first two arguments of the original call.
     name: bytes
     script: bytes
@@ -25,7 +26,7 @@ class _Scope(msgspec.Struct, array_like=True):
     areas: tuple[Area, ...]
 
 
-_SCOPES: Final[Codec[_Scope]] = Codec(_Scope)
+_SCOPES: Final = BodyCodec(_Scope)
 _user: Final = lru_cache(256)(User)
 
 
@@ -54,10 +55,10 @@ def confined(args: list[bytes], guard: Guard, outer: int = 0) -> list[bytes]:
     return args[:start] + confined(args[start:], guard, level)
 
 
-def opened(args: list[bytes]) -> tuple[list[bytes], Guard]:
+def opened(args: list[bytes], store_format: int) -> tuple[list[bytes], Guard]:
     """Return the original call of a confined script, and its guard."""
     try:
-        scope = _SCOPES.decode(args[1])
+        scope = _SCOPES.decode(args[1], store_format)
         guard = Guard(_user("", scope.rules), scope.areas, is_script=True)
     except (Malformed, Refused):
         raise CommandError("ERR", "the permissions of the script cannot be decoded") from None

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from quorate.store.bodies import BodyCodec
 from quorate.store.command import command
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
@@ -27,12 +28,12 @@ from quorate.store.state.ordered_keys import keys_in_order, prefix_end
 from quorate.store.state.space import Space
 
 _REPORTED_COUNT_MAX: Final = 100
-_PUTS: Final = msgspec.msgpack.Decoder(Put)
-_STEPS: Final = msgspec.msgpack.Decoder(Step)
+_PUTS: Final = BodyCodec(Put)
+_STEPS: Final = BodyCodec(Step)
 
 
 def _checked_put(queue: Jobs, args: list[bytes]) -> Put:
-    put, counts = unpack(_PUTS, args[2], "the list of jobs"), queue.header.counts
+    put, counts = unpack(queue.space, _PUTS, args[2], "the list of jobs"), queue.header.counts
     if sum(counts.values()) - counts["failed"] + len(put.jobs) > put.capacity:
         raise CommandError(
             "QUEUEFULL", f"{printable(queue.key)!r} may have at most {put.capacity} unfinished jobs; nothing was done"
@@ -60,7 +61,7 @@ def _put(space: Space, args: list[bytes]) -> Reply:
 @command("QUORATE.QSTEP queue body: reports the outcomes of a worker's jobs and takes more", 3, "write", ONE)
 def _step(space: Space, args: list[bytes]) -> Reply:
     queue = Dispatch(space, args[1])
-    taken = queue.step(unpack(_STEPS, args[2], "the step"))
+    taken = queue.step(unpack(space, _STEPS, args[2], "the step"))
     queue.save()
     return msgspec.msgpack.encode(taken)
 

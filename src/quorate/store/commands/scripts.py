@@ -102,7 +102,7 @@ def _eval(space: Space, args: list[bytes], guard: "Guard | None" = None) -> Repl
 def _eval_as(space: Space, args: list[bytes]) -> Reply:
     from quorate.store.access.scopes import opened  # it imports this package
 
-    return _eval(space, *opened(args))
+    return _eval(space, *opened(args, space.store.format))
 
 
 @command("SCRIPT LOAD script | EXISTS sha1 … | FLUSH [ASYNC | SYNC] | KILL", -2, "write denyoom noscript")

@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from quorate.kernel import Codec, Malformed
+from quorate.kernel import Malformed
+from quorate.store.bodies import BodyCodec
 from quorate.store.command import Command, command, find, keys_of
 from quorate.store.commands.arguments import ALL, ONE
 from quorate.store.commands.numbers import integer, syntax_error
@@ -24,7 +25,7 @@ from quorate.store.state.space import Space
 from quorate.store.state.undo import Undo
 
 
-class Watch(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class Watch(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
     """A key and its expected version."""
 
     db: int
@@ -47,7 +48,7 @@ class Hold(NamedTuple):
     epoch: int
 
 
-class _Transaction(msgspec.Struct, array_like=True, gc=False):
+class _Transaction(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     watches: list[Watch]
     commands: list[Command]
     holds: list[Hold] = []
@@ -56,7 +57,7 @@ class _Transaction(msgspec.Struct, array_like=True, gc=False):
 
 _REFUSED_COUNT_MAX: Final = 4
 _SKIPPED: Final = ReplyError("TOOLARGE", "not executed, because several earlier commands were too large")
-_TRANSACTIONS: Codec[_Transaction] = Codec(_Transaction)
+_TRANSACTIONS: Final = BodyCodec(_Transaction)
 
 
 def transaction(
@@ -86,7 +87,8 @@ def transaction(
 def transaction_body(args: list[bytes]) -> _Transaction | None:
     """Return the content of a transaction; None if it cannot be decoded."""
     try:
-        return _TRANSACTIONS.decode(args[1])
+        # Routing and permissions must see the commands of every body that a store of any format would run.
+        return _TRANSACTIONS.decode(args[1], store_format=1)
     except (Malformed, IndexError):
         return None
 
@@ -125,7 +127,7 @@ def version_of(space: Space, key: bytes) -> int:
 @command("QUORATE.EXEC body: runs a transaction; see `transaction`", 2, "write denyoom")
 def _exec(space: Space, args: list[bytes]) -> Reply:
     try:
-        body = _TRANSACTIONS.decode(args[1])
+        body = _TRANSACTIONS.decode(args[1], space.store.format)
     except Malformed as cause:
         raise CommandError("ERR", "the transaction cannot be decoded") from cause
     store = space.store

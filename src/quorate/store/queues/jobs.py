@@ -12,6 +12,8 @@ from typing import Annotated, Final, Literal, TypeAlias, TypeVar, get_args
 
 import msgspec
 
+from quorate.kernel import Malformed
+from quorate.store.bodies import BodyCodec
 from quorate.store.queues.index import Edits, Index
 from quorate.store.queues.messages import HEADER_PREFIX, PRIORITY_MAX, NewJob, Policy, parts_prefix
 from quorate.store.reply import CommandError, printable
@@ -36,7 +38,7 @@ _PAIR: Final = struct.Struct(">QQ")
 _RANKED: Final = struct.Struct(">HQQ")
 
 
-class Record(msgspec.Struct, array_like=True, gc=False):
+class Record(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """A stored job."""
 
     id: int
@@ -67,7 +69,7 @@ class Record(msgspec.Struct, array_like=True, gc=False):
         return bytes((len(self.given.turn),)) + self.given.turn
 
 
-class Seat(msgspec.Struct, array_like=True, gc=False):
+class Seat(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """What a queue knows about a worker."""
 
     epoch: int
@@ -81,7 +83,7 @@ class Seat(msgspec.Struct, array_like=True, gc=False):
     is_leaving: bool = False
 
 
-class Header(msgspec.Struct, array_like=True):
+class Header(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """The state of a queue without its jobs."""
 
     counts: Annotated[dict[State, int], msgspec.Meta(min_length=len(_STATES))]
@@ -96,16 +98,16 @@ class Header(msgspec.Struct, array_like=True):
     seats: dict[bytes, Seat] = {}
 
 
-_HEADERS: Final = msgspec.msgpack.Decoder(Header)
-_RECORDS: Final = msgspec.msgpack.Decoder(Record)
+_HEADERS: Final = BodyCodec(Header)
+_RECORDS: Final = BodyCodec(Record)
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-def unpack(decoder: "msgspec.msgpack.Decoder[T]", data: bytes, what: str) -> T:
+def unpack(space: Space, codec: BodyCodec[T], data: bytes, what: str) -> T:
     """Decode an argument or a stored value. Raise CommandError if it is invalid."""
     try:
-        return decoder.decode(data)
-    except (ValueError, RecursionError) as cause:
+        return codec.decode(data, space.store.format)
+    except Malformed as cause:
         raise CommandError("ERR", f"{what} is missing or invalid") from cause
 
 
@@ -126,7 +128,7 @@ class Jobs:
         data = space.value(key, bytes)
         if data == DELETING:
             raise CommandError("ERR", f"{printable(key)!r} is being deleted; if that was interrupted, delete it again")
-        self.header = unpack(_HEADERS, data, "the stored queue") if data else Header(dict.fromkeys(_STATES, 0))
+        self.header = unpack(space, _HEADERS, data, "the stored queue") if data else Header(dict.fromkeys(_STATES, 0))
         self._lists = Edits(space, self.prefix, List)
         self.indexes = {
             state: Index(self._lists, state.encode()) for state in ("delayed", "ready", "suspect", "failed")
@@ -166,7 +168,7 @@ class Jobs:
     def find(self, job_id: int) -> Record | None:
         """Return a job, or None."""
         data = self.space.value(b"%bjob:%d" % (self.prefix, job_id), bytes)
-        return unpack(_RECORDS, data, "a stored job") if data else None
+        return unpack(self.space, _RECORDS, data, "a stored job") if data else None
 
     def at(self, item: bytes) -> Record:
         """Return the job of an item of an index."""

@@ -33,7 +33,7 @@ def worker_tenure(queue: bytes, worker: bytes) -> bytes:
     return parts_prefix(queue) + b"worker:" + worker
 
 
-class NewJob(Struct, array_like=True, gc=False):
+class NewJob(Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """A job to put."""
 
     payload: Annotated[bytes, Meta(max_length=BATCH_BYTES_MAX)]
@@ -45,14 +45,14 @@ class NewJob(Struct, array_like=True, gc=False):
     traceparent: _Label = b""
 
 
-class Put(Struct, array_like=True):
+class Put(Struct, array_like=True, forbid_unknown_fields=True):
     """Jobs to put, unless the queue would then have more than `capacity` unfinished jobs."""
 
     capacity: Annotated[int, Meta(ge=1, le=CAPACITY_MAX)]
     jobs: Annotated[list[NewJob], Meta(max_length=BATCH_COUNT_MAX)]
 
 
-class Policy(Struct, array_like=True, frozen=True):
+class Policy(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """What happens to jobs that have run."""
 
     # 0: no limit.
@@ -63,7 +63,7 @@ class Policy(Struct, array_like=True, frozen=True):
     keep_keys_ms: _Number = 0
 
 
-class Outcome(Struct, array_like=True, gc=False):
+class Outcome(Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """How a delivery ended. A job, a worker and the step in which the worker took the job identify a delivery."""
 
     id: _Number
@@ -72,7 +72,7 @@ class Outcome(Struct, array_like=True, gc=False):
     error: Annotated[bytes, Meta(max_length=ERROR_BYTES_MAX)] = b""
 
 
-class Step(Struct, array_like=True):
+class Step(Struct, array_like=True, forbid_unknown_fields=True):
     """A worker reports outcomes and asks for jobs."""
 
     worker: _Label
