@@ -20,6 +20,10 @@ ARGUMENT: Final = 4
 """Each argument of a command with more than `WIDE_ARG_COUNT` arguments."""
 WIDE_ARG_COUNT: Final = 1_000
 
+CAPACITY_CODES: Final = ("TOOLARGE", "OVERLOADED", "QUEUEFULL")
+"""Errors for a lack of capacity or a high cost. Redis has none inside a transaction or script, so its clients do not
+expect a part to be left out. From format 3 on, these errors undo the whole."""
+
 ARGUMENT_BYTES_MAX: Final = 2 * 1024 * 1024
 """Bytes of one argument of a request. A longer one ends the connection, so clients check it first."""
 SCRIPT_BYTES_MAX: Final = 128 * 1024

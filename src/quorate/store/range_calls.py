@@ -1,7 +1,6 @@
 """Redis commands over ranges: a gateway reads their keys, runs the usual handlers, and commits the changes."""
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from math import isnan
 from typing import Final, NamedTuple, TypeAlias
 
@@ -19,11 +18,10 @@ from quorate.protocols.transactions import (
 )
 from quorate.storage import MemoryBase
 from quorate.store.command import COMMANDS, Command, keys_of
-from quorate.store.commands.transactions import Watch, transaction_body
+from quorate.store.commands.transactions import Watch, run_together, transaction_body
 from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
 from quorate.store.reply import NIL_ARRAY, CommandError, Reply, ReplyError, unknown_command
 from quorate.store.state.machine import KeyValueStore
-from quorate.store.state.undo import Undo
 from quorate.store.state.values import KINDS, Entry, Hash, List, Set, SortedSet, Value, decode_entry, encode_entry
 
 Plain: TypeAlias = bytes | list[bytes] | set[bytes] | dict[bytes, bytes] | dict[bytes, float]
@@ -109,35 +107,29 @@ def run_calls(
     for key in list(space.due):
         space.find(key)  # deletes it if it has expired, so it cannot return on a node with a slower clock
 
-    def run(args: list[bytes]) -> Reply:
-        return [read.at for _key in args[1:]] if args[0] == _VERSIONS else store.run(Command(0, args))
+    def run(command: Command) -> Reply:
+        return [read.at for _key in command.args[1:]] if command.args[0] == _VERSIONS else store.run(command)
 
     replies: list[Reply] = []
     for call in calls:
         store.reset_cost()  # the commands of a transaction count together
         if call.watches is None:
-            replies.append(run(call.commands[0]))
+            replies.append(run(Command(0, call.commands[0])))
         elif any(times[watch.key] > watch.version or watch.key in space.dirty for watch in call.watches):
             replies.append(NIL_ARRAY)
-        elif call.is_atomic:
-            replies.append(_run_atomically(store, call.commands, run))
         else:
-            replies.append([run(args) for args in call.commands])
+            replies.append(_run_transaction(store, call, run))
     assert all(key in times for key in space.dirty), "commands write only the keys that they name"
     return replies, {key[len(prefix) :]: _encode(space.table[key]) for key in space.dirty}
 
 
-def _run_atomically(store: KeyValueStore, commands: list[list[bytes]], run: Callable[[list[bytes]], Reply]) -> Reply:
-    replies: list[Reply] = []
+def _run_transaction(store: KeyValueStore, call: Call, run: Callable[[Command], Reply]) -> Reply:
     dirty = dict(store.spaces[0].dirty)
-    with suppress(CommandError), Undo(store):
-        for args in commands:
-            replies.append(reply := run(args))
-            if isinstance(reply, ReplyError):
-                raise CommandError(reply.code, reply.text)
-        return replies
-    store.spaces[0].dirty = dirty
-    return replies[-1]
+    try:
+        return run_together(store, [Command(0, args) for args in call.commands], run, is_atomic=call.is_atomic)
+    except CommandError as undone:
+        store.spaces[0].dirty = dirty
+        return undone.reply
 
 
 def type_name(value: bytes) -> str:

@@ -70,7 +70,8 @@ def test_copies_add_up_in_a_transaction_a_script_and_an_entry(drive) -> None:
     driven = drive(Limits(created_bytes_max=50_000, entry_element_count_max=400))
     driven.do(FILL[0])
     copies = [driven.command("COPY big u REPLACE")] * 4
-    assert codes(driven.send(transaction(0, [], copies))) == ["", "", "TOOLARGE", "TOOLARGE"]
+    assert codes(driven.send(transaction(0, [], copies[:2]))) == ["", ""]
+    assert str(driven.send(transaction(0, [], copies))).startswith("TOOLARGE transaction undone, because command 3 ")
     script = b"for i = 1, 3 do redis.call('COPY', 'big', i) end"
     assert driven.send(Command(0, [b"EVAL", script, b"0"])).code == "TOOLARGE"
     assert codes(driven.store.apply(LogIndex(9), 0, copies)) == ["", "", "", "OVERLOADED"]
@@ -81,11 +82,13 @@ def test_reads_of_long_values_add_up_in_a_transaction(drive, line: str) -> None:
     driven = drive(Limits(command_element_count_max=100))
     for one in FILL[:2]:
         driven.do(one)
-    assert codes(driven.send(transaction(0, [], [driven.command(line)] * 4))) == ["", "", "", "TOOLARGE"]
+    assert codes(driven.send(transaction(0, [], [driven.command(line)] * 3))) == ["", "", ""]
+    assert driven.send(transaction(0, [], [driven.command(line)] * 4)).code == "TOOLARGE"
 
 
-def test_a_transaction_stops_after_several_refusals(drive) -> None:
+def test_a_transaction_of_format_2_stops_after_several_refusals(drive) -> None:
     driven = drive(Limits(command_element_count_max=150))
+    driven.store.format = 2
     driven.do(FILL[1])
     commands = [driven.command("SORT s ALPHA LIMIT 0 0"), driven.command("INCR n")] * 4
     assert codes(driven.send(transaction(0, [], commands))) == ["TOOLARGE", ""] * 3 + ["TOOLARGE"] * 2
@@ -93,9 +96,9 @@ def test_a_transaction_stops_after_several_refusals(drive) -> None:
 
 
 def test_a_transaction_in_ranges_has_one_budget() -> None:
-    calls = [range_calls.Call([[b"GETRANGE", b"a", b"0", b"0"]] * count, [], []) for count in (251, 1)]
+    calls = [range_calls.Call([[b"GETRANGE", b"a", b"0", b"0"]] * count, [], []) for count in (251, 250)]
     replies, _ = range_calls.run_calls(calls, Rows(1, [(b"a", 1, bytes(1_024_001))]), b"", seed=1, now_ms=1)
-    assert list(map(codes, replies)) == [[""] * 250 + ["TOOLARGE"], [""]]
+    assert (replies[0].code, codes(replies[1])) == ("TOOLARGE", [""] * 250)
 
 
 @pytest.mark.parametrize(("store_format", "code"), [(1, ""), (2, "SESSION")])

@@ -59,7 +59,7 @@ def test_the_cost_of_a_transaction_is_the_sum_of_its_commands(drive) -> None:
     assert [isinstance(reply, ReplyError) for reply in replies[0]] == [False, False]
     three = [driven.command("SUNION s")] * 2
     (replies,) = driven.store.apply(LogIndex(101), 0, [transaction(0, [], three)])
-    assert [isinstance(reply, ReplyError) for reply in replies] == [False, True]
+    assert str(replies).startswith("TOOLARGE transaction undone, because command 2 ")
 
 
 def test_many_expensive_commands_do_not_delay_others(drive) -> None:
@@ -107,9 +107,8 @@ def test_patterns_count_what_they_cost(drive) -> None:
     driven = drive()
     driven.do("SADD s x")
     pattern = "?[^x]" * 100
-    scans = [driven.command(f"SSCAN s 0 MATCH {pattern}") for _ in range(60)]
-    replies = driven.send(transaction(0, [], scans))
-    assert sum(isinstance(reply, ReplyError) and reply.code == "TOOLARGE" for reply in replies) > 40
+    scans = [driven.command(f"SSCAN s 0 MATCH {pattern}") for _ in range(20)]
+    assert driven.send(transaction(0, [], scans)).code == "TOOLARGE"
     assert driven.do(f"SSCAN s 0 MATCH {pattern * 2}").code == "TOOLARGE"
 
 

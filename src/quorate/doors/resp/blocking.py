@@ -33,8 +33,8 @@ _NO_LEADER: Final = ReplyError(
     "UNBLOCKED", "this node has had no leader for 5 seconds: it was removed, or it cannot reach a majority"
 )
 _COUNTS: Final = (b"LLEN", b"ZCARD", XREADY)
-# Errors after which a command certainly was not applied, and may succeed later.
-_TEMPORARY_CODES: Final = ("NOTLEADER", "UNREACHABLE", "OVERLOADED", "DISKFULL")
+# Errors after which a command certainly was not applied, and may succeed later. TOOLARGE: the list is full again.
+_TEMPORARY_CODES: Final = ("NOTLEADER", "UNREACHABLE", "OVERLOADED", "DISKFULL", "TOOLARGE")
 _PUT_BACK_COUNT_MAX: Final = 50
 _END_OF_TURN: Final = Duration(0)
 

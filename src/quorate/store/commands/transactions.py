@@ -7,22 +7,25 @@ An absent key has version 0. For WATCH, which must also notice that a key was cr
 -1 - r: it did not exist at revision r.
 """
 
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
 from quorate.kernel import Malformed
 from quorate.store.bodies import BodyCodec
-from quorate.store.command import Command, command, find, keys_of
+from quorate.store.command import Command, command, find, keys_of, known_name
 from quorate.store.commands.arguments import ALL, ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.commands.strings import check_put
 from quorate.store.commands.tenures import fenced, is_held
-from quorate.store.limits import ORDERED
+from quorate.store.limits import CAPACITY_CODES, ORDERED
 from quorate.store.reply import NIL_ARRAY, CommandError, Reply, ReplyError
 from quorate.store.state.space import Space
 from quorate.store.state.undo import Undo
+
+if TYPE_CHECKING:
+    from quorate.store.state.machine import KeyValueStore
 
 
 class Watch(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
@@ -151,20 +154,35 @@ def _exec(space: Space, args: list[bytes]) -> Reply:
             return NIL_ARRAY
     store.admit()
     store.spend(ORDERED * len(body.commands))
-    if not body.is_atomic:
+    if not body.is_atomic and store.format < 3:
         return _run_each(space, body.commands)
+    return run_together(store, body.commands, store.run, is_atomic=body.is_atomic)
+
+
+def run_together(
+    store: "KeyValueStore", commands: Sequence[Command], run: Callable[[Command], Reply], *, is_atomic: bool
+) -> list[Reply]:
+    """Run the commands of a transaction and return their replies.
+
+    Raises:
+        CommandError: a command was refused for capacity or cost, or it failed and `is_atomic` is set. All are undone.
+    """
     replies: list[Reply] = []
     with Undo(store):
-        for inner in body.commands:
-            reply = store.run(inner)
+        for inner in commands:
+            reply = run(inner)
             if isinstance(reply, ReplyError):
-                raise CommandError(reply.code, reply.text)
+                if is_atomic:
+                    raise CommandError(reply.code, reply.text)
+                if reply.code in CAPACITY_CODES:
+                    place = f"command {len(replies) + 1} ({known_name(inner.args[0])})"
+                    raise CommandError(reply.code, f"transaction undone, because {place} was refused: {reply.text}")
             replies.append(reply)
     return replies
 
 
 def _run_each(space: Space, commands: Sequence[Command]) -> list[Reply]:
-    """Run commands although some fail. Stop after several TOOLARGE, because the work before each is not charged."""
+    """Run a MULTI of format 1 or 2. Stop after several TOOLARGE, because the work before each is not charged."""
     replies: list[Reply] = []
     refused_count = 0
     for inner in commands:

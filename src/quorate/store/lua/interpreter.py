@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from lupa import lua51
 
-from quorate.store.limits import LOOKED_UP, ORDERED, SCRIPT_COUNT_MAX
+from quorate.store.limits import CAPACITY_CODES, LOOKED_UP, ORDERED, SCRIPT_COUNT_MAX
 from quorate.store.lua.calls import Calls, error_of, from_reply, to_reply
 from quorate.store.lua.libraries import NULL, ScriptError, check_depth, library_functions, text
 from quorate.store.lua.metering import metered
@@ -188,6 +188,8 @@ class Interpreter:
 
     def _call(self, *values: Any, raises: bool) -> Any:
         reply = self._calls.run(values)
+        if isinstance(reply, ReplyError) and reply.code in CAPACITY_CODES and self._store.format >= 3:
+            raise CommandError(reply.code, reply.text)  # stops the script, which could otherwise ignore the error
         value = from_reply(reply, self._protocol)
         if raises and isinstance(reply, ReplyError):
             raise ScriptError(value)
