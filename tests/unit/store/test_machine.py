@@ -266,7 +266,7 @@ def test_a_retried_request_is_applied_once(driven) -> None:
     with marks.expect("store: a repeated request was answered from its session"):
         assert driven.do("INCR n", key=RequestKey(7, 1)) == 1
     assert driven.do("INCR n", key=RequestKey(7, 3)) == 2
-    for key in (RequestKey(7, 2), RequestKey(8, 1)):
+    for key in (RequestKey(7, 2), RequestKey(8, 2)):
         refused = driven.do("INCR n", key=key)
         assert isinstance(refused, ReplyError) and refused.code == "SESSION"
     assert driven.do("GET n") == b"2"

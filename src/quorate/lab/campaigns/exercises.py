@@ -6,6 +6,7 @@ pops. Every run draws which of them it uses.
 
 import asyncio
 import random
+from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -285,7 +286,7 @@ class Queue(Exercise):
 class Sessions(Exercise):
     """Numbers its requests and retries them until they are answered: the n-th addition must return n.
 
-    Each step also adds a new client, so a small session table evicts clients all the time, but never the active one.
+    Each step also adds new clients, so a small session table evicts clients all the time, but never the active one.
     """
 
     TABLE_COUNT_MAX: Final = 6
@@ -294,6 +295,7 @@ class Sessions(Exercise):
         super().__init__(env, rng)
         self._client = rng.getrandbits(60)
         self._sequence = 1
+        self._unopened: deque[int] = deque(maxlen=self.TABLE_COUNT_MAX)
 
     async def step(self, connection: Connection) -> None:
         """Send the current request, perhaps twice, and sometimes one of a new client."""
@@ -317,7 +319,14 @@ class Sessions(Exercise):
         for reply in await self.ask(connection, *(self._request(client, one, b"%d" % client) for one in numbers)):
             if isinstance(reply, int):
                 self._judge(reply, 1)
-        await self._expect_refusal(connection, self._request(self.rng.getrandbits(60), 1, b"unknown"))
+        await self._expect_refusal(connection, self._request(self.rng.getrandbits(60), 2, b"unknown"))
+        # Clients that do not open their session, and repeat their first request when it may have been evicted.
+        self._unopened.append(self.rng.getrandbits(60))
+        for reply in await self.ask(
+            connection, *(self._request(one, 1, b"%d" % one) for one in (self._unopened[-1], self._unopened[0]))
+        ):
+            if isinstance(reply, int):
+                self._judge(reply, 1)
 
     async def _expect_refusal(self, connection: Connection, request: list[bytes]) -> None:
         """Send a request that the session must refuse: one before the last, or one of an unknown client."""

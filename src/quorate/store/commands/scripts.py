@@ -22,11 +22,6 @@ _START_ELEMENT_COUNT: Final = 20
 _FLAGS: Final = (b"", b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 
 
-def _table(space: Space) -> Space:
-    system_db = space.store.limits.system_database
-    return space.store.spaces[-1 if system_db is None else system_db]
-
-
 def _interpreter(space: Space) -> Interpreter:
     store = space.store
     store.interpreter = store.interpreter or Interpreter(store)
@@ -34,7 +29,7 @@ def _interpreter(space: Space) -> Interpreter:
 
 
 def _cached(space: Space, name: bytes) -> bytes | None:
-    entry = _table(space).find_as(_PREFIX + name.lower(), bytes) if len(name) == 40 else None
+    entry = space.store.system_space.find_as(_PREFIX + name.lower(), bytes) if len(name) == 40 else None
     return None if entry is None else entry.value
 
 
@@ -59,7 +54,7 @@ def _load(space: Space, source: bytes, *, keeps: bool) -> bytes:
     """Check a script and return its name. The cost depends on the replicated cache, not on what this node compiled."""
     if len(source) > SCRIPT_BYTES_MAX:
         raise CommandError("TOOLARGE", f"a script may have at most {SCRIPT_BYTES_MAX} bytes, got {len(source)}")
-    name, table = sha1_hex(source), _table(space)
+    name, table = sha1_hex(source), space.store.system_space
     if _cached(space, name) is None:
         space.store.spend(len(source))
         _compile(space, source)
@@ -113,7 +108,7 @@ def _script(space: Space, args: list[bytes]) -> Reply:
         case [b"EXISTS", _, *_]:
             return [int(_cached(space, name) is not None) for name in args[2:]]
         case [b"FLUSH", *mode] if b" ".join(mode).upper() in (b"", b"SYNC", b"ASYNC"):
-            table = _table(space)
+            table = space.store.system_space
             names = table.value(_NAMES, List)
             space.store.spend(LOOKED_UP * len(names))
             for key in (*(_PREFIX + name for name in names), _NAMES):

@@ -8,6 +8,7 @@ Source      Schneider 1990 (state machine approach); replies are worded as in Re
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.kernel import FORMAT, LogIndex, RequestKey, marks
@@ -18,6 +19,7 @@ from quorate.store.random_stream import Stream
 from quorate.store.reply import NEEDS_LOG, OK, CommandError, NeedsLog, Reply, ReplyError, unknown_command
 from quorate.store.state.cache import Cache
 from quorate.store.state.checkpoint import read_checkpoint, write_checkpoint
+from quorate.store.state.evicted_sessions import may_begin, note_evicted
 from quorate.store.state.expiry_index import Expiries
 from quorate.store.state.ordered_keys import Cursors
 from quorate.store.state.removals import Removals
@@ -114,7 +116,7 @@ class KeyValueStore:
         self.cache = Cache(self.spaces, self.limits.cache_bytes_max)
         # Flushed tables, which `tidy` frees step by step.
         self.waste: list[dict[bytes, Any]] = []
-        self.sessions = Sessions(self.limits.session_count_max)
+        self.sessions = Sessions(self.limits.session_count_max, on_evict=partial(note_evicted, self))
         self.removals = Removals()
         # (tenure, holder) → lease in ms (0: released) and index of the last renewal, since the host last took them. The
         # host measures the leases.
@@ -182,6 +184,8 @@ class KeyValueStore:
         spec = COMMANDS.get(command.args[0]) if command.args else None
         if spec is not None and spec.is_readonly and spec.since <= self.format:
             return self.run(command)  # it can be repeated, so its reply is not stored
+        if key.sequence == 1 and key.client not in self.sessions and may_begin(self, key.client):
+            self.sessions.open(key.client)
         return self.sessions.apply_once(key, lambda: self.run(command), self.format)
 
     def query(self, command: Command, wall_ms: int) -> Reply | NeedsLog:
@@ -354,6 +358,11 @@ class KeyValueStore:
     def next_expiry_ms(self) -> int | None:
         """Return when the next key expires, ms since 1970, to propose a TICK then; None if no key expires."""
         return self.expiries.next_ms()
+
+    @property
+    def system_space(self) -> Space:
+        """The database of the cluster's own data; the last one if there is no such database."""
+        return self.spaces[-1 if self.limits.system_database is None else self.limits.system_database]
 
     def key_counts(self) -> list[int]:
         """Return the number of keys of every database."""

@@ -3,7 +3,8 @@
 A client opens a session under a random number, and numbers its requests 1, 2, 3 … It sends the next one only after the
 last one was answered or abandoned. The table stores the last applied request of each session with its reply. A retry
 gets the stored reply and changes nothing. A request of an unknown session, or one older than the last, is refused with
-SESSION, because it is no longer known whether it was applied.
+SESSION, because it is no longer known whether it was applied. For sessions that begin without being opened, see
+`evicted_sessions.py`.
 
 The table has limits: the session whose last request was applied longest ago is evicted, and long replies are forgotten
 first. It depends only on the log, so it is the same on every replica.
@@ -36,12 +37,16 @@ class Sessions:
     Args:
         count_max: maximum number of sessions.
         long_bytes_max: maximum total size of the long replies.
+        on_evict: called with the client of each session that is evicted.
     """
 
-    def __init__(self, count_max: int, long_bytes_max: int = 32 << 20) -> None:
+    def __init__(
+        self, count_max: int, long_bytes_max: int = 32 << 20, on_evict: Callable[[int], None] = lambda _client: None
+    ) -> None:
         assert count_max > 0, "the table needs room for at least one session"
         self._count_max = count_max
         self._long_bytes_max = long_bytes_max
+        self._on_evict = on_evict
         # client → (sequence, reply), least recently used first.
         self._last: OrderedDict[int, tuple[int, Reply]] = OrderedDict()
         # client → size of its long reply, in the same order; and their total.
@@ -50,6 +55,9 @@ class Sessions:
 
     def __len__(self) -> int:
         return len(self._last)
+
+    def __contains__(self, client: int) -> bool:
+        return client in self._last
 
     def open(self, client: int) -> None:
         """Begin a session; has no effect if it is already open."""
@@ -85,6 +93,7 @@ class Sessions:
             marks.hit("store: the oldest session was forgotten")
             evicted, _ = self._last.popitem(last=False)
             self._forget_long(evicted)
+            self._on_evict(evicted)
         while self._long_bytes > self._long_bytes_max:
             oldest = next(iter(self._long))
             self._forget_long(oldest)
