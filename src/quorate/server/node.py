@@ -402,6 +402,7 @@ class Node:
             **self.context.space.counters(),
         }
         info.version, info.format = self.version, self.formats.current
+        info.flushdb_spares_services = self.formats.initial not in (1, 2)
         info.counters["format_version"] = info.format_max
         if info.role not in ("witness", "edge"):  # they apply no entries
             info.counters["cluster_format_version"] = info.format

@@ -29,6 +29,7 @@ from quorate.store.command import (
 )
 from quorate.store.commands.arguments import ScanOptions
 from quorate.store.commands.etcd import ETCD_STATE
+from quorate.store.commands.flush import sparing_services
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
 from quorate.store.commands.tenures import GRANTED_PREFIX, LAST_EPOCH, all_tenures, tenure_counts
@@ -132,6 +133,7 @@ __all__ = [
     "queue_messages",
     "range_calls",
     "slot_of",
+    "sparing_services",
     "stream_read",
     "tenure_counts",
     "transaction",

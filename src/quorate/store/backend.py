@@ -110,6 +110,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     behind: tuple[NodeId, ...] = ()
     # The likely reason if `leader` is None.
     why_no_leader: str = ""
+    # False in clusters that were created with format 1 or 2, whose programs may rely on FLUSHDB removing every key.
+    flushdb_spares_services: bool = True
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

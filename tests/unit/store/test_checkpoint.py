@@ -284,3 +284,18 @@ def test_a_store_can_load_a_snapshot(driven, drive) -> None:
     driven.do("SET mine v")
     driven.store.reload(other.base)
     assert driven.ask("KEYS *") == [b"k"] and driven.store.applied_index == 1
+
+
+def test_keys_that_leave_the_cache_during_a_checkpoint_are_listed(drive) -> None:
+    """Regression: scans skipped them until the checkpoint had ended, on this replica only."""
+    driven = drive(Limits(cache_bytes_max=1))
+    driven.do("MSET a 1 b 2")
+
+    async def listings() -> list:
+        task, found = asyncio.create_task(driven.store.checkpoint()), []
+        while not task.done():
+            found.append(driven.ask("KEYS *"))
+            await asyncio.sleep(0)
+        return found
+
+    assert all(keys == [b"a", b"b"] for keys in asyncio.run(listings()))

@@ -16,6 +16,7 @@ from quorate.store import (
     CommandSpec,
     ReplyError,
     leaderless,
+    sparing_services,
     stream_read,
     unknown_command,
 )
@@ -82,6 +83,8 @@ def _take(connection: "Connection", request: Request, spec: CommandSpec | None) 
         connection.reply(refusal)
         return True
     assert spec is not None, "an unknown command is refused"
+    if spec.name == "flushdb" and connection.server.backend.info().flushdb_spares_services:
+        request = sparing_services(request)
     if connection.server.users.trail is not None and isinstance(spec, DoorCommand):
         access.record(connection, request, spec)
     if session is not None:

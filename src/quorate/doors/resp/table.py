@@ -61,10 +61,11 @@ DOOR_COMMANDS: dict[bytes, DoorCommand] = {}
 STORE_COMMANDS: Final[dict[bytes, CommandSpec]] = {
     name: spec
     for spec in COMMANDS.values()
-    if "blocking" not in spec.flags
+    if "blocking" not in spec.flags and spec.name != "flushdb"
     for name in (spec.upper_name, spec.upper_name.lower())
 }
-"""The store commands that never wait, by name in upper and lower case; names in mixed case take a slower lookup."""
+"""The store commands that go to the store at once and unchanged, by name in upper and lower case. Others, and names
+in mixed case, take a slower lookup."""
 
 
 def find_command(name: bytes) -> CommandSpec | None:

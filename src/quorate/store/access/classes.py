@@ -20,7 +20,7 @@ _FLAGS: Final = {"readonly": "read", **{flag: flag for flag in ("write", "fast",
 _REPORTS: Final = "client|list config|get lastsave latency|history latency|latest role slowlog|get slowlog|len"
 # A member is a subcommand, a command with all its subcommands, or a file in `store/commands`.
 _MEMBERS: Final = {
-    "keyspace": "keys.py expire.py",
+    "keyspace": "keys.py expire.py flush.py",
     "string": "strings.py counters.py quorate.get quorate.put",
     "list": "lists.py sort.py blmove blmpop blpop brpop brpoplpush",
     "set": "sets.py sort.py",

@@ -1,4 +1,4 @@
-"""Commands for keys of any type: DEL, EXISTS, TYPE, RENAME, COPY, SCAN, KEYS, FLUSHDB and others."""
+"""Commands for keys of any type: DEL, EXISTS, TYPE, RENAME, COPY, SCAN, KEYS and others."""
 
 from collections.abc import Sequence
 from itertools import islice
@@ -165,22 +165,6 @@ def _randomkey(space: Space, _args: list[bytes]) -> Reply:
 @command("DBSIZE: includes expired keys that are not yet removed", 1, "readonly fast")
 def _dbsize(space: Space, _args: list[bytes]) -> Reply:
     return space.count
-
-
-@command("FLUSHDB [ASYNC | SYNC]", -1, "write")
-@command("FLUSHALL [ASYNC | SYNC]", -1, "write", is_all=True)
-def _flush(space: Space, args: list[bytes], *, is_all: bool = False) -> Reply:
-    if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
-        raise syntax_error()
-    store = space.store
-    for one in store.spaces if is_all else [space]:
-        if is_all and one.db == store.limits.system_database:
-            continue
-        if store.on_change is not None:
-            for key in keys_in_order(one):
-                one.note_change(key, "delete")
-        one.flush()
-    return OK
 
 
 @command("MEMORY USAGE key [SAMPLES count]: returns the bytes of a key as it is stored", -2, "readonly", (2, 2, 1))

@@ -4,6 +4,7 @@ from itertools import chain, count, takewhile
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.store.command import COMMANDS, Command, keys_of
+from quorate.store.commands.flush import sparing_services
 from quorate.store.commands.numbers import INT_MAX, INT_MIN
 from quorate.store.lua.libraries import text
 from quorate.store.reply import (
@@ -72,6 +73,8 @@ class Calls:
             return ReplyError("ERR", "Script attempted to access a non local key; give all its keys the same {tag}")
         if name == b"RANDOMKEY" or (name == b"SCAN" and args[1] != b"0"):
             self._store.spend(self._store.spaces[self._db].count)  # they search among the keys
+        if name == b"FLUSHDB" and self._store.format >= 3:
+            args = sparing_services(args)
         return self._store.run(Command(self._db, args))
 
     def _run_port_command(self, args: list[bytes]) -> Reply:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from quorate.kernel import LogIndex, errors
 from quorate.store.runs import Runs
 from quorate.store.state.checkpoint_format import Meta, decode_meta, encode_meta, pack_reply, unpack_reply
+from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed
 from quorate.store.state.values import due_of, is_lasting
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ def _freeze(store: "KeyValueStore") -> Meta:
         assert space.frozen is None, "one checkpoint at a time"
         space.frozen, space.dirty = space.dirty, {}
         space.frozen_table = space.table
-        space.is_flushing, space.is_flushed = space.is_flushed, False
+        space.flushing, space.flushed = space.flushed, Flushed.NOTHING
     return Meta(
         store.format,
         store.applied_index,
@@ -58,7 +59,7 @@ async def _encode(space: "Space", changes: dict[bytes, bytes | None]) -> None:
     Awaits once per slice, not once per key, because there may be a million keys.
     """
     assert space.frozen is not None, "only frozen keys are encoded"
-    if space.is_flushing:
+    if space.flushing:
         await _clear(space, changes)
     keys = list(space.frozen)  # not `next(iter(…))`: deleting from the front of a dict makes that quadratic
     for start in range(0, len(keys), SLICE_KEY_COUNT):
@@ -70,7 +71,7 @@ async def _encode(space: "Space", changes: dict[bytes, bytes | None]) -> None:
                     slice_bytes = 0
                     await asyncio.sleep(0)
         await asyncio.sleep(0)
-    rested_due = {} if space.is_flushing else space.rested_due
+    rested_due = space.flushing.spared(space.rested_due)
     prefix, encoded = space.prefix, space.encoded
     keys = list(encoded)  # includes keys that were encoded early because they changed
     for start in range(0, len(keys), SLICE_KEY_COUNT):
@@ -90,8 +91,18 @@ def _index_expiry(space: "Space", changes: dict[bytes, bytes | None], key: bytes
 
 
 async def _clear(space: "Space", changes: dict[bytes, bytes | None]) -> None:
-    """Add the deletion of all stored keys of a flushed database to `changes`."""
-    start, end = space.prefix, bytes((space.db + 1,))
+    """Add the deletion of the stored keys that a flush has removed to `changes`."""
+    bounds = [space.prefix, bytes((space.db + 1,))]
+    if space.flushing is Flushed.EXCEPT_SERVICES:
+        bounds[1:1] = space.prefix + SERVICE_PREFIX, space.prefix + SERVICE_END
+    for start, end in zip(bounds[::2], bounds[1::2], strict=True):
+        await _clear_range(space, start, end, changes)
+    for key, due_ms in space.rested_due.items():
+        if space.flushing.covers(key):
+            changes[_expiry_key(due_ms, space.db, key)] = None
+
+
+async def _clear_range(space: "Space", start: bytes, end: bytes, changes: dict[bytes, bytes | None]) -> None:
     while True:
         count = 0
         # Do not keep a scan open while yielding to the event loop.
@@ -104,13 +115,10 @@ async def _clear(space: "Space", changes: dict[bytes, bytes | None]) -> None:
         if count < SLICE_KEY_COUNT:
             break
         await asyncio.sleep(0)
-    for key, due_ms in space.rested_due.items():
-        changes[_expiry_key(due_ms, space.db, key)] = None
 
 
 async def _thaw(space: "Space") -> None:
     """Release the frozen state after a successful checkpoint."""
-    space.is_flushing = False
     while space.encoded:
         _thaw_slice(space)
         await asyncio.sleep(0)
@@ -147,8 +155,8 @@ def _unfreeze(space: "Space") -> None:
     """Mark the frozen keys as changed again after a failed checkpoint."""
     if space.table is space.frozen_table:
         space.dirty = {**dict.fromkeys(space.encoded), **(space.frozen or {}), **space.dirty}
-    space.is_flushed |= space.is_flushing
-    space.is_flushing = False
+    space.flushed = max(space.flushed, space.flushing)
+    space.flushing = Flushed.NOTHING
     space.encoded = {}
     space.frozen = None
     _drop_frozen_table(space)
@@ -174,9 +182,8 @@ async def write_checkpoint(store: "KeyValueStore") -> LogIndex:
         raise
     for space in store.spaces:
         # Before the next await: flushed keys are deleted from the base, so the base can be read again.
-        if space.is_flushing:
-            space.is_flushing = False
-            space.rested_due = {}
+        space.rested_due = space.flushing.spared(space.rested_due)
+        space.flushing = Flushed.NOTHING
     for space in store.spaces:
         await _thaw(space)
     return LogIndex(meta.applied_index)

@@ -7,7 +7,7 @@ from typing import Final
 from xxhash import xxh3_64_intdigest
 
 from quorate.store.limits import LOOKED_UP
-from quorate.store.state.space import NeedsLogError, Space
+from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed, NeedsLogError, Space
 from quorate.store.state.values import Entry, Value, due_of
 
 # Number of keys up to which a node searches for a cursor issued by another node. Above it, the scan starts again.
@@ -32,7 +32,10 @@ def _fresh_keys(space: Space, start: bytes, end: bytes | None) -> Iterator[bytes
 
 def _stored_keys(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
     """Yield stored keys and values in order."""
-    if space.is_flushed or space.is_flushing:
+    flushed = max(space.flushed, space.flushing)
+    if flushed is Flushed.EXCEPT_SERVICES:
+        start, end = max(start, SERVICE_PREFIX), min(end or SERVICE_END, SERVICE_END)
+    if flushed is Flushed.ALL or (end is not None and start >= end):
         return
     stop = bytes((space.db + 1,)) if end is None else space.prefix + end
     for key, data in space.store.base.scan(space.prefix + start, stop):
@@ -40,7 +43,7 @@ def _stored_keys(space: Space, start: bytes, end: bytes | None) -> Iterator[tupl
 
 
 def _merged(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes | None]]:
-    """Yield every key once, in order, with its stored value, or None for keys that may not be stored yet."""
+    """Yield every key once, in order, with its stored value, or None if it is not stored."""
     stored = _stored_keys(space, start, end)
     waiting = next(stored, None)
     last: bytes | None = None
@@ -52,8 +55,11 @@ def _merged(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[byt
             yield waiting
             waiting = next(stored, None)
         if waiting is not None and waiting[0] == key:
+            # A checkpoint that is finishing has stored it, and the cache may already have dropped it from the table.
+            yield waiting
             waiting = next(stored, None)
-        yield key, None
+        else:
+            yield key, None
     while waiting is not None:
         yield waiting
         waiting = next(stored, None)
@@ -92,6 +98,12 @@ def keys_in_order(space: Space, start: bytes = b"", end: bytes | None = None) ->
                 raise NeedsLogError
             continue
         yield key
+
+
+def live_keys(space: Space, start: bytes, end: bytes | None) -> Iterator[bytes]:
+    """Like `keys_in_order`, but including the expired keys that are not yet removed."""
+    table = space.table
+    return (key for key, data in _merged(space, start, end) if table.get(key, data) is not None)
 
 
 def random_key(space: Space) -> bytes | None:

@@ -2,8 +2,9 @@
 
 from collections.abc import Callable, Iterable
 from copy import copy
+from enum import IntEnum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore
 
 
+T = TypeVar("T")
 ChangeKind: TypeAlias = Literal["put", "delete", "expire"]
 
 
@@ -30,6 +32,31 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     kind: ChangeKind
     # Name and arguments of the command that made it; meaningless for an expiry.
     command: list[bytes] = []
+
+
+SERVICE_PREFIX: Final = b"quorate:"
+"""The keys of queues, workflows, schedules and all other services begin with it, in database 0."""
+SERVICE_END: Final = b"quorate;"
+
+
+class Flushed(IntEnum):
+    """Which keys a flush removes. A higher value includes the lower ones."""
+
+    NOTHING = 0
+    EXCEPT_SERVICES = 1
+    ALL = 2
+
+    def covers(self, key: bytes) -> bool:
+        """Return whether a key is among them."""
+        return self is Flushed.ALL or (self is Flushed.EXCEPT_SERVICES and not key.startswith(SERVICE_PREFIX))
+
+    def spared(self, items: dict[bytes, T]) -> dict[bytes, T]:
+        """Return the items whose keys are not among them; the same object if that is all of them."""
+        if self is Flushed.NOTHING:
+            return items
+        if self is Flushed.ALL:
+            return {}
+        return {key: value for key, value in items.items() if key.startswith(SERVICE_PREFIX)}
 
 
 class WrongTypeError(CommandError):
@@ -63,10 +90,10 @@ class Space:
         self.due: dict[bytes, int] = {}
         # The same for stored keys, as in the stored expiry index.
         self.rested_due: dict[bytes, int] = {}
-        # Whether to ignore the keys in the base, because the database was flushed since the last checkpoint / because
-        # the checkpoint in progress deletes them.
-        self.is_flushed = False
-        self.is_flushing = False
+        # Which keys in the base to ignore, because the database was flushed since the last checkpoint / because the
+        # checkpoint in progress deletes them.
+        self.flushed = Flushed.NOTHING
+        self.flushing = Flushed.NOTHING
         # Keys that may not be stored yet: unsorted ones, and sorted ones. Duplicates are harmless.
         self.fresh: list[bytes] = []
         self.runs = Runs()
@@ -244,10 +271,11 @@ class Space:
         self.remove(key)
         return True
 
-    def flush(self) -> None:
-        """Remove all keys; the caller must call the change hook.
+    def flush(self, what: Flushed = Flushed.ALL, spared_count: int = 0) -> None:
+        """Remove keys; the caller must call the change hook, and count the keys that remain.
 
-        Complexity: O(keys with an expiry). The next checkpoint deletes the stored keys, and `tidy` frees the memory.
+        Complexity: O(keys with an expiry), and O(changed keys) if some are spared. The next checkpoint deletes the
+        stored keys, and `tidy` frees the memory.
         """
         store = self.store
         if store.undo is not None:
@@ -256,21 +284,27 @@ class Space:
             store.removals.note_all(store.revision)
         if self.table is not self.frozen_table:
             store.waste.append(self.table)
-        self.table = {}
-        self.dirty = {}
+        # Spared keys stay in memory unless the base has them. They get new entries, because a checkpoint in progress
+        # and the undo log still use the old table.
+        self.table = {
+            key: entry and msgspec.structs.replace(entry)
+            for key, entry in what.spared(self.table).items()
+            if key in self.dirty or self.is_frozen(key)
+        }
+        self.dirty = dict.fromkeys(self.table)
         if self.due:
             store.waste.append(self.due)
-            self.due = {}
+            self.due = what.spared(self.due)
             store.expiries.sweep()
-        self.fresh = []
+        self.fresh = list(self.table)
         self.runs = Runs()
-        self.is_flushed = True
-        self.count = 0
+        self.flushed = max(self.flushed, what)
+        self.count = spared_count
         store.is_changed = True
 
     def _restore_all(self, old: "Space", waste_count: int) -> None:
         self.table, self.due, self.fresh, self.runs = old.table, old.due, old.fresh, old.runs
-        self.count, self.is_flushed = old.count, old.is_flushed
+        self.count, self.flushed = old.count, old.flushed
         self.dirty = {key: None for key in old.dirty if key in old.table}  # reporting the flush has marked all keys
         del self.store.waste[waste_count:]
         self.store.expiries.sweep()
@@ -299,7 +333,7 @@ class Space:
         return len(data)
 
     def _load(self, key: bytes) -> Entry[Value] | None:
-        if self.is_flushed or self.is_flushing:
+        if (self.flushed or self.flushing) and max(self.flushed, self.flushing).covers(key):
             return None
         data = self.store.base.get(self.prefix + key)
         if data is None:

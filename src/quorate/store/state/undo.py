@@ -27,6 +27,11 @@ class Undo:
     def _delayed(self, hook: Callable[..., object] | None) -> Callable[..., None] | None:
         return None if hook is None else lambda *args: self._reports.append(partial(hook, *args))
 
+    def defer(self, report: Callable[[], object]) -> None:
+        """Call a function at the end of the outermost block, unless it is undone."""
+        outer = self._outer[0]
+        self._reports.append(report if outer is None else partial(outer.defer, report))
+
     def __enter__(self) -> Self:
         store = self._store
         store.undo, store.renewals = self, {}

@@ -1,0 +1,83 @@
+"""FLUSHDB and FLUSHALL.
+
+Libraries send FLUSHDB to clear a cache, which must not erase jobs and workflows. So the Redis port and scripts add the
+option KEEPSERVICES. It is part of the logged command, whose meaning therefore does not depend on who replays it.
+"""
+
+import logging
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from quorate.store.command import command
+from quorate.store.commands.numbers import syntax_error
+from quorate.store.reply import OK, Reply, printable
+from quorate.store.state.ordered_keys import keys_in_order, live_keys, prefix_end
+from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed, Space
+
+log = logging.getLogger("quorate.store")
+
+_KEEP: Final = b"KEEPSERVICES"
+# Limits of a log line: kinds of services, and keys that are counted for each.
+_KIND_COUNT_MAX: Final = 20
+_COUNTED_MAX: Final = 1_000
+
+
+def sparing_services(args: list[bytes]) -> list[bytes]:
+    """Return a call of FLUSHDB that leaves the keys of services alone."""
+    return args if args[-1].upper() == _KEEP else [*args, _KEEP]
+
+
+@command("FLUSHDB [ASYNC | SYNC] [KEEPSERVICES]", -1, "write")
+@command("FLUSHALL [ASYNC | SYNC]", -1, "write", is_all=True)
+def _flush(space: Space, args: list[bytes], *, is_all: bool = False) -> Reply:
+    store, words = space.store, [word.upper() for word in args[1:4]]
+    is_sparing = words[-1:] == [_KEEP] and not is_all and store.format >= 3
+    if len(args) > 3 or words[: len(words) - is_sparing] not in ([], [b"ASYNC"], [b"SYNC"]):
+        raise syntax_error()
+    for one in store.spaces if is_all else [space]:
+        if not is_all or one.db != store.limits.system_database:
+            _flush_one(one, args[0], is_sparing=is_sparing and one.db == 0)
+    return OK
+
+
+def _flush_one(space: Space, name: bytes, *, is_sparing: bool) -> None:
+    store = space.store
+    spared_count = sum(1 for _ in live_keys(space, SERVICE_PREFIX, SERVICE_END)) if is_sparing else 0
+    if spared_count:
+        if spared_count == space.count:
+            return
+        store.element_count += spared_count
+    if space.count:
+        _log(space, name, spared_count)
+    if store.on_change is not None:
+        for start, end in [(b"", SERVICE_PREFIX), (SERVICE_END, None)] if spared_count else [(b"", None)]:
+            for key in keys_in_order(space, start, end):
+                space.note_change(key, "delete")
+    space.flush(Flushed.EXCEPT_SERVICES if spared_count else Flushed.ALL, spared_count)
+
+
+def _log(space: Space, name: bytes, spared_count: int) -> None:
+    """Log what is about to be removed, once it is certain that no transaction undoes it."""
+    text = f"{name.decode()} at log index {space.store.applied_index} removed {space.count - spared_count} keys"
+    text += f" of database {space.db}"
+    kinds = ", ".join(islice(_service_kinds(space), _KIND_COUNT_MAX)) if space.db == 0 and not spared_count else ""
+    if kinds:
+        report = partial(log.warning, "%s, including the state of services: %s", text, kinds)
+    else:
+        report = partial(log.info, "%s%s", text, f" and kept {spared_count} keys of services" if spared_count else "")
+    if space.store.undo is None:
+        report()
+    else:
+        space.store.undo.defer(report)
+
+
+def _service_kinds(space: Space) -> Iterator[str]:
+    """Yield texts such as "12 keys quorate:workflow:*"."""
+    start = SERVICE_PREFIX
+    while (first := next(live_keys(space, start, SERVICE_END), None)) is not None:
+        prefix = first[: first.find(b":", len(SERVICE_PREFIX)) + 1] or first
+        start = prefix_end(prefix) or SERVICE_END
+        count = sum(1 for _ in islice(live_keys(space, first, start), _COUNTED_MAX))
+        yield f"{'at least ' * (count == _COUNTED_MAX)}{count} keys {printable(prefix)}*"
