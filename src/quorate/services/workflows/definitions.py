@@ -36,6 +36,8 @@ Args = TypeVarTuple("Args")
 
 _COUNT_MAX: Final = 1_000
 _CHILD_KEEP_S_MIN: Final = 86_400
+_Errors: TypeAlias = type[Exception] | tuple[type[Exception], ...]
+_MISTAKES: Final = (NameError, AttributeError, ImportError)
 
 
 class _Definition:
@@ -121,7 +123,7 @@ def step(function: Any = None, /, **options: Any) -> Any:
 
     Options:
         name: Its name in histories; by default the name of the function.
-        attempts: The function runs at most this many times (5). An attempt whose worker stops counts.
+        attempts: The step fails after this many attempts (5). One whose worker dies counts; a conflict does not.
         delays: The time after the first failed attempt, after the second, and so on; the last one repeats.
         retry_on: The exceptions after which another attempt follows; by default all except `Undo`.
         timeout: An attempt fails after this time (1 hour).
@@ -133,12 +135,23 @@ def step(function: Any = None, /, **options: Any) -> Any:
 class Workflow(_Definition, Generic[T, *Args]):
     """A function that continues after its process has stopped."""
 
-    def __init__(self, function: Callable[[*Args], Awaitable[T]], name: str | None = None, keep: Span = "7d") -> None:
+    def __init__(
+        self,
+        function: Callable[[*Args], Awaitable[T]],
+        name: str | None = None,
+        keep: Span = "7d",
+        *,
+        pause_on: _Errors = _MISTAKES,
+    ) -> None:
         super().__init__(function, name)
         if not inspect.iscoroutinefunction(function):
             raise UsageError(f"a workflow must be an `async def`, also with quorate.sync, got {function!r}")
         check_workflow_name(self.name)
         self.keep_s = to_seconds(keep, "keep", least=1)
+        kinds = pause_on if isinstance(pause_on, tuple) else (pause_on,)
+        if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
+            raise UsageError(f"pause_on must be a class of exceptions or a tuple of them, got {pause_on!r}")
+        self.pause_on = kinds
 
     def __call__(self, *args: *Args) -> Operation[T]:
         """Start the workflow as a child of the calling one. It is a run with its own history and undo steps."""
@@ -194,16 +207,20 @@ class _WorkflowDecorator(Protocol):
 @overload
 def workflow(function: Callable[[*Args], Awaitable[T]], /) -> Workflow[T, *Args]: ...
 @overload
-def workflow(*, name: str | None = None, keep: Span = "7d") -> _WorkflowDecorator: ...
-def workflow(function: Any = None, /, *, name: str | None = None, keep: Span = "7d") -> Any:
+def workflow(*, name: str | None = None, keep: Span = "7d", pause_on: _Errors = ...) -> _WorkflowDecorator: ...
+def workflow(
+    function: Any = None, /, *, name: str | None = None, keep: Span = "7d", pause_on: _Errors = _MISTAKES
+) -> Any:
     """Make an `async def` a workflow. Its code is replayed, so clocks, random numbers and I/O belong in steps.
 
     Args:
         function: The code.
         name: Its name in the cluster; by default the name of the function.
         keep: How long a run is kept after it has ended. Then its id can be used again.
+        pause_on: If the workflow's own code raises one of these, the run is paused for a fix, and nothing is undone.
     """
-    return functools.partial(Workflow, name=name, keep=keep) if function is None else Workflow(function, name, keep)
+    declare = functools.partial(Workflow, name=name, keep=keep, pause_on=pause_on)
+    return declare if function is None else declare(function)
 
 
 def sleep(span: Span, *, name: str = "sleep") -> Operation[None]:
@@ -237,11 +254,16 @@ def branch(function: Callable[[*Args], Awaitable[T]], *args: *Args, name: str = 
 
 
 async def first(*operations: Operation[T]) -> Operation[T]:
-    """Wait until one of the operations has ended, and return the one that ended first. The others continue."""
+    """Wait until one of the operations has ended, and return the one that ended first.
+
+    The others continue, but a wait for a signal takes no signal until it is awaited again.
+    """
     if not operations or not all(isinstance(operation, Operation) for operation in operations):
         raise UsageError(f"first() needs steps, sleeps, signals, workflows or branches, got {operations!r}")
-    if not any(operation.is_done for operation in operations):
+    interpreter = current()
+    if not any(operation.is_done for operation in operations) and not interpreter.rejoin(operations):
         await Wait(operations)
+    interpreter.race(operations)
     return min((operation for operation in operations if operation.is_done), key=lambda done: done._end_index)
 
 

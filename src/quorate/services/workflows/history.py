@@ -69,6 +69,10 @@ class Error(msgspec.Struct, frozen=True):
         return str(self.to_exception())
 
 
+INTERRUPTED: Final = Error("Interrupted", "the worker stopped or lost the run during the attempt")
+STOPPED: Final = Error("WorkerStopped", "the worker stopped on purpose; this attempt does not count")
+
+
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     """One entry of a history."""
 

@@ -8,6 +8,7 @@ already contains are compared; the others are appended. Every prefix of a histor
 
 import contextlib
 import contextvars
+import traceback
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
@@ -16,7 +17,19 @@ import msgspec
 
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
 from quorate.services.values import decode
-from quorate.services.workflows.history import Error, Event, EventType, Failed, Kind, Status, to_data
+from quorate.services.workflows.history import (
+    INTERRUPTED,
+    STOPPED,
+    Error,
+    Event,
+    EventType,
+    Failed,
+    Kind,
+    Status,
+    Undo,
+    to_data,
+)
+from quorate.services.workflows.isolation import use_of_asyncio, without_event_loop
 
 if TYPE_CHECKING:
     from quorate.services.workflows.definitions import AnyWorkflow, Step
@@ -30,12 +43,12 @@ _TOO_LONG: Final = (
     f"a history may have at most {EVENT_COUNT_MAX:,} events and {HISTORY_BYTES_MAX:,} bytes; use child workflows"
 )
 
-_current: contextvars.ContextVar["Interpreter"] = contextvars.ContextVar("workflow")
+_current: contextvars.ContextVar["Interpreter | None"] = contextvars.ContextVar("workflow", default=None)
 
 
 def current() -> "Interpreter":
     """Return the interpreter that runs the calling code."""
-    if (interpreter := _current.get(None)) is None:
+    if (interpreter := _current.get()) is None:
         raise UsageError("only the code of a @workflow can call this; start a workflow with db.start(…)")
     return interpreter
 
@@ -55,6 +68,8 @@ class Operation(Generic[T_co]):
         # Its place in the order in which operations ended; 0 until then.
         self._end_index = 0
         self._waiters: dict[Branch[Any], None] = {}
+        # It has lost a race, and no branch has waited for it since. Such a wait takes no signal.
+        self._has_lost = False
 
     @property
     def is_done(self) -> bool:
@@ -66,6 +81,8 @@ class Operation(Generic[T_co]):
         current().abandon(self)
 
     def __await__(self) -> Generator[Any, None, T_co]:
+        if self._has_lost and not self.is_done:
+            current().rejoin([self])
         if not self.is_done:
             yield Wait([self])
         if self.error is not None:
@@ -96,6 +113,7 @@ class Branch(Operation[T_co]):
 
         super().__init__(kind, name)
         self.code = run()
+        self.context = contextvars.copy_context()
         self.started: list[Operation[Any]] = []
         self.awaited: Sequence[Operation[Any]] = ()
 
@@ -112,6 +130,16 @@ class Call(Operation[T_co]):
         # False between two attempts.
         self.is_running = True
         self.has_succeeded = False
+        # Attempts whose worker died / stopped on purpose.
+        self.loss_count = self.stop_count = 0
+        # The context variables of the branch that made the call.
+        self.context: contextvars.Context = undoes.context if undoes else contextvars.copy_context()
+        self.context.run(_current.set, None)
+
+    @property
+    def used_count(self) -> int:
+        """The attempts that count towards the limit of the step, including the latest one."""
+        return self._attempt - self.stop_count
 
 
 class Interpreter:
@@ -124,6 +152,9 @@ class Interpreter:
         self.pending: dict[str, Operation[Any]] = {}
         # Why the code cannot continue this history. Nothing is appended after it is set.
         self.defect: Error | None = None
+        # Whether the defect is in code that no worker has run before, so that another worker would not do better.
+        self.is_defect_new = False
+        self._pause_on = workflow.pause_on
         # What a defect leaves of the history: all up to the last input, so that corrected code is free to differ.
         self._kept_count = len(history)
         self._cursor = 1
@@ -137,6 +168,8 @@ class Interpreter:
         self._pause: tuple[Error, Operation[bool]] | None = None
         self._main = Branch("workflow", workflow.name, lambda: self._run_workflow(workflow))
         self._saga = Branch("workflow", workflow.name, self._run_saga)
+        for branch in (self._main, self._saga):
+            branch.context.run(_current.set, self)
         self._branch: Branch[Any] = self._main
         self._ready: deque[Branch[Any]] = deque([self._saga, self._main])
         self._run_ready()
@@ -161,7 +194,8 @@ class Interpreter:
         for branch in (self._saga, self._main, *self.operations.values()):
             if isinstance(branch, Branch):
                 with contextlib.suppress(Exception):
-                    branch.code.close()
+                    branch.context.run(_current.set, None)
+                    branch.context.run(branch.code.close)
 
     # Inputs
 
@@ -198,6 +232,8 @@ class Interpreter:
             operation._attempt = event.attempt
             operation.is_running = event.type == "retried"
             operation.has_succeeded = event.type == "succeeded"
+            operation.loss_count += event.error == INTERRUPTED
+            operation.stop_count += event.error == STOPPED
         if event.type in {"delayed", "retried"} and not operation.is_done:  # an abandoned step is not retried
             return
         del self.pending[event.path]
@@ -213,10 +249,14 @@ class Interpreter:
         if event.key:
             self._signal_keys.add(event.key)
         self._signals[event.name].append(event)
-        waiting = (each for each in self.pending.values() if (each.kind, each.name) == ("signal", event.name))
+        waiting = [each for each in self.pending.values() if (each.kind, each.name) == ("signal", event.name)]
         if self._is_full():
             self._end_branch(self._main, None, TooLarge(_TOO_LONG))
-        elif operation := next(waiting, None):
+            return
+        # In histories of version 0.2.0, a wait that has lost a race may take the signal.
+        recorded = self._next_recorded()
+        old_path = recorded.path if recorded and recorded.type in {"succeeded", "failed"} else None
+        if operation := next((each for each in waiting if not each._has_lost or each.path == old_path), None):
             self._receive(operation)
 
     def _receive(self, operation: Operation[Any]) -> None:
@@ -252,6 +292,20 @@ class Interpreter:
         if operation.kind == "signal" and self._signals[operation.name]:
             self._receive(operation)
         return operation
+
+    def race(self, operations: Sequence[Operation[Any]]) -> None:
+        """Note that the operations that have not ended have lost a race, unless another branch waits for them."""
+        for operation in operations:
+            operation._has_lost = not operation._waiters
+
+    def rejoin(self, operations: Sequence[Operation[Any]]) -> bool:
+        """Note that a branch is about to wait for operations. Return whether one took a signal that it had missed."""
+        for operation in operations:
+            had_lost, operation._has_lost = operation._has_lost, False
+            if had_lost and operation.kind == "signal" and self._signals[operation.name]:
+                self._receive(operation)
+                return True
+        return False
 
     def abandon(self, operation: Operation[Any]) -> None:
         """End an operation, and all that it has started, unless it has ended."""
@@ -302,24 +356,37 @@ class Interpreter:
         self.defect = self.defect or Error(error_type, message)
         del self.history[self._kept_count :]
 
+    def _report_new(self, error_type: str, message: str) -> None:
+        self.is_defect_new |= not self.defect
+        self._report(error_type, message)
+
     # Branches
 
     def _run_ready(self) -> None:
-        token = _current.set(self)
-        try:
-            while self._ready and not self.defect:
-                self._branch = self._ready.popleft()
-                if not self._branch.is_done:
-                    self._continue(self._branch)
-        finally:
-            _current.reset(token)
+        while self._ready and not self.defect:
+            self._branch = self._ready.popleft()
+            if not self._branch.is_done:
+                self._continue(self._branch)
 
     def _continue(self, branch: Branch[Any]) -> None:
+        def on_asyncio(use: str) -> None:
+            self._report_new("UsageError", f"{branch.name!r} {use}")
+
         try:
-            wait = next(branch.code)
+            # What the history has recorded is replayed as it ran, also if it used the event loop.
+            with contextlib.nullcontext() if self._next_recorded() else without_event_loop(on_asyncio):
+                wait = branch.context.run(next, branch.code)
         except StopIteration as stop:
             self._end_branch(branch, stop.value, None)
         except Exception as error:  # noqa: BLE001  (raised again where the branch is awaited)
+            if not self._next_recorded() and (use := use_of_asyncio(error)):
+                on_asyncio(use)
+            elif (
+                not self._next_recorded() and isinstance(error, self._pause_on) and not isinstance(error, Failed | Undo)
+            ):
+                place = traceback.extract_tb(error.__traceback__)[-1]
+                stored = Error.from_exception(error)
+                self._report_new(stored.type, f"{stored.message} (at {place.filename}:{place.lineno})")
             self._end_branch(branch, None, error)
         else:
             if not isinstance(wait, Wait):
