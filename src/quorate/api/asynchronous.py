@@ -26,6 +26,7 @@ class Member(Client):
     def __init__(self, server: "Server") -> None:
         super().__init__(LocalExecutor(server.node, server.node.env, server.node.tracer), server.stop)
         self.server = server
+        self.may_handle_sigterm = True
 
     @property
     def node(self) -> "Node":
@@ -157,6 +158,7 @@ async def connect(
     tls = following_context(certificate, key, authority) if authority else None
     executor = RemoteExecutor(client_env(), addresses, user=user, password=password, timeout=seconds(timeout), tls=tls)
     async with Client(executor) as database:
+        database.may_handle_sigterm = True
         yield database
 
 

@@ -1,7 +1,8 @@
 """The Python API of the store, and the executors that carry its commands."""
 
 from quorate.client.audit import AuditLog
-from quorate.client.database import Database, Item, Transaction, Versioned, back_off
+from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, back_off
+from quorate.client.database import CLOSE_GRACE_S, Database, Item, Transaction, Versioned
 from quorate.client.executor import Consistency, Executor, KeyChange
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level, Siblings
 from quorate.client.local import LocalExecutor
@@ -16,11 +17,14 @@ from quorate.client.watch import Watch
 from quorate.client.wire import Connection
 
 __all__ = [
+    "CLOSE_GRACE_S",
+    "CONFLICT_COUNT_MAX",
     "ISOLATIONS",
     "AuditLog",
     "Catalog",
     "Connection",
     "Consistency",
+    "Contender",
     "Database",
     "Executor",
     "Held",

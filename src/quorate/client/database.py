@@ -8,6 +8,7 @@ from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
 
 from quorate.client.audit import AuditLog
+from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, Turns
 from quorate.client.executor import Consistency, Executor
 from quorate.client.keyspace import Keyspace, to_bytes, to_ttl_ms
 from quorate.client.locks import Held, Lock
@@ -30,6 +31,8 @@ T = TypeVar("T")
 SCAN_PAGE_COUNT = 256
 TRANSACTION_BYTES_MAX = 2_000_000
 """Maximum size of a transaction. It is sent as one argument, which nodes accept up to 2 MiB."""
+CLOSE_GRACE_S = 10.0
+"""How long `close` and SIGTERM wait for running jobs, steps and events before they cancel them."""
 
 
 _FOLLOW_AGAIN_S = 0.2
@@ -74,6 +77,12 @@ class Database:
         self._tasks: dict[asyncio.Task[Any], None] = {}
         # Locks that are being released in the background.
         self.releases: dict[asyncio.Task[None], None] = {}
+        # For each worker, a function that stops it within a grace time in seconds, and then removes itself.
+        self.workers: dict[Callable[[float], Awaitable[None]], None] = {}
+        self.on_closed: list[Callable[[], object]] = []
+        # Whether the first worker should install a handler. Not in a client that shares its process with a simulator.
+        self.may_handle_sigterm = False
+        self._turns: Turns = {}
 
     @property
     def is_closed(self) -> bool:
@@ -228,24 +237,29 @@ class Database:
             _check_held(while_held)
         return Transaction(self.executor, while_held)
 
-    async def run(self, body: "Callable[[Transaction], Awaitable[T]]", *, attempt_count_max: int = 20) -> T:
+    def contender(self) -> Contender:
+        """Return an object that paces the repetitions of one transaction after conflicts. For services."""
+        return Contender(self.executor, self._turns)
+
+    async def run(
+        self, body: "Callable[[Transaction], Awaitable[T]]", *, attempt_count_max: int = CONFLICT_COUNT_MAX
+    ) -> T:
         """Run a transaction body until it commits without a conflict. The body may run several times.
 
-        After each conflict it waits for a random time, up to 1, 2, 4 … 64 ms, so that concurrent clients succeed.
+        Bodies that had a conflict on the same key take turns, so that all of them succeed.
 
         Raises:
-            Conflict: Another client changed a key during every attempt.
+            Conflict: Another client changed a key during every attempt, or the body raised it 20 times.
         """
-        for number in range(attempt_count_max - 1):
-            try:
-                async with self.transaction() as attempt:
-                    result = await body(attempt)
-            except Conflict:
-                await back_off(self.executor, number)
-                continue
-            return result
-        async with self.transaction() as attempt:
-            return await body(attempt)
+        with self.contender() as contender:
+            while True:
+                try:
+                    async with self.transaction() as attempt:
+                        return await body(attempt)
+                except Conflict:
+                    if not contender.may_repeat(attempt, attempt_count_max):
+                        raise
+                await contender.wait(attempt)
 
     async def execute(self, *args: Key | int) -> Any:
         """Run any Redis command through the log and return its reply as plain values."""
@@ -262,9 +276,25 @@ class Database:
         task.add_done_callback(self._tasks.pop)
         return task
 
+    async def stop_workers(self, grace: float = CLOSE_GRACE_S) -> None:
+        """Stop all workers, schedules and consumers. After `grace` seconds cancel their work, but wait for threads."""
+        if not isinstance(grace, int | float) or not grace >= 0:
+            raise UsageError(f"grace must be a number of seconds, got {grace!r}")
+        while self.workers:
+            await asyncio.gather(*(stop(grace) for stop in self.workers))
+            grace = 0  # for workers that were started meanwhile
+
     async def close(self) -> None:
-        """End background work. Close all connections, and the node if it is part of this process."""
+        """Stop the workers and end background work. Close all connections, and the node if it is in this process."""
+        try:
+            await self.stop_workers()
+        finally:
+            await self._close()
+
+    async def _close(self) -> None:
         self._is_closed = True
+        while self.on_closed:
+            self.on_closed.pop()()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -293,11 +323,6 @@ def _check_held(value: object) -> None:
         raise UsageError(f"while_held must be what `async with db.lock(…) as held` returns, got {value!r}")
 
 
-async def back_off(executor: Executor, conflict_count: int) -> None:
-    """Wait after a conflict: a random time, up to 1, 2, 4 … 64 ms."""
-    await asyncio.sleep(executor.rng.random() * min(2**conflict_count, 64) / 1000)
-
-
 class Transaction:
     """An optimistic transaction, applied at the end of its block. It raises Conflict if a key that it read has changed.
 
@@ -313,6 +338,8 @@ class Transaction:
         self._commands: list[Command] = []
         self._holds = [while_held.hold] if while_held is not None else []
         self._has_ended = False
+        # Whether a commit was refused, because a key had changed.
+        self.has_conflict = False
 
     def _add(self, args: list[bytes]) -> None:
         if self._has_ended:
@@ -361,6 +388,13 @@ class Transaction:
         """Whether it has neither read nor written a key."""
         return not (self._commands or self._watches)
 
+    async def changed_key(self) -> bytes | None:
+        """Return the first key that has changed since the transaction read it, or None."""
+        keys = sorted(self._watches)
+        versions = await self._executor.read([b"QUORATE.VERSIONS", *keys], "linearizable") if keys else []
+        pairs = zip(keys, versions, strict=True)
+        return next((key for key, version in pairs if max(version, 0) != max(self._watches[key], 0)), None)
+
     async def commit(self) -> list[Any]:
         """Apply the transaction and return the replies. Raise Conflict if a key that it read has changed."""
         watches = [(0, key, version) for key, version in self._watches.items()]
@@ -372,6 +406,7 @@ class Transaction:
             )
         replies = await self._executor.write(command.args)
         if replies is None or isinstance(replies, NilArray):
+            self.has_conflict = True
             raise Conflict("a key that was read has changed; nothing was applied")
         self.replies, self._has_ended = list(replies), True
         return self.replies

@@ -32,6 +32,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.registry.traffic import ReleaseState
     from quorate.services.rpc import RemoteError
     from quorate.services.running import run_function
+    from quorate.services.stopping import stop_on_sigterm
     from quorate.services.streams.consumer import Consumer
     from quorate.services.streams.events import Event, StoredEvent
     from quorate.services.streams.stream import GroupCounts, Stream
@@ -84,6 +85,7 @@ __all__ = [
     "leaving_on_sigterm",
     "run_function",
     "step",
+    "stop_on_sigterm",
     "to_seconds",
     "workflow",
     "workflows",

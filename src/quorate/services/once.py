@@ -13,7 +13,7 @@ from typing import Any, Final, Literal, ParamSpec, TypeVar
 
 import msgspec
 
-from quorate.client import Database, Held, Transaction, back_off
+from quorate.client import Database, Held, Transaction
 from quorate.kernel.errors import Conflict, DefiniteError, IndefiniteError, OperationError, UsageError
 from quorate.services.calls import Signature
 from quorate.services.telemetry import observe
@@ -22,8 +22,6 @@ from quorate.services.values import Span, to_seconds
 P = ParamSpec("P")
 R = TypeVar("R")
 Errors = type[Exception] | tuple[type[Exception], ...]
-
-_ATTEMPT_COUNT_MAX: Final = 20
 
 
 class InDoubt(IndefiniteError):
@@ -89,24 +87,30 @@ class Claim:
             record = await self._read()
             if record is not None and record.result is not None:
                 return record.result
-            if self.may_repeat:
-                return await self._repeat(held)
-            if record is None:
+            if record is None and not self.may_repeat:
                 await self._write(self.db.transaction(), held, None)
-            return await self._try(held, is_in_doubt=record is not None)
+            return await self._run_until_recorded(held, is_in_doubt=record is not None and not self.may_repeat)
 
-    async def _repeat(self, held: Held) -> bytes:
-        for number in range(_ATTEMPT_COUNT_MAX):
-            tx, result = await self._work(is_in_doubt=False)
-            with contextlib.suppress(Conflict):
-                await self._write(tx, held, result)
+    async def _run_until_recorded(self, held: Held, *, is_in_doubt: bool) -> bytes:
+        """Do the work and record its result, again after each conflict of its transaction."""
+        with self.db.contender() as contender:
+            while True:
+                work = self._work if self.may_repeat else functools.partial(self._try, held)
+                tx, result = await work(is_in_doubt=is_in_doubt)
+                try:
+                    await self._write(tx, held, result)
+                except DefiniteError as cause:
+                    if isinstance(cause, Conflict) and contender.may_repeat(tx):
+                        await contender.wait(tx)
+                        continue
+                    if self.may_repeat:
+                        raise
+                    raise InDoubt(f"the call for {self.key!r} ran, but its result was not recorded: {cause}") from cause
                 return result
-            await back_off(self.db.executor, number)
-        raise Conflict(f"a key that was read has changed in each of {_ATTEMPT_COUNT_MAX} attempts; nothing was applied")
 
-    async def _try(self, held: Held, *, is_in_doubt: bool) -> bytes:
+    async def _try(self, held: Held, *, is_in_doubt: bool) -> tuple[Transaction, bytes]:
         try:
-            tx, result = await self._work(is_in_doubt=is_in_doubt)
+            return await self._work(is_in_doubt=is_in_doubt)
         except self.no_effect:
             if not is_in_doubt:
                 with contextlib.suppress(OperationError):
@@ -115,11 +119,6 @@ class Claim:
             raise
         except DefiniteError as cause:  # one step did not happen, but earlier ones may have
             raise InDoubt(f"the call for {self.key!r} began, then failed: {cause}") from cause
-        try:
-            await self._write(tx, held, result)
-        except DefiniteError as cause:
-            raise InDoubt(f"the call for {self.key!r} ran, but its result was not recorded: {cause}") from cause
-        return result
 
     async def _work(self, *, is_in_doubt: bool) -> tuple[Transaction, bytes]:
         attempt, outer = Attempt(self.db, is_in_doubt, self.db.transaction()), _attempt.get()

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from quorate.kernel.errors import DiskFull, IndefiniteError, NotLeader, Overloaded, Unreachable
+from quorate.services.stopping import worker_threads
 
 OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
 """Errors that end when the cluster recovers. The request may have been applied, so it must be safe to repeat."""
@@ -26,7 +27,9 @@ async def run_function(function: Callable[..., Any], /, *args: object, **options
     if inspect.iscoroutinefunction(function):
         return await call()
     context = contextvars.copy_context()
-    result = await asyncio.get_running_loop().run_in_executor(_threads(os.getpid()), context.run, _call, call)
+    running = asyncio.get_running_loop().run_in_executor(_threads(os.getpid()), context.run, _call, call)
+    threads = worker_threads.get()
+    result = await (running if threads is None else threads.outlast(running))
     return await result if inspect.isawaitable(result) else result
 
 

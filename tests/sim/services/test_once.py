@@ -131,7 +131,7 @@ def test_errors_conflicts_and_retention() -> None:
         await asyncio.gather(*map(db.once("a{key}", resolve="repeat")(add), [1, 2, 3, 1]))
         assert await db.get("total") == b"3"
         outcomes = await asyncio.gather(*map(db.once("b{key}")(add), [1, 2]), return_exceptions=True)
-        assert set(map(type, outcomes)) == {type(None), InDoubt}
+        assert (outcomes, await db.get("total")) == ([None, None], b"5")
         for wrong in (db.once_transaction, lambda: db.once("{other}")(act), lambda: db.once("k", keep=0)):
             with pytest.raises(UsageError):
                 wrong()

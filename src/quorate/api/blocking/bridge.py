@@ -5,7 +5,7 @@ import functools
 import inspect
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from concurrent.futures import CancelledError
+from concurrent.futures import CancelledError, Future, wait
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from quorate.kernel.errors import Stopped, UsageError
@@ -22,8 +22,20 @@ class Loop:
         self._loop = asyncio.new_event_loop()
         # No call is submitted after the loop has begun to close.
         self._lock = threading.Lock()
+        self._calls: dict[Future[Any], None] = {}
         self._thread = threading.Thread(target=self._loop.run_forever, name="quorate", daemon=True)
         self._thread.start()
+
+    @property
+    def event_loop(self) -> asyncio.AbstractEventLoop:
+        """The loop itself."""
+        return self._loop
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call a function on the loop, unless it is closed."""
+        with self._lock:
+            if not self.is_closed:
+                self._loop.call_soon_threadsafe(function)
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and return its result. Cancel it if the caller is interrupted.
@@ -38,6 +50,7 @@ class Loop:
                 reason = "is closed" if self.is_closed else "belongs to the parent process; open it again after fork()"
                 raise UsageError(f"this database {reason}")
             future = asyncio.run_coroutine_threadsafe(work, self._loop)
+            self._calls[future] = None
         try:
             return future.result()
         except CancelledError:
@@ -45,6 +58,30 @@ class Loop:
         except BaseException:
             future.cancel()
             raise
+        finally:
+            del self._calls[future]
+
+    def close_after(self, work: Coroutine[Any, Any, None], is_held_up: Callable[[], bool], timeout_s: float) -> None:
+        """Run a last coroutine, then close. If it is held up after some time, end all other calls and return."""
+        if not self._thread.is_alive():  # after fork()
+            work.close()
+            self.close()
+            return
+        last = asyncio.run_coroutine_threadsafe(work, self._loop)
+        is_deferred = False
+        try:
+            is_deferred = not wait([last], timeout_s).done and is_held_up()
+            if not is_deferred:
+                last.result()
+        finally:
+            if not is_deferred:
+                self.close()
+        if is_deferred:
+            with self._lock:
+                self.is_closed = True
+                for call in list(self._calls):
+                    call.cancel()
+            threading.Thread(target=lambda: (wait([last]), self.close()), name="close quorate").start()
 
     def close(self) -> None:
         """End all calls in progress, then stop the loop and its thread."""
@@ -103,22 +140,6 @@ def wrapped(
     @functools.wraps(method)
     def wrap(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
         return kind(self._loop, method(self._inner, *args, **options))
-
-    return wrap
-
-
-def spawning(
-    method: Callable[Concatenate[Any, P], Any], kind: Callable[[Loop, Any], T]
-) -> Callable[Concatenate[Any, P], T]:
-    """Like `wrapped`, for a method that starts background work and must therefore run on the loop."""
-
-    @functools.wraps(method)
-    def wrap(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
-        async def start() -> T:
-            return kind(self._loop, method(self._inner, *args, **options))
-
-        result: T = self._loop.run(start())
-        return result
 
     return wrap
 

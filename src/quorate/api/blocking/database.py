@@ -10,7 +10,7 @@ from typing import Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 
 from quorate.api.asynchronous import connect, join, open_
 from quorate.api.blocking.audit import SyncAuditLog
-from quorate.api.blocking.bridge import Loop, blocking, finished, iterated, spawning, wrapped
+from quorate.api.blocking.bridge import Loop, blocking, finished, iterated, wrapped
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.ranges import SyncRangeKeyspace
 from quorate.api.blocking.registry import SyncRegistration, SyncRelease, SyncService, blocking_proxy
@@ -18,16 +18,18 @@ from quorate.api.blocking.state import SyncStateServices
 from quorate.api.blocking.store import SyncKeyspace, SyncLeadership, SyncLock, SyncTransaction, SyncWatch
 from quorate.api.blocking.streams import SyncStream
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
-from quorate.client import (
-    back_off,
-)
+from quorate.client import CLOSE_GRACE_S, CONFLICT_COUNT_MAX
 from quorate.kernel.errors import Conflict
-from quorate.services import Actor, Client, Span, Workflow
+from quorate.services import Actor, Client, Span, Workflow, stop_on_sigterm
+from quorate.services.workflows import AnyWorkflow, WorkflowWorker
 
 P = ParamSpec("P")
 T = TypeVar("T")
 A = TypeVar("A", bound=Actor)
 Args = TypeVarTuple("Args")
+
+# Time for workers without threads to leave after the grace time.
+_LEAVE_S = 3.0
 
 
 class SyncDatabase(SyncStateServices):
@@ -86,7 +88,17 @@ class SyncDatabase(SyncStateServices):
         """Return a run that was started earlier. The name of the workflow is enough."""
         return SyncRun(self._loop, self._inner.workflow_run(workflow, run_id))
 
-    workflow_worker = spawning(Client.workflow_worker, SyncWorkflowWorker)
+    def workflow_worker(self, *workflows: AnyWorkflow, concurrency: int = 100, lease: Span = 15) -> SyncWorkflowWorker:
+        """Run these workflows in the background, up to `concurrency` runs of each. Runs that wait do not count."""
+
+        async def start() -> WorkflowWorker:
+            return self._inner.workflow_worker(*workflows, concurrency=concurrency, lease=lease)
+
+        worker = self._loop.run(start())
+        stop_on_sigterm(self._inner, self._loop.event_loop)
+        return SyncWorkflowWorker(self._loop, worker)
+
+    stop_workers = blocking(Client.stop_workers)
 
     def actor(self, kind: type[A], actor_id: str, *, timeout: Span = 30, tls: ssl.SSLContext | None = None) -> A:
         """Return an object whose methods call an actor, and block."""
@@ -96,30 +108,33 @@ class SyncDatabase(SyncStateServices):
 
         return blocking_proxy(self._loop, self._loop.run(find()))
 
-    def run(self, body: Callable[[SyncTransaction], T], *, attempt_count_max: int = 20) -> T:
+    def run(self, body: Callable[[SyncTransaction], T], *, attempt_count_max: int = CONFLICT_COUNT_MAX) -> T:
         """Run a transaction body until it commits without a conflict."""
-        for number in range(attempt_count_max - 1):
-            try:
-                with self.transaction() as attempt:
-                    result = finished(body(attempt))
-            except Conflict:
-                self._loop.run(back_off(self._inner.executor, number))
-                continue
-            return result
-        with self.transaction() as attempt:
-            return finished(body(attempt))
+        contender = self._inner.contender()
+        try:
+            while True:
+                try:
+                    with self.transaction() as attempt:
+                        return finished(body(attempt))
+                except Conflict:
+                    if not contender.may_repeat(attempt._inner, attempt_count_max):
+                        raise
+                self._loop.run(contender.wait(attempt._inner))
+        finally:
+            if contender.has_waited:
+                self._loop.call_soon(contender.leave)
 
     def service(self, name: str, *, zone: str = "") -> SyncService:
         """Return a registered service. Calls prefer the instances in `zone`."""
         return SyncService(self._loop, self._inner, name, zone)
 
     def close(self) -> None:
-        """Close all connections, and the node if it is part of this process. A second call does nothing."""
+        """Stop the workers. Close all connections, and the node if it is in this process. A second call does nothing.
+
+        If a handler's thread outlasts the grace time, its calls fail, and the rest is done when it has ended.
+        """
         if not self._loop.is_closed:
-            try:
-                self._loop.run(self._leave())
-            finally:
-                self._loop.close()
+            self._loop.close_after(self._leave(), lambda: bool(self._inner.workers), CLOSE_GRACE_S + _LEAVE_S)
 
     async def _leave(self) -> None:
         await self._context.__aexit__(None, None, None)

@@ -8,7 +8,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
 from quorate.api.blocking.store import SyncTransaction
 from quorate.kernel.errors import UsageError
-from quorate.services import Consumer, Job, Queue, Span, Worker, run_function
+from quorate.services import Consumer, Job, Queue, Span, Worker, run_function, stop_on_sigterm
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -45,7 +45,7 @@ async def _start(
     decorate: Callable[[Any], Worker | Consumer],
     handler: Callable[..., object],
     twin: Callable[[Loop, Any], object],
-) -> SyncWorker:
+) -> Worker | Consumer:
     if inspect.iscoroutinefunction(handler):
         raise UsageError(f"a handler of quorate.sync must be a plain function, got the `async def` {handler!r}")
 
@@ -53,7 +53,7 @@ async def _start(
     async def handle(*jobs: object) -> None:
         await run_function(handler, *(twin(loop, job) for job in jobs))
 
-    return SyncWorker(loop, decorate(handle))
+    return decorate(handle)
 
 
 def threaded(
@@ -65,7 +65,13 @@ def threaded(
     @functools.wraps(method)
     def decorator(self: Any, /, *args: P.args, **options: P.kwargs) -> Callable[[Callable[..., object]], SyncWorker]:
         decorate = method(self._inner, *args, **options)
-        return lambda handler: self._loop.run(_start(self._loop, decorate, handler, twin))
+
+        def start(handler: Callable[..., object]) -> SyncWorker:
+            worker = self._loop.run(_start(self._loop, decorate, handler, twin))
+            stop_on_sigterm(worker.db, self._loop.event_loop)  # the thread of the loop cannot do that
+            return SyncWorker(self._loop, worker)
+
+        return start
 
     return decorator
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from quorate.client import Held, Transaction
+from quorate.client import Contender, Held, Transaction
 from quorate.kernel.errors import (
     Conflict,
     Fenced,
@@ -19,8 +19,9 @@ from quorate.kernel.errors import (
     UsageError,
 )
 from quorate.services.running import OUTAGES, RETRY_S
+from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import observe
-from quorate.services.values import Span, decode, to_seconds
+from quorate.services.values import decode
 from quorate.store import queue_messages as messages
 
 if TYPE_CHECKING:
@@ -31,7 +32,6 @@ log = logging.getLogger("quorate.queues")
 T = TypeVar("T")
 Handler: TypeAlias = "Callable[[Job[Any]], Awaitable[object]]"
 
-_LEAVE_S_MAX: Final = 2.0
 # An idle worker still asks this often, to remove old dead letters and to notice a clock that was set back.
 _IDLE_S_MAX: Final = 30.0
 _TAKEN: Final = msgspec.msgpack.Decoder(messages.Taken)
@@ -55,6 +55,8 @@ class Job(Generic[T]):
     taken_at: float
     _begin: Callable[[], Transaction] = field(repr=False)
     _tx: Transaction | None = field(default=None, repr=False)
+    # Called at the end of the grace time, in place of cancelling the handler.
+    _interrupt: Callable[[], object] | None = field(default=None, repr=False)
 
     @property
     def tx(self) -> Transaction:
@@ -97,7 +99,7 @@ def payload_type(handler: Callable[..., object]) -> Any:
         raise UsageError(f"the payload of {handler!r} cannot be read from JSON: {cause}") from cause
 
 
-class Worker:
+class Worker(Stoppable):
     """Runs jobs in the background, through any outage, until `stop` or until the database is closed."""
 
     def __init__(self, queue: "Queue", handler: Handler, concurrency: int, lease_s: float) -> None:
@@ -110,29 +112,33 @@ class Worker:
         self.concurrency = concurrency
         # Set when there is a reason for another step.
         self.wake = asyncio.Event()
+        self._shift: _Shift | None = None
         self._task = queue.db.spawn(self._work(lease_s), f"work on the queue {queue.name}")
+        super().__init__(queue.db, f"a worker of the queue {queue.name!r}")
 
-    async def stop(self, grace: Span = 30) -> None:
-        """Take no more jobs, and wait for the running ones. After `grace`, cancel them and return them to the queue."""
-        grace_s = to_seconds(grace, "grace")
+    def _start_nothing_new(self) -> list[asyncio.Task[None]]:
+        if self.concurrency and (self._shift is None or self._shift.is_idle):
+            self._task.cancel()  # it need not wait for a cluster that does not answer
         self.concurrency = 0
         self.wake.set()
-        try:
-            await asyncio.wait([self._task], timeout=grace_s)
-        finally:
-            self._task.cancel()
-        await asyncio.wait([self._task])
+        return [self._task]
+
+    def _interrupt(self) -> None:
+        if self._shift is not None:
+            self._shift.interrupt()
 
     async def _work(self, lease_s: float) -> None:
         db, key = self.queue.db, self.queue.key
+        worker_threads.set(self.threads)
         while self.concurrency and not db.is_closed:
             name = b"%016x" % db.executor.rng.getrandbits(64)
             try:
                 async with db.lock(messages.worker_tenure(key, name), lease=lease_s) as held:
                     await db.execute("QUORATE.ATEND", held.name, held.fencing_token, "QUORATE.QLEAVE", key, name)
-                    await _Shift(self, name, held).run()
+                    self._shift = _Shift(self, name, held)
+                    await self._shift.run()
             except QuorateError as error:
-                log.warning("a worker of the queue %r starts again: %s", self.queue.name, error)
+                log.warning("%s starts again: %s", self.title, error)
                 await asyncio.sleep(RETRY_S)
 
 
@@ -147,10 +153,23 @@ class _Shift:
         self._held = held
         # The handlers that run, by job and step.
         self._tasks: dict[tuple[int, int], asyncio.Task[None]] = {}
+        self._jobs: dict[tuple[int, int], Job[Any]] = {}
         # Outcomes are sent with every step until one is answered.
         self._outcomes: list[messages.Outcome] = []
         self._number = self._answered = 0
-        self._is_over = False
+        self._is_interrupted = self._is_over = False
+
+    @property
+    def is_idle(self) -> bool:
+        return self._is_over or not (self._tasks or self._outcomes)
+
+    def interrupt(self) -> None:
+        self._is_interrupted = True
+        for delivered, task in self._tasks.items():
+            if (job := self._jobs.get(delivered)) and job._interrupt:
+                job._interrupt()
+            else:
+                task.cancel(INTERRUPT)
 
     async def run(self) -> None:
         listener = asyncio.create_task(self._listen(), name="wait for jobs")
@@ -165,9 +184,9 @@ class _Shift:
             tasks = [listener, *self._tasks.values()]
             for task in tasks:
                 task.cancel()
-            await asyncio.wait(tasks, timeout=_LEAVE_S_MAX)
+            await asyncio.wait(tasks, timeout=LEAVE_S_MAX)
             with contextlib.suppress(QuorateError, TimeoutError):
-                async with asyncio.timeout(_LEAVE_S_MAX):
+                async with asyncio.timeout(LEAVE_S_MAX):
                     # After a lost lease the jobs stay under suspicion: one of them may have blocked the event loop.
                     await self._step(0, is_last=self._held.remaining > 0)
 
@@ -184,7 +203,11 @@ class _Shift:
         """Make a step, start its jobs, and wait for a reason to make the next one."""
         worker = self._worker
         worker.wake.clear()
+        answered = self._answered
         taken = await self._step(max(0, worker.concurrency - len(self._tasks)))
+        if taken.deliveries and not worker.concurrency:
+            self._answered = answered  # the next step gives them back, as if this reply was lost
+            return
         for delivery in taken.deliveries:
             work = self._run_job(delivery, self._number, taken.wall_ms / 1000)
             self._tasks[delivery.id, self._number] = asyncio.create_task(work, name="run a job")
@@ -212,37 +235,59 @@ class _Shift:
 
         outcome = messages.Outcome(delivery.id, step, "done")
         try:
-            with observe("queue.process", self._queue.name, link=delivery.traceparent.decode()):
-                payload = decode(delivery.payload, self._worker.payload_type, "the payload")
-                job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
-                await self._worker.handler(job)
-                if job._tx is not None:
-                    await self._commit(job.tx, outcome)
+            with (
+                observe("queue.process", self._queue.name, link=delivery.traceparent.decode()),
+                self._db.contender() as contender,
+            ):
+                while True:
+                    payload = decode(delivery.payload, self._worker.payload_type, "the payload")
+                    job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
+                    self._jobs[delivery.id, step] = job
+                    await self._worker.handler(job)
+                    if job._tx is None or job.tx.replies or await self._maybe_commit(job.tx, outcome, contender):
+                        break
         except (Exception, asyncio.CancelledError) as error:
             if self._is_over:
                 return
-            outcome.verdict = "dropped" if isinstance(error, Drop) else "failed"
-            outcome.error = f"{type(error).__name__}: {error}".encode(errors="replace")[: messages.ERROR_BYTES_MAX]
-            log.warning(
-                "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=True
-            )
+            if self._is_interrupted:
+                outcome.verdict = "conflict"  # returns the job without using an attempt
+            else:
+                outcome.verdict = "dropped" if isinstance(error, Drop) else "failed"
+                outcome.error = f"{type(error).__name__}: {error}".encode(errors="replace")[: messages.ERROR_BYTES_MAX]
+                log.warning(
+                    "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=True
+                )
         del self._tasks[delivery.id, step]
-        self._outcomes.append(outcome)
+        self._jobs.pop((delivery.id, step), None)
+        # Leaving returns jobs without the delay of a conflict. But the worker cannot leave while a thread runs.
+        if outcome.verdict != "conflict" or not self._is_interrupted or self._worker.threads:
+            self._outcomes.append(outcome)
         self._worker.wake.set()
 
-    async def _commit(self, tx: Transaction, outcome: messages.Outcome) -> None:
-        """Apply a job's transaction. Sending it again is safe, because its acknowledgement succeeds only once."""
+    async def _maybe_commit(self, tx: Transaction, outcome: messages.Outcome, contender: Contender) -> bool:
+        """Apply a job's transaction; return False if the handler should run again.
+
+        Sending it again is safe, because its acknowledgement succeeds only once.
+        """
+        is_in_doubt = False
         while True:
             try:
                 await tx.commit()
             except OUTAGES:
                 if self._is_over:
                     raise
+                is_in_doubt = True
                 await asyncio.sleep(RETRY_S)
                 continue
             except Conflict:
+                if not is_in_doubt and self._worker.concurrency:
+                    if not contender.may_repeat(tx):
+                        raise
+                    await contender.wait(tx)
+                    return False
+                # The conflict may be with an earlier request of its own, which was applied. The queue knows.
                 outcome.verdict = "conflict"
             except Fenced as error:
                 # Not logged: usually an earlier request was applied, and then the queue ignores this outcome.
                 outcome.verdict, outcome.error = "failed", str(error).encode()[: messages.ERROR_BYTES_MAX]
-            return
+            return True

@@ -11,13 +11,13 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from quorate.client import Held, Transaction, back_off
+from quorate.client import Contender, Held, Transaction
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
 from quorate.services.queues.worker import Drop, check_handler, payload_type
 from quorate.services.running import RETRY_S
+from quorate.services.stopping import Stoppable, worker_threads
 from quorate.services.streams.events import Event, Record, read_page
 from quorate.services.telemetry import observe
-from quorate.services.values import Span, to_seconds
 
 if TYPE_CHECKING:
     from quorate.services.streams.stream import Stream
@@ -31,14 +31,14 @@ _BACKOFF_S_MAX: Final = 60
 _SAVE_S: Final = 1.0
 
 
-class Consumer:
+class Consumer(Stoppable):
     """Handles its share of the partitions in the background, through any outage, until `stop` or `close`."""
 
     def __init__(self, stream: "Stream", group: str, handler: Handler, lease_s: float) -> None:
         check_handler(handler, 1)
         self.stream = stream
         self.key = stream.group_key(group)
-        self.title = f"the group {group!r} of the stream {stream.name!r}"
+        title = f"the group {group!r} of the stream {stream.name!r}"
         self.handler = handler
         self.payload_type = payload_type(handler)
         self.lease_s = lease_s
@@ -47,20 +47,17 @@ class Consumer:
         stream.db.lock(self.key, lease=lease_s)  # raises now if the lease is invalid
         # Including those that finish their last event.
         self._readers: list[_Reader] = []
-        self._task = stream.db.spawn(self._take_part(), f"take part in {self.title}")
+        self._task = stream.db.spawn(self._take_part(), f"take part in {title}")
+        super().__init__(stream.db, title)
 
-    async def stop(self, grace: Span = 30) -> None:
-        """Leave the group, and wait for the running handlers. After `grace`, cancel them."""
-        grace_s = to_seconds(grace, "grace")
+    def _start_nothing_new(self) -> list[asyncio.Task[None]]:
         self._task.cancel()
         self._assign(range(0))
-        tasks = [self._task, *(reader.task for reader in self._readers)]
-        try:
-            await asyncio.wait(tasks, timeout=grace_s)
-        finally:
-            for task in tasks:
-                task.cancel()
-        await asyncio.wait(tasks)
+        return [self._task, *(reader.task for reader in self._readers)]
+
+    def _interrupt(self) -> None:
+        for reader in self._readers:
+            reader.task.cancel()
 
     async def _take_part(self) -> None:
         db, prefix = self.stream.db, f"{self.key}:member:"
@@ -118,6 +115,7 @@ class _Reader:
 
     async def _run(self) -> None:
         consumer, db = self._consumer, self._db
+        worker_threads.set(consumer.threads)
         while self.is_assigned and not db.is_closed:
             try:
                 async with db.lock(f"{consumer.key}:{self.partition}", lease=consumer.lease_s) as held:
@@ -175,7 +173,8 @@ class _Reader:
     async def _deliver(self, record: Record, held: Held) -> None:
         """Run the handler until it succeeds or drops the event, or the partition goes to another consumer."""
         for attempt in itertools.count(1):
-            error = await self._attempt(record, held, attempt)
+            with self._db.contender() as contender:
+                error = await self._attempt(record, held, attempt, contender)
             if error is not None:
                 where = (record.position, self.partition, self._consumer.title)
                 log.warning("attempt %d of event %d in partition %d failed in %s", attempt, *where, exc_info=error)
@@ -189,9 +188,9 @@ class _Reader:
             await asyncio.sleep(min(2 ** (attempt - 1), _BACKOFF_S_MAX))
             self._is_busy = True
 
-    async def _attempt(self, record: Record, held: Held, attempt: int) -> BaseException | None:
+    async def _attempt(self, record: Record, held: Held, attempt: int, contender: Contender) -> BaseException | None:
         """Run the handler and apply its transaction, again after each conflict. Return the error of a failure."""
-        consumer, conflict_count = self._consumer, 0
+        consumer = self._consumer
         while True:
             failure: BaseException | None = None
             try:
@@ -213,9 +212,10 @@ class _Reader:
                     if not event.tx.replies:  # else the handler has committed it
                         await event.tx.commit()
                     self._saved = record.position
-            except Conflict:
-                await back_off(self._db.executor, conflict_count)
-                conflict_count += 1
+            except Conflict as error:
+                if not contender.may_repeat(event.tx):
+                    return error
+                await contender.wait(event.tx)
             except (IndefiniteError, Fenced):
                 raise
             except QuorateError as error:

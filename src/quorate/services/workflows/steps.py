@@ -82,7 +82,7 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction) -> Event:
 
 def failure(call: Call[Any], error: Exception, *, may_retry: bool = True) -> Event:
     """Return the event for an attempt that has failed."""
-    if may_retry and call._attempt < call.step.attempts:
-        delay_s = call.step.delays_s[: call._attempt][-1]
+    if may_retry and call.used_count < call.step.attempts:
+        delay_s = call.step.delays_s[: call.used_count][-1]
         return call._event("delayed", error=Error.from_exception(error), delay_s=delay_s)
     return call._event("failed", error=Error.from_exception(error))

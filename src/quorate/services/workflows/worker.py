@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -34,7 +34,7 @@ class WorkflowWorker:
         self._workers = [_work(db, workflow, concurrency, lease) for workflow in workflows]
 
     async def stop(self, grace: Span = 30) -> None:
-        """Take no more runs, and wait until the current ones wait or end. After `grace`, interrupt their steps."""
+        """Start no more steps, and wait for the running ones. After `grace`, interrupt them; threads continue."""
         await asyncio.gather(*(worker.stop(grace) for worker in self._workers))
 
 
@@ -45,7 +45,7 @@ def _work(db: Database, workflow: AnyWorkflow, concurrency: int, lease: Span) ->
     async def handle(job: Job[Message]) -> None:
         message = job.payload
         if isinstance(message, Wake):
-            await _wake(records, workflow, job, message.id)
+            await _wake(records, workflow, job, message.id, lambda: not handle.concurrency)
         elif (name := message.address.workflow) == workflow.name:
             await records.receive(job.tx, message)
         else:  # possibly in another group, so not atomic with the acknowledgement
@@ -54,7 +54,9 @@ def _work(db: Database, workflow: AnyWorkflow, concurrency: int, lease: Span) ->
     return handle
 
 
-async def _wake(records: Records, workflow: AnyWorkflow, job: Job[Message], run_id: str) -> None:
+async def _wake(
+    records: Records, workflow: AnyWorkflow, job: Job[Message], run_id: str, is_stopping: Callable[[], bool]
+) -> None:
     has_crashed = job.attempt > _CRASH_COUNT_MAX
     # The version first: if the run changes during the other reads, the first checkpoint fails.
     [version] = await records.db.executor.read([b"QUORATE.VERSIONS", records.key(run_id, "history")], "linearizable")
@@ -69,6 +71,11 @@ async def _wake(records: Records, workflow: AnyWorkflow, job: Job[Message], run_
             observe("workflow.run", workflow.name, parent=info.traceparent, state=info.tracestate),
             contextlib.closing(Interpreter(workflow, history)) as interpreter,
         ):
-            if interpreter.defect and job.attempt <= _RETURN_COUNT_MAX:
+            if interpreter.defect and not interpreter.is_defect_new and job.attempt <= _RETURN_COUNT_MAX:
                 raise Paused(f"leaving run {run_id!r} to a worker with other code: {interpreter.defect}")
-            await Activation(records, job.held, info, interpreter, saved_count=len(history), version=version).run()
+            activation = Activation(
+                records, job.held, info, interpreter, saved_count=len(history), version=version, is_stopping=is_stopping
+            )
+            job._interrupt = activation.interrupt
+            if (delay_s := await activation.run()) is not None:
+                records.queue.put_in(job.tx, Wake(run_id), delay=delay_s, turn=run_id)
