@@ -5,7 +5,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, overload
 
-from quorate.client import Database, Lock
+from quorate.client import Database, Lock, Transaction
 from quorate.services.actors.actor import Actor
 from quorate.services.actors.caller import Caller
 from quorate.services.actors.host import host_actors
@@ -24,7 +24,7 @@ from quorate.services.registry.service import Service
 from quorate.services.streams.stream import Stream
 from quorate.services.values import Span
 from quorate.services.workflows import AnyWorkflow, RunInfo, Status, Workflow, WorkflowWorker
-from quorate.services.workflows.runs import Run, list_runs, start_run
+from quorate.services.workflows.runs import Run, list_runs, signal_run, start_run
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -66,6 +66,28 @@ class Client(Database):
     async def start(self, workflow: Workflow[T, *Args], *args: *Args, id: str | None = None) -> Run[T]:  # noqa: A002
         """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
         return await start_run(self, workflow, args, id)
+
+    async def start_in(
+        self,
+        tx: Transaction,
+        workflow: Workflow[T, *Args],
+        *args: *Args,
+        id: str | None = None,  # noqa: A002
+    ) -> Run[T]:
+        """Like `start`, when a transaction is applied. The run does not exist before that."""
+        return await start_run(self, workflow, args, id, tx)
+
+    async def signal_with_start(
+        self,
+        workflow: Workflow[T, *Args],
+        *args: *Args,
+        id: str,  # noqa: A002
+        signal: str,
+        value: object = True,
+        key: str | None = None,
+    ) -> Run[T]:
+        """Send a signal, and in the same commit start the run unless it exists. Raise Refused if it has ended."""
+        return await signal_run(self, workflow, args, id, (signal, value, key))
 
     @overload
     def workflow_run(self, workflow: Workflow[T, *Args], run_id: str) -> Run[T]: ...

@@ -80,6 +80,29 @@ class SyncDatabase(SyncStateServices):
         """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
         return SyncRun(self._loop, self._loop.run(self._inner.start(workflow, *args, id=id)))
 
+    def start_in(
+        self,
+        tx: SyncTransaction,
+        workflow: Workflow[T, *Args],
+        *args: *Args,
+        id: str | None = None,  # noqa: A002
+    ) -> SyncRun[T]:
+        """Like `start`, when a transaction is applied. The run does not exist before that."""
+        return SyncRun(self._loop, tx._loop.run(self._inner.start_in(tx._inner, workflow, *args, id=id)))
+
+    def signal_with_start(
+        self,
+        workflow: Workflow[T, *Args],
+        *args: *Args,
+        id: str,  # noqa: A002
+        signal: str,
+        value: object = True,
+        key: str | None = None,
+    ) -> SyncRun[T]:
+        """Send a signal, and in the same commit start the run unless it exists. Raise Refused if it has ended."""
+        started = self._inner.signal_with_start(workflow, *args, id=id, signal=signal, value=value, key=key)
+        return SyncRun(self._loop, self._loop.run(started))
+
     @overload
     def workflow_run(self, workflow: Workflow[T, *Args], run_id: str) -> SyncRun[T]: ...
     @overload

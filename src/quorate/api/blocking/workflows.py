@@ -29,6 +29,7 @@ class SyncRun(Twin[Run[T]]):
     status = blocking(Run.status)
     steps = blocking(Run.steps)
     export = blocking(Run.export)
+    query = blocking(Run.query)
     signal = blocking(Run.signal)
     cancel = blocking(Run.cancel)
     resume = blocking(Run.resume)

@@ -10,8 +10,11 @@ from quorate.services.workflows.definitions import (
     AnyWorkflow,
     Step,
     Workflow,
+    answer,
     branch,
+    continue_as_new,
     first,
+    logger,
     parallel,
     patched,
     settle,
@@ -21,7 +24,7 @@ from quorate.services.workflows.definitions import (
     workflow,
 )
 from quorate.services.workflows.history import Failed, Paused, RunInfo, Status, StepInfo, Undo
-from quorate.services.workflows.interpreter import Operation
+from quorate.services.workflows.interpreter import Operation, is_replaying
 from quorate.services.workflows.runs import Run
 from quorate.services.workflows.steps import Attempt, current_step
 from quorate.services.workflows.worker import WorkflowWorker
@@ -40,9 +43,13 @@ __all__ = [
     "Undo",
     "Workflow",
     "WorkflowWorker",
+    "answer",
     "branch",
+    "continue_as_new",
     "current_step",
     "first",
+    "is_replaying",
+    "logger",
     "parallel",
     "patched",
     "settle",

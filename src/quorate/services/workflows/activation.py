@@ -91,6 +91,9 @@ class Activation:
             await self._checkpoint(self._transaction())
             former = [call for call in self._interpreter.pending.values() if isinstance(call, Call)]
             while self._info.status == "running":
+                if continuation := self._interpreter.continuation():
+                    await self._begin_again(*continuation)
+                    return 0
                 is_stopping = self._is_stopping()
                 if not is_stopping and self._inbox_head is not None and await self._maybe_take_input(self._inbox_head):
                     continue
@@ -119,6 +122,15 @@ class Activation:
 
     def _transaction(self) -> Transaction:
         return self._db.transaction(while_held=self._held)
+
+    async def _begin_again(self, first: Event, unused: list[Event]) -> None:
+        """Replace the history. Inputs that it has not used go back to the head of the inbox."""
+        tx = self._transaction()
+        tx.delete(self._history)
+        self._records.append(tx, self._info.address.id, first)
+        for event in reversed(unused):
+            tx.execute("LPUSH", self._inbox, msgspec.json.encode(event))
+        await self._commit(tx)
 
     async def _maybe_take_input(self, data: bytes) -> bool:
         tx, event = self._transaction(), decode(data, Event, "an input")
@@ -265,6 +277,7 @@ class Activation:
                 parent=(address, event.path),
                 traceparent=traceparent(),
                 tracestate=tracestate(),
+                timeout_s=operation.timeout_s,
             )
             message = Start(info, event.data) if event.type == "started" else Deliver(child, Event("cancelled"))
             queue.put_in(tx, message, turn=child.token)  # the cancellation must not overtake the start

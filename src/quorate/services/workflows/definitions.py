@@ -5,12 +5,14 @@ import copy
 import functools
 import inspect
 import itertools
+import logging
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import (
     Any,
     Final,
     Generic,
+    NoReturn,
     ParamSpec,
     Protocol,
     TypeAlias,
@@ -26,7 +28,16 @@ import msgspec
 from quorate.kernel.errors import UsageError
 from quorate.services.values import Span, check_integer, check_name, decode, to_seconds
 from quorate.services.workflows.history import Event, Paused, to_data
-from quorate.services.workflows.interpreter import Branch, Call, Interpreter, Operation, Wait, current
+from quorate.services.workflows.interpreter import (
+    Branch,
+    Call,
+    Continued,
+    Interpreter,
+    Operation,
+    Wait,
+    current,
+    is_replaying,
+)
 from quorate.services.workflows.records import check_workflow_name
 
 P = ParamSpec("P")
@@ -38,6 +49,11 @@ _COUNT_MAX: Final = 1_000
 _CHILD_KEEP_S_MIN: Final = 86_400
 _Errors: TypeAlias = type[Exception] | tuple[type[Exception], ...]
 _MISTAKES: Final = (NameError, AttributeError, ImportError)
+
+
+logger: Final = logging.getLogger("quorate.workflows.code")
+"""A logger for the code of workflows. It is silent while they are replayed."""
+logger.addFilter(lambda _record: not is_replaying())
 
 
 class _Definition:
@@ -142,6 +158,7 @@ class Workflow(_Definition, Generic[T, *Args]):
         keep: Span = "7d",
         *,
         pause_on: _Errors = _MISTAKES,
+        timeout: Span | None = None,
     ) -> None:
         super().__init__(function, name)
         if not inspect.iscoroutinefunction(function):
@@ -152,6 +169,7 @@ class Workflow(_Definition, Generic[T, *Args]):
         if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
             raise UsageError(f"pause_on must be a class of exceptions or a tuple of them, got {pause_on!r}")
         self.pause_on = kinds
+        self.timeout_s = None if timeout is None else to_seconds(timeout, "timeout", least=0.001)
 
     def __call__(self, *args: *Args) -> Operation[T]:
         """Start the workflow as a child of the calling one. It is a run with its own history and undo steps."""
@@ -183,7 +201,7 @@ class Workflow(_Definition, Generic[T, *Args]):
         events = decode(history.encode() if isinstance(history, str) else history, list[Event], "the history")
         if not events or events[0].name != self.name:
             raise UsageError(f"this is not a history of {self.name!r}")
-        with contextlib.closing(Interpreter(self, events)) as interpreter:
+        with contextlib.closing(Interpreter(self, events, is_silent=True)) as interpreter:
             if interpreter.defect:
                 raise Paused(str(interpreter.defect))
 
@@ -198,6 +216,7 @@ class Child(Operation[Any]):
         super().__init__("child", definition.name, definition.result_type)
         # The job that starts it may be repeated after a crash, and must still find the run.
         self.keep_s = max(definition.keep_s, _CHILD_KEEP_S_MIN)
+        self.timeout_s = definition.timeout_s
 
 
 class _WorkflowDecorator(Protocol):
@@ -207,9 +226,17 @@ class _WorkflowDecorator(Protocol):
 @overload
 def workflow(function: Callable[[*Args], Awaitable[T]], /) -> Workflow[T, *Args]: ...
 @overload
-def workflow(*, name: str | None = None, keep: Span = "7d", pause_on: _Errors = ...) -> _WorkflowDecorator: ...
 def workflow(
-    function: Any = None, /, *, name: str | None = None, keep: Span = "7d", pause_on: _Errors = _MISTAKES
+    *, name: str | None = None, keep: Span = "7d", pause_on: _Errors = ..., timeout: Span | None = None
+) -> _WorkflowDecorator: ...
+def workflow(
+    function: Any = None,
+    /,
+    *,
+    name: str | None = None,
+    keep: Span = "7d",
+    pause_on: _Errors = _MISTAKES,
+    timeout: Span | None = None,
 ) -> Any:
     """Make an `async def` a workflow. Its code is replayed, so clocks, random numbers and I/O belong in steps.
 
@@ -218,8 +245,9 @@ def workflow(
         name: Its name in the cluster; by default the name of the function.
         keep: How long a run is kept after it has ended. Then its id can be used again.
         pause_on: If the workflow's own code raises one of these, the run is paused for a fix, and nothing is undone.
+        timeout: A run that has not ended this long after its start fails with TimeoutError, and is undone.
     """
-    declare = functools.partial(Workflow, name=name, keep=keep, pause_on=pause_on)
+    declare = functools.partial(Workflow, name=name, keep=keep, pause_on=pause_on, timeout=timeout)
     return declare if function is None else declare(function)
 
 
@@ -246,6 +274,18 @@ def signal(name: str, kind: Any = Any, *, within: Span | None = None) -> Operati
 def patched(name: str) -> bool:
     """Return False in runs that passed this place before the call was added, and True in all others."""
     return current().patched(check_name(name, "the name of a patch"))
+
+
+def answer(name: str, function: Callable[..., object]) -> None:
+    """Answer `Run.query(name, …)` with a plain function, which reads the variables of the workflow."""
+    if not callable(function) or inspect.iscoroutinefunction(function):
+        raise UsageError(f"a query needs a plain function, got {function!r}")
+    current().queries[check_name(name, "the name of a query")] = function
+
+
+def continue_as_new(*args: object) -> NoReturn:
+    """Begin this run again with other arguments and an empty history. Its earlier steps are never undone."""
+    raise Continued(current().workflow.encode_arguments(args))
 
 
 def branch(function: Callable[[*Args], Awaitable[T]], *args: *Args, name: str = "branch") -> Operation[T]:

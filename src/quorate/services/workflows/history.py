@@ -118,6 +118,7 @@ class RunInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     parent: tuple[Address, str] | None = None
     traceparent: str = ""
     tracestate: str = ""
+    timeout_s: float | None = None
 
     @property
     def has_ended(self) -> bool:

@@ -40,17 +40,32 @@ T_co = TypeVar("T_co", covariant=True)
 EVENT_COUNT_MAX: Final = 10_000
 HISTORY_BYTES_MAX: Final = 8 * 1024 * 1024
 _TOO_LONG: Final = (
-    f"a history may have at most {EVENT_COUNT_MAX:,} events and {HISTORY_BYTES_MAX:,} bytes; use child workflows"
+    f"a history may have at most {EVENT_COUNT_MAX:,} events and {HISTORY_BYTES_MAX:,} bytes; "
+    "use continue_as_new or child workflows"
 )
+
+_CANCELLED: Final = Error("Cancelled", "the run was cancelled")
 
 _current: contextvars.ContextVar["Interpreter | None"] = contextvars.ContextVar("workflow", default=None)
 
 
 def current() -> "Interpreter":
     """Return the interpreter that runs the calling code."""
-    if (interpreter := _current.get()) is None:
+    if (interpreter := _current.get()) is None or interpreter._is_closed:
         raise UsageError("only the code of a @workflow can call this; start a workflow with db.start(…)")
     return interpreter
+
+
+def is_replaying() -> bool:
+    """Return whether the calling code is a workflow that repeats what it has done before."""
+    return (interpreter := _current.get()) is not None and interpreter.is_replaying
+
+
+class Continued(BaseException):
+    """Ends the code of a workflow, which then begins again with these arguments. `except Exception` misses it."""
+
+    def __init__(self, arguments: msgspec.Raw) -> None:
+        self.arguments = arguments
 
 
 class Operation(Generic[T_co]):
@@ -145,8 +160,16 @@ class Call(Operation[T_co]):
 class Interpreter:
     """The state of one run. Creating it replays the history; `close` must follow."""
 
-    def __init__(self, workflow: "AnyWorkflow", history: Sequence[Event]) -> None:
+    def __init__(self, workflow: "AnyWorkflow", history: Sequence[Event], *, is_silent: bool = False) -> None:
+        self.workflow = workflow
         self.history = list(history)
+        self.is_replaying = is_silent or len(history) > 1
+        self.queries: dict[str, Callable[..., Any]] = {}
+        # The arguments with which the run begins again, and the inputs that arrived too late for this history.
+        self._next_arguments: msgspec.Raw | None = None
+        self._late_inputs: list[Event] = []
+        # Paths differ between the histories of one run, so its old timers and keys match no new operation.
+        self._path_prefix = f"{history[0].attempt}/" if history[0].attempt > 1 else ""
         self.operations: dict[str, Operation[Any]] = {}
         # Operations that wait for an input. Steps and children stay here after they were abandoned, until they end.
         self.pending: dict[str, Operation[Any]] = {}
@@ -154,7 +177,6 @@ class Interpreter:
         self.defect: Error | None = None
         # Whether the defect is in code that no worker has run before, so that another worker would not do better.
         self.is_defect_new = False
-        self._pause_on = workflow.pause_on
         # What a defect leaves of the history: all up to the last input, so that corrected code is free to differ.
         self._kept_count = len(history)
         self._cursor = 1
@@ -163,7 +185,7 @@ class Interpreter:
         self._patches: dict[str, bool] = {}
         self._signals: defaultdict[str, deque[Event]] = defaultdict(deque)
         self._signal_keys: set[str] = set()
-        self._is_cancelled = False
+        self._is_cancelled = self._is_closed = False
         # While a failed undo step waits for a person: why, and what `resume` completes.
         self._pause: tuple[Error, Operation[bool]] | None = None
         self._main = Branch("workflow", workflow.name, lambda: self._run_workflow(workflow))
@@ -178,23 +200,32 @@ class Interpreter:
                 self.apply(event)
             else:
                 self._report("Mismatch", f"event {self._cursor + 1} is: {event}; the code does not get there")
+        self.is_replaying = is_silent
 
     def outcome(self) -> tuple[Status, msgspec.Raw | None, Error | None]:
         """Return the status of the run, its result and its error."""
         if reason := self.defect or (self._pause[0] if self._pause else None):
             return "paused", None, reason
-        if not self._saga.is_done:
+        if not self._saga.is_done or self._next_arguments is not None:
             return "running", None, None
         if self._main.error is None:
             return "succeeded", self._main._value, None
         return "cancelled" if self._is_cancelled else "failed", None, Error.from_exception(self._main.error)
 
+    def continuation(self) -> tuple[Event, list[Event]] | None:
+        """If the run must begin again now, return the first event of its next history, and the unused inputs."""
+        if self._next_arguments is None or not self._saga.is_done or self.defect:
+            return None
+        unused = [event for events in self._signals.values() for event in events] + self._late_inputs
+        first = self.history[0]
+        return msgspec.structs.replace(first, data=self._next_arguments, attempt=first.attempt + 1), unused
+
     def close(self) -> None:
         """Discard the suspended code. Its `finally` blocks run, but cannot start operations."""
+        self.is_replaying = self._is_closed = True
         for branch in (self._saga, self._main, *self.operations.values()):
             if isinstance(branch, Branch):
-                with contextlib.suppress(Exception):
-                    branch.context.run(_current.set, None)
+                with contextlib.suppress(Exception, Continued):
                     branch.context.run(branch.code.close)
 
     # Inputs
@@ -202,7 +233,7 @@ class Interpreter:
     def accepts(self, event: Event) -> bool:
         """Return whether the run can use an input. Timers and messages may arrive late or twice."""
         if event.type in {"signalled", "cancelled"}:
-            return not self._main.is_done and event.key not in self._signal_keys
+            return (not self._main.is_done or self._next_arguments is not None) and event.key not in self._signal_keys
         if event.type == "resumed":
             return self._pause is not None
         operation = self.pending.get(event.path)
@@ -215,11 +246,13 @@ class Interpreter:
         assert self.accepts(event), "the caller has checked the input"
         self._record(event)
         self._kept_count = len(self.history)
-        if event.type == "signalled":
+        if event.type in {"signalled", "cancelled"} and self._main.is_done:
+            self._late_inputs.append(event)
+        elif event.type == "signalled":
             self._on_signal(event)
         elif event.type == "cancelled":
-            self._is_cancelled = True
-            self._end_branch(self._main, None, Failed("Cancelled", "the run was cancelled"))
+            self._is_cancelled = event.error is None  # the time limit has an error
+            self._end_branch(self._main, None, (event.error or _CANCELLED).to_exception())
         elif self._pause and event.type == "resumed":
             self._end(self._pause[1], msgspec.json.decode(event.data), None)
             self._pause = None
@@ -279,7 +312,8 @@ class Interpreter:
         if self._is_full():
             raise TooLarge(_TOO_LONG)
         self._branch.started.append(operation)
-        return self._start_at(f"{self._branch.path}.{len(self._branch.started)}".lstrip("."), operation, **fields)
+        parent = f"{self._branch.path}." if self._branch.path else self._path_prefix
+        return self._start_at(f"{parent}{len(self._branch.started)}", operation, **fields)
 
     def _start_at(self, path: str, operation: Operation[T_co], **fields: Any) -> Operation[T_co]:
         operation.path = path
@@ -378,11 +412,16 @@ class Interpreter:
                 wait = branch.context.run(next, branch.code)
         except StopIteration as stop:
             self._end_branch(branch, stop.value, None)
+        except Continued as continued:
+            self._next_arguments = continued.arguments
+            self._end_branch(self._main, None, None)
         except Exception as error:  # noqa: BLE001  (raised again where the branch is awaited)
             if not self._next_recorded() and (use := use_of_asyncio(error)):
                 on_asyncio(use)
             elif (
-                not self._next_recorded() and isinstance(error, self._pause_on) and not isinstance(error, Failed | Undo)
+                not self._next_recorded()
+                and isinstance(error, self.workflow.pause_on)
+                and not isinstance(error, Failed | Undo)
             ):
                 place = traceback.extract_tb(error.__traceback__)[-1]
                 stored = Error.from_exception(error)

@@ -18,7 +18,7 @@ from quorate.client import Database, Transaction
 from quorate.kernel.errors import UsageError
 from quorate.services.queues.queue import Queue
 from quorate.services.values import check_name, decode
-from quorate.services.workflows.history import Address, Event, RunInfo
+from quorate.services.workflows.history import Address, Error, Event, RunInfo
 
 log = logging.getLogger("quorate.workflows")
 
@@ -95,6 +95,10 @@ class Records:
             self.save(tx, message.info)
             self.append(tx, address.id, Event("started", name=address.workflow, data=message.arguments))
             self.queue.put_in(tx, Wake(address.id), turn=address.id)
+            if (timeout_s := message.info.timeout_s) is not None:
+                error = Error("TimeoutError", f"the run did not end within {timeout_s:g} s")
+                limit = Deliver(address, Event("cancelled", error=error))
+                self.queue.put_in(tx, limit, delay=timeout_s, key=f"{address.token}-timeout")
 
     def post(self, tx: Transaction, run_id: str, event: Event) -> None:
         """Put an input into the inbox. The transaction must have read that the run has not ended."""
@@ -114,6 +118,8 @@ class Records:
         if not info.has_ended:
             return
         tx.delete(self.key(run_id, "inbox"))
+        if info.timeout_s is not None:
+            self.queue.cancel_in(tx, f"{info.address.token}-timeout")
         for key in (self.key(run_id, "run"), self.key(run_id, "history")):
             tx.execute("PEXPIRE", key, round(info.keep_s * 1000))
         if info.parent:

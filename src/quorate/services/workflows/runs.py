@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 from collections.abc import AsyncIterator, Generator, Sequence
 from typing import Any, Final, Generic, TypeVar, get_args
 
@@ -24,6 +25,7 @@ from quorate.services.workflows.history import (
     summarise,
     to_data,
 )
+from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.records import Records, Start, scan_runs
 
 T = TypeVar("T")
@@ -39,6 +41,7 @@ class Run(Generic[T]):
         self.id = check_name(run_id, "the id of a run")
         self._db = db
         self._records = Records(db, self.workflow)
+        self._definition = None if isinstance(workflow, str) else workflow
         self._result_type = Any if isinstance(workflow, str) else workflow.result_type
 
     def __repr__(self) -> str:
@@ -85,6 +88,33 @@ class Run(Generic[T]):
         """Return the history as one line of JSON, for `Workflow.replay`."""
         return msgspec.json.encode(await self._history()).decode()
 
+    async def query(self, name: str, *args: object) -> Any:
+        """Return what the function that the workflow has passed to `answer` returns now, after all signals so far.
+
+        The history is replayed in this process, so no worker is needed, and an ended run answers too.
+        """
+        if self._definition is None:
+            raise UsageError("a query needs the code; pass the workflow, not its name, to db.workflow_run")
+        await self.info()
+        async with self._db.transaction() as tx:
+            for part in ("history", "inbox"):
+                tx.execute("LRANGE", self._records.key(self.id, part), 0, -1)
+        history, inbox = ([decode(row, Event, "an event") for row in rows] for rows in tx.replies)
+        while history:
+            with contextlib.closing(Interpreter(self._definition, history, is_silent=True)) as interpreter:
+                while inbox and not interpreter.defect and not interpreter.continuation():
+                    if interpreter.accepts(event := inbox.pop(0)):
+                        interpreter.apply(event)
+                if continuation := interpreter.continuation():
+                    history, inbox = [continuation[0]], continuation[1] + inbox
+                elif interpreter.defect and not interpreter.is_defect_new:
+                    raise Paused(f"this code does not fit {self}: {interpreter.defect}")
+                elif name not in interpreter.queries:
+                    raise Refused(f"{self} answers the queries {sorted(interpreter.queries)}, not {name!r}")
+                else:
+                    return copy.deepcopy(interpreter.queries[name](*args))
+        raise Refused(f"the retention of {self} has ended")
+
     async def signal(self, name: str, value: object = True, *, key: str | None = None) -> None:  # noqa: FBT002
         """Send a value to the workflow. It is kept until the workflow asks for it.
 
@@ -97,6 +127,9 @@ class Run(Generic[T]):
             Refused: The run has ended.
             Overloaded: Too many signals wait for a worker.
         """
+        await self._signal(name, value, key, None)
+
+    async def _signal(self, name: str, value: object, key: str | None, start: Start | None) -> None:
         error = Error.from_exception(value) if isinstance(value, Exception) else None
         event = Event(
             "signalled",
@@ -110,6 +143,8 @@ class Run(Generic[T]):
             raise Overloaded(f"{INBOX_COUNT_MAX:,} signals wait for {self}; start a worker or resume the run")
 
         async def send(tx: Transaction) -> None:
+            if start is not None:
+                await self._records.receive(tx, start)
             await self._read(tx, "running", "paused")
             self._records.post(tx, self.id, event)
 
@@ -171,15 +206,34 @@ def _name_of(workflow: AnyWorkflow | str) -> str:
     return workflow if isinstance(workflow, str) else check_workflow(workflow).name
 
 
-async def start_run(db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id: str | None) -> Run[Any]:
-    """See `Client.start`."""
+def _prepare(db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id: str | None) -> tuple[Run[Any], Start]:
     token = f"{db.executor.rng.getrandbits(128):032x}"
     run: Run[Any] = Run(db, check_workflow(workflow), token if run_id is None else run_id)
     info = RunInfo(
-        Address(workflow.name, run.id, token), workflow.keep_s, traceparent=traceparent(), tracestate=tracestate()
+        Address(workflow.name, run.id, token),
+        workflow.keep_s,
+        traceparent=traceparent(),
+        tracestate=tracestate(),
+        timeout_s=workflow.timeout_s,
     )
-    message = Start(info, workflow.encode_arguments(args))
-    await db.run(lambda tx: run._records.receive(tx, message))
+    return run, Start(info, workflow.encode_arguments(args))
+
+
+async def start_run(
+    db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id: str | None, tx: Transaction | None = None
+) -> Run[Any]:
+    """See `Client.start` and `Client.start_in`."""
+    run, message = _prepare(db, workflow, args, run_id)
+    await (db.run(lambda own: run._records.receive(own, message)) if tx is None else run._records.receive(tx, message))
+    return run
+
+
+async def signal_run(
+    db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id: str, signal: tuple[str, object, str | None]
+) -> Run[Any]:
+    """See `Client.signal_with_start`."""
+    run, message = _prepare(db, workflow, args, check_name(run_id, "the id of a run"))
+    await run._signal(*signal, message)
     return run
 
 

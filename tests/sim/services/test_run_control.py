@@ -1,0 +1,158 @@
+"""Queries, continuing as new, time limits, and the other ways to start a run."""
+
+import asyncio
+import contextlib
+import random
+
+import pytest
+
+from quorate.kernel.errors import Refused, UsageError
+from quorate.lab.campaigns import Fleet
+from quorate.services.workflows import (
+    Failed,
+    answer,
+    continue_as_new,
+    current_step,
+    first,
+    logger,
+    signal,
+    sleep,
+    step,
+    workflow,
+)
+from quorate.sim import World
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def fleet():
+    with World(1) as world:
+        yield Fleet(world)
+
+
+async def put_back(item: str) -> None:
+    current_step().tx.execute("RPUSH", "undone", item)
+
+
+@step(attempts=20, undo=put_back)
+async def reserve(item: str) -> None:
+    await asyncio.sleep(0.2)
+    current_step().tx.execute("HSET", "keys", current_step().key, item)
+
+
+@workflow
+async def cart(items: list[str]) -> list[str]:
+    answer("count", lambda item=None: len(items) if item is None else items.count(item))
+    for _ in range(3):
+        item = await signal("add", str, within="1h")
+        if item == "checkout":
+            return items
+        logger.warning("adding %s", item)
+        items.append(item)
+        await first(reserve(item), sleep(0.1))  # the step may still run when the history ends
+    with contextlib.suppress(Exception):
+        continue_as_new(items)
+    return ["not reached"]
+
+
+def test_concurrent_signals_with_start_make_one_run_and_a_query_sees_them_without_a_worker(fleet, caplog):
+    async def main(db):
+        runs = await asyncio.gather(
+            *(db.signal_with_start(cart, [], id="ann", signal="add", value=item, key=item) for item in "aab")
+        )
+        assert (await runs[0].query("count"), await runs[0].query("count", "c")) == (1, 0)
+        db.workflow_worker(cart)
+        await runs[0].signal("add", "checkout")
+        assert sorted(await runs[0]) == ["a", "b"]
+        assert await runs[0].query("count") == 2
+        with pytest.raises(Refused, match=r"answers the queries \['count'\]"):
+            await runs[0].query("total")
+        with pytest.raises(UsageError, match="needs the code"):
+            await db.workflow_run("cart", "ann").query("count")
+        with pytest.raises(Refused, match="'succeeded'"):
+            await db.signal_with_start(cart, [], id="ann", signal="add")
+
+    fleet.run(main)
+    assert sorted(one.message for one in caplog.records if one.name == logger.name) == ["adding a", "adding b"]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_run_that_continues_as_new_loses_no_signal_under_faults(seed):
+    items = [f"item {number}" for number in range(14)]
+
+    async def work(db):
+        db.workflow_worker(cart, lease=2)
+
+    async def main(db):
+        run = await db.start(cart, [])
+        for item in (*items, "checkout"):
+            await run.signal("add", item)
+        fleet.start(work, 2)
+        await fleet.disturb(random.Random(seed), 3, length_s=3)
+        assert await run == items
+        assert len(await run.steps()) < 10
+        cart.replay(await run.export())
+        done = await db.execute("HVALS", "keys")
+        assert len(done) == len(set(done)) > 9, "each step has its own key"
+        return await db.execute("EXISTS", "undone")
+
+    with World(seed) as world:
+        fleet = Fleet(world)
+        assert fleet.run(main, timeout_s=300) == 0
+
+
+def test_a_cancellation_reaches_a_run_while_it_continues_as_new(fleet):
+    @workflow
+    async def endless() -> None:
+        await first(reserve("x"), sleep(0))
+        continue_as_new()
+
+    async def main(db):
+        db.workflow_worker(endless)
+        for wait_s in (0.05, 0.1, 0.15, 1):
+            run = await db.start(endless)
+            await asyncio.sleep(wait_s)
+            await run.cancel()
+            with pytest.raises(Failed, match="Cancelled"):
+                await run
+
+    fleet.run(main, timeout_s=30)
+
+
+def test_a_run_starts_only_if_its_transaction_commits(fleet):
+    async def main(db):
+        with contextlib.suppress(ZeroDivisionError):
+            async with db.transaction() as tx:
+                await db.start_in(tx, cart, [], id="never")
+                raise ZeroDivisionError
+        async with db.transaction() as tx:
+            tx.put("order", "placed")
+            await db.start_in(tx, cart, ["tea"], id="ann")
+            run = await db.start_in(tx, cart, ["ignored", "too"], id="ann")
+        return [info.address.id async for info in db.workflow_runs()], await run.query("count", "tea")
+
+    assert fleet.run(main) == (["ann"], 1)
+
+
+def test_a_run_fails_and_is_undone_at_its_time_limit_also_as_a_child(fleet):
+    @workflow(timeout="1m")
+    async def limited(wait_s: float) -> None:
+        await reserve(f"{wait_s:g}")
+        await sleep(wait_s)
+
+    @workflow
+    async def parent() -> None:
+        await limited(80)
+
+    async def main(db):
+        db.workflow_worker(limited, parent)
+        await (await db.start(limited, 1))
+        assert (await db.queue("workflow.limited").counts()).delayed == 0
+        for run in (await db.start(limited, 70), await db.start(parent)):
+            with pytest.raises(Failed, match="TimeoutError: the run did not end within 60 s"):
+                await run
+            assert await run.status() == "failed"
+        return sorted(await db.execute("LRANGE", "undone", 0, -1))
+
+    assert fleet.run(main) == [b"70", b"80"]
