@@ -34,9 +34,11 @@ from quorate.kernel.machine import Machine
 from quorate.kernel.outbox import Outbox
 from quorate.kernel.seeds import Seeds
 from quorate.kernel.shell import Shell
+from quorate.kernel.text import BYTE_ORDER_MARK, BadText, decode_leniently, decode_lines, decode_text, encoding_of
 from quorate.kernel.time import MICROSECOND, MILLISECOND, SECOND, Duration, Instant, later, milliseconds, seconds
 
 __all__ = [
+    "BYTE_ORDER_MARK",
     "FORMAT",
     "HASH_COUNT",
     "MICROSECOND",
@@ -44,6 +46,7 @@ __all__ = [
     "SECOND",
     "BadContent",
     "BadKey",
+    "BadText",
     "Call",
     "Called",
     "Caller",
@@ -80,6 +83,10 @@ __all__ = [
     "Truncated",
     "Undecodable",
     "UnknownVersion",
+    "decode_leniently",
+    "decode_lines",
+    "decode_text",
+    "encoding_of",
     "errors",
     "hash_array",
     "hash_key",

@@ -2,18 +2,27 @@
 
 from quorate.runtime.certificates import Certificates, following_context
 from quorate.runtime.clock import RealClock
-from quorate.runtime.directory import DirectoryLock, lock_directory, read_formats, read_identity, write_identity
+from quorate.runtime.directory import (
+    DirectoryLock,
+    is_directory_in_use,
+    lock_directory,
+    read_formats,
+    read_identity,
+    write_identity,
+)
 from quorate.runtime.disk import RealDisk
 from quorate.runtime.files import fitting_connection_count, raise_file_limit
 from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
 from quorate.runtime.ports import free_address
 from quorate.runtime.real import new_loop, real_env, run, worker
 from quorate.runtime.systemd import report_ready
-from quorate.runtime.tls import client_context, make_certificates, server_context
+from quorate.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
+from quorate.runtime.tls import client_context, make_certificates, plain_pem, server_context
 from quorate.runtime.usage import process_usage
 
 __all__ = [
     "HANDSHAKE_COUNT_MAX",
+    "STANDARD_INPUT",
     "Certificates",
     "DirectoryLock",
     "RealClock",
@@ -24,13 +33,18 @@ __all__ = [
     "fitting_connection_count",
     "following_context",
     "free_address",
+    "input_lines",
+    "is_directory_in_use",
     "lock_directory",
     "make_certificates",
     "new_loop",
+    "plain_pem",
     "process_usage",
     "raise_file_limit",
     "read_formats",
     "read_identity",
+    "read_lines",
+    "read_text",
     "real_env",
     "report_ready",
     "run",

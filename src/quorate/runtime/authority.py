@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
 from quorate.kernel.errors import UsageError
+from quorate.runtime.tls import plain_pem
 
 _AUTHORITY: Final = "Quorate development authority"
 _AUTHORITY_DAY_COUNT: Final = 3_650
@@ -37,7 +38,7 @@ def issue(directory: Path, name: str, hosts: Sequence[str], day_count: int) -> N
     if path.exists() and not hosts:
         try:
             names = (
-                x509.load_pem_x509_certificate(path.read_bytes()).extensions.get_extension_for_class(type(names)).value
+                x509.load_pem_x509_certificate(plain_pem(path)).extensions.get_extension_for_class(type(names)).value
             )
         except (ValueError, x509.ExtensionNotFound) as cause:
             raise UsageError(f"cannot read the hosts of {path}; give them with --hosts") from cause
@@ -46,7 +47,7 @@ def issue(directory: Path, name: str, hosts: Sequence[str], day_count: int) -> N
 
 def _has_certificate(path: Path, key: ec.EllipticCurvePrivateKey) -> bool:
     try:
-        return any(one.public_key() == key.public_key() for one in x509.load_pem_x509_certificates(path.read_bytes()))
+        return any(one.public_key() == key.public_key() for one in x509.load_pem_x509_certificates(plain_pem(path)))
     except (FileNotFoundError, ValueError):
         return False
 
@@ -86,7 +87,7 @@ def _new_key(path: Path) -> ec.EllipticCurvePrivateKey:
 
 def _read_key(path: Path) -> ec.EllipticCurvePrivateKey:
     try:
-        key = load_pem_private_key(path.read_bytes(), None)
+        key = load_pem_private_key(plain_pem(path), None)
     except (FileNotFoundError, ValueError, TypeError):
         key = None
     if not isinstance(key, ec.EllipticCurvePrivateKey):

@@ -24,6 +24,16 @@ class DirectoryLock:
             self._descriptor = -1
 
 
+def is_directory_in_use(directory: Path) -> bool:
+    """Return whether a process has locked the directory."""
+    try:
+        with (directory / "lock").open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as cause:
+        return isinstance(cause, BlockingIOError)
+    return False
+
+
 def lock_directory(directory: Path, *, node: NodeId, cluster: str, is_joining: bool = False) -> DirectoryLock:
     """Lock the directory for this node, and write the identity file if the directory is new.
 

@@ -1,19 +1,49 @@
 """Mutual TLS from PEM files, and a development certificate authority."""
 
 import importlib.util
+import os
 import ssl
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import Final
 
+from quorate.kernel import decode_leniently
 from quorate.kernel.errors import ConfigError, UsageError
+
+_MEMORY: Final = "/dev/shm"
+"""A directory whose files are not written to a disk, on Linux."""
+
+
+def plain_pem(path: Path) -> bytes:
+    """Return a PEM file as UTF-8 with LF. OpenSSL may silently skip a certificate after a byte order mark."""
+    return decode_leniently(path.read_bytes()).encode()
+
+
+@contextmanager
+def _loadable(file: str) -> Iterator[str]:
+    """Yield the path of a PEM file, or of a plain copy if it needs one; `ssl` reads keys only from files."""
+    plain = plain_pem(Path(file))
+    if b"-----BEGIN " not in plain:
+        raise ConfigError(f"tls: {file} is not PEM: it has no line -----BEGIN; convert DER and PKCS #12 with openssl")
+    if plain == Path(file).read_bytes():
+        yield file
+        return
+    with NamedTemporaryFile(dir=_MEMORY if os.access(_MEMORY, os.W_OK) else None) as copy:  # only its owner can read it
+        copy.write(plain)
+        copy.flush()
+        yield copy.name
 
 
 def _load(context: ssl.SSLContext, certificate: str, key: str, authority: str) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     try:
         if certificate:
-            context.load_cert_chain(certificate, key, password="")  # never prompt for the password of a key
-        context.load_verify_locations(authority)
+            with _loadable(certificate) as chain, _loadable(key) as secret:
+                context.load_cert_chain(chain, secret, password="")  # never prompt for the password of a key
+        with _loadable(authority) as trusted:
+            context.load_verify_locations(trusted)
     except (OSError, ssl.SSLError) as cause:
         raise ConfigError(
             f"tls: cannot use {', '.join(filter(None, (certificate, key, authority)))}: {cause}"
