@@ -53,6 +53,8 @@ references, also where a number is expected: `node = "${env:NODE}"`. A missing o
 | `${env:NAME}` | an environment variable |
 | `${file:PATH}` | the content of a file without surrounding white space; a relative path starts at `${dir}` |
 | `${dir}` | the directory of the configuration file |
+
+[Files and paths](files.md) explains encodings, relative paths, and how to copy a cluster.
 """
 
 TABLES: tuple[type, ...] = (

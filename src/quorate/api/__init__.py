@@ -23,8 +23,9 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.blocking.workflows import SyncRun, current_step
     from quorate.api.config_file import load_config, parse_config
     from quorate.api.joining import join_snapshots, member_addresses
+    from quorate.api.local_configs import write_local_configs
     from quorate.api.maintenance import examine
-    from quorate.api.process import run_local_cluster, run_node, serve_real, write_local_configs
+    from quorate.api.process import run_local_cluster, run_node, serve_real
     from quorate.api.provisioning import rewrite_for_restore, write_cluster, write_next_node
     from quorate.api.range_backup import restore_backup, save_backup
 

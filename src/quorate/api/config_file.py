@@ -5,8 +5,11 @@ import re
 from pathlib import Path
 from typing import Any, Final
 
+from quorate import runtime
+from quorate.api.config_paths import with_settled_paths
+from quorate.kernel import BadText
 from quorate.kernel.errors import ConfigError
-from quorate.server import Config, check, parse
+from quorate.server import Config, check, naming_lines, parse
 
 _REFERENCE: Final = re.compile(r"\$\{(?:env:(?P<env>[^}]+)|file:(?P<file>[^}]+)|dir)\}")
 
@@ -14,39 +17,53 @@ _REFERENCE: Final = re.compile(r"\$\{(?:env:(?P<env>[^}]+)|file:(?P<file>[^}]+)|
 def read_text(path: Path) -> str:
     """Return the text of a configuration file. Raise ConfigError with its path if it cannot be read."""
     try:
-        return path.read_text(encoding="utf-8")
-    except OSError as cause:
-        raise ConfigError(f"{path}: {cause.strerror}") from cause
-    except UnicodeDecodeError as cause:
-        raise ConfigError(f"{path}: not UTF-8 text") from cause
+        return runtime.read_text(path)
+    except BadText as cause:
+        raise ConfigError(str(cause)) from cause
 
 
 def load_config(path: Path) -> Config:
-    """Return the configuration in a file. A ConfigError names the file and the key."""
-    config = parse_config(path)
-    check(config, name=str(path))
-    return config
+    """Return the configuration in a file. A ConfigError names the file, the key and its line."""
+    text = read_text(path)
+    with naming_lines(text, str(path)):
+        return with_settled_paths(checked_config(text, path, str(path)), path, text)
 
 
 def parse_config(path: Path) -> Config:
-    """Return the configuration in a file without checking that its values are consistent."""
+    """Return the configuration in a file without checking that its values are consistent, or where its data is."""
+    text = read_text(path)
+    with naming_lines(text, str(path)):
+        return _parse(text, path, str(path))
+
+
+def checked_config(text: str, path: Path, name: str) -> Config:
+    """Return the configuration that a file at `path` would have with this text. Errors begin with `name`."""
+    config = _parse(text, path, name)
+    check(config, name=name)
+    return config
+
+
+def _parse(text: str, path: Path, name: str) -> Config:
     # Links are not resolved: Kubernetes deletes their target when it updates a secret.
     directory = path.absolute().parent
 
-    def resolve(match: re.Match[str]) -> str:
+    def resolve(match: re.Match[str], key: str) -> str:
         if match["file"]:
-            value = read_text(directory / match["file"]).strip()
+            try:
+                value = runtime.read_text(directory / match["file"]).strip()
+            except BadText as cause:
+                raise ConfigError(f"{name}: {key}: {cause}") from cause
         else:
             value = os.environ.get(match["env"], "") if match["env"] else str(directory)
         if not value:  # an empty password would turn authentication off
-            raise ConfigError(f"{path}: {match[0]} is empty or not set; give it a value, or remove the key")
+            raise ConfigError(f"{name}: {key}: {match[0]} is empty or not set; give it a value, or remove the key")
         return value
 
-    def expand(value: Any) -> Any:
+    def expand(value: Any, key: str = "") -> Any:
         if isinstance(value, dict):
-            return {key: expand(inner) for key, inner in value.items()}
+            return {part: expand(inner, f"{key}.{part}" if key else part) for part, inner in value.items()}
         if isinstance(value, list):
-            return [expand(inner) for inner in value]
-        return _REFERENCE.sub(resolve, value) if isinstance(value, str) else value
+            return [expand(inner, key) for inner in value]
+        return _REFERENCE.sub(lambda match: resolve(match, key), value) if isinstance(value, str) else value
 
-    return parse(read_text(path), name=str(path), expand=expand)
+    return parse(text, name=name, expand=expand)

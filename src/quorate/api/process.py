@@ -5,13 +5,11 @@ import contextlib
 import gc
 import logging
 import os
-import secrets
 import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 from types import FrameType
@@ -20,10 +18,17 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from quorate import __version__
-from quorate.api.config_file import load_config, read_text
+from quorate.api.config_file import load_config
 from quorate.api.lifecycle import Lifecycle, open_certificates
+from quorate.api.local_configs import (
+    ADMIN_PASSWORD_FILE,
+    move_ports,
+    prepare_local_configs,
+    require_free_ports,
+    require_stopped,
+)
+from quorate.api.local_configs import write_local_configs as write_local_configs  # noqa: PLC0414  (its former place)
 from quorate.api.tracing import open_tracer
-from quorate.env import Address
 from quorate.kernel import GroupId
 from quorate.kernel.errors import ConfigError, StorageError
 from quorate.runtime import (
@@ -31,7 +36,6 @@ from quorate.runtime import (
     Certificates,
     client_context,
     fitting_connection_count,
-    free_address,
     lock_directory,
     new_loop,
     process_usage,
@@ -51,9 +55,6 @@ log = logging.getLogger("quorate.process")
 
 _OTHER_FILE_COUNT = 632
 """Files of a node besides its clients: log, state, peers, new peers (256), HTTP (256) and DNS (32) connections."""
-HTTP_PASSWORD_FILE = "http-password"
-ADMIN_PASSWORD_FILE = "admin-password"
-"""File in the directory of a local cluster, from which the command line reads the password."""
 
 
 def _check_group_count(directory: Path, config: Config) -> None:
@@ -194,106 +195,27 @@ def _read_again(path: Path) -> Config:
     return _fit_files(config)
 
 
-def write_local_configs(
-    node_count: int, directory: Path, first_port: int, *, tables: str = "", etcd_port: int = 0
-) -> list[Path]:
-    """Write one TOML file per node of a local cluster, unless they exist. Return their paths.
-
-    Args:
-        node_count: Number of nodes.
-        directory: Directory for the files and the nodes' data.
-        first_port: Redis port of the first node.
-        tables: More TOML tables for each file, such as [keyspaces.NAME].
-        etcd_port: etcd port of the first node; 0: the nodes have no such port.
-    """
-    paths = [directory / f"node-{node}.toml" for node in range(1, node_count + 1)]
-    existing = [path for path in paths if path.exists()]
-    if existing:
-        if len(existing) != node_count or (directory / f"node-{node_count + 1}.toml").exists():
-            raise ConfigError(f"{directory} contains a cluster of another size: use the same --nodes, or another --dir")
-        if any(tables.strip() not in path.read_text(encoding="utf-8") for path in paths):
-            raise ConfigError(f"{directory} already contains a cluster: declare keyspaces in its node-*.toml files")
-        if etcd_port and not load_config(paths[0]).listen.etcd:
-            raise ConfigError(f"{directory} already contains a cluster: set listen.etcd in its node-*.toml files")
-        return paths
-    directory.mkdir(parents=True, exist_ok=True)
-    peers = [free_address() for _ in paths]
-    redis = [f"127.0.0.1:{first_port + place}" for place in range(node_count)]
-    password = _stored_password(directory / ADMIN_PASSWORD_FILE)
-    for node, path in enumerate(paths, 1):
-        etcd = f'etcd = "127.0.0.1:{etcd_port + node - 1}"\n' if etcd_port else ""
-        path.touch(mode=0o600)  # contains the password
-        path.write_text(
-            f"""# A node of a local cluster; every key is explained in docs/configuration.md.
-node = {node}
-cluster = "local"
-data = "{directory / f"node-{node}"}"
-admin_password = "{password}"
-http_password = "{_stored_password(directory / HTTP_PASSWORD_FILE)}"
-drills = true
-
-[listen]
-peer = "{peers[node - 1]}"
-redis = "{redis[node - 1]}"
-http = "{free_address()}"
-dns = "{free_address()}"
-{etcd}
-[peers]
-{_lines(peers)}
-
-[redis]
-{_lines(redis)}
-{tables}""",
-            encoding="utf-8",
-        )
-    return paths
-
-
-def _lines(addresses: Iterable[Address | str]) -> str:
-    """Return the addresses of nodes 1, 2 … as lines of a TOML table."""
-    return "\n".join(f'{node} = "{address}"' for node, address in enumerate(addresses, 1))
-
-
-def _stored_password(path: Path) -> str:
-    """Return the password from a file that only its owner can read. Create both if the file is missing."""
-    if not path.exists():
-        path.touch(mode=0o600)
-        path.write_text(secrets.token_hex(16), encoding="utf-8")
-    return path.read_text(encoding="utf-8")
-
-
-def _configs_of(
-    node_count: int, directory: Path, first_port: int, tables: str, etcd_port: int
-) -> tuple[list[Path], list[Config]]:
-    """Return the files of a local cluster and their contents. Remove new files if they are refused.
-
-    Raises:
-        ConfigError: A file is invalid.
-    """
-    is_new = not (directory / "node-1.toml").exists()
-    paths = write_local_configs(node_count, directory, first_port, tables=tables, etcd_port=etcd_port)
-    try:
-        return paths, [load_config(path) for path in paths]
-    except ConfigError:
-        if is_new:
-            # Otherwise the next attempt would treat them as an existing cluster.
-            for path in (*paths, directory / ADMIN_PASSWORD_FILE, directory / HTTP_PASSWORD_FILE):
-                path.unlink()
-        raise
-
-
 def run_local_cluster(
     node_count: int,
     directory: Path,
-    first_port: int,
+    first_port: int | None,
     console: "Console",
     *,
     keyspaces: Path | None = None,
     etcd_port: int = 0,
 ) -> int:
-    """Run a cluster of processes on this machine until Ctrl-C or SIGTERM; return the exit status."""
-    tables = f"\n{read_text(keyspaces)}" if keyspaces is not None else ""
-    paths, configs = _configs_of(node_count, directory, first_port, tables, etcd_port)
+    """Run a cluster of processes on this machine until Ctrl-C or SIGTERM; return the exit status.
+
+    An existing cluster moves to the ports that are given. With None it keeps its ports, and a new one begins at 6380.
+    """
+    paths = prepare_local_configs(
+        node_count, directory, 6380 if first_port is None else first_port, keyspaces, etcd_port
+    )
+    configs = [load_config(path) for path in paths]
+    require_stopped(configs)
+    move_ports(paths, configs, first_port, etcd_port)
+    configs = [load_config(path) for path in paths]
+    require_free_ports(configs, directory)
     processes: list[subprocess.Popen[bytes]] = []
 
     def interrupt(_number: int, _frame: FrameType | None) -> None:

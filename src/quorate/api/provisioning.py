@@ -7,7 +7,6 @@ import json
 import re
 import secrets
 import shlex
-import tomllib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -17,9 +16,17 @@ from quorate.doors.access import hash_password
 from quorate.env import parse_address
 from quorate.kernel.errors import UsageError
 from quorate.runtime import make_certificates
+from quorate.server import parse_toml
 
 _LOOPBACK: Final = ("127.0.0.1", "localhost")
 _PORT_OFFSETS: Final = {"redis": 0, "peer": 720, "http": 800}
+_FIND_DIRECTORY: Final = """\
+# bash and zsh know where this file is. For other shells, correct the path after you copy or rename the directory.
+quorate_dir=%s
+if [ -n "${BASH_VERSION-}" ]; then quorate_dir=$BASH_SOURCE; elif [ -n "${ZSH_VERSION-}" ]; then quorate_dir=$0; fi
+quorate_dir=$(realpath -- "$quorate_dir") || return
+quorate_dir=${quorate_dir%%/*}
+"""
 Table = dict[str, Any]
 
 
@@ -70,10 +77,10 @@ def write_next_node(directory: Path, host: str, replaced_node: int | None = None
         raise UsageError(f"{directory} was not written by `quorate init`; run it without --add first")
     node, newest = max(ids) + 1, directory / f"node-{max(ids)}.toml"
     try:
-        config = tomllib.loads(read_text(newest)) | {"join": True}
+        config = parse_toml(read_text(newest), str(newest)) | {"join": True}
         _check_hosts(list({host, *(parse_address(text, "peers").host for text in config["peers"].values())}))
         config = _add_node(config, node, host)
-    except (tomllib.TOMLDecodeError, KeyError, TypeError) as cause:
+    except (KeyError, TypeError) as cause:
         raise UsageError(f"cannot copy {newest} ({cause!r}); correct it, or write the new file by hand") from cause
     peer, redis = config["peers"][str(node)], config["redis"][str(node)]
     others = {old: address for old, address in config["peers"].items() if old != str(node)}
@@ -90,10 +97,10 @@ def write_next_node(directory: Path, host: str, replaced_node: int | None = None
 def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> None:
     """Make some nodes the founders in all files, so that removed nodes cannot start. Keep the old files as `.old`."""
     try:
-        configs = {path: tomllib.loads(read_text(path)) for path in sorted(directory.glob("node-*.toml"))}
+        configs = {path: parse_toml(read_text(path), str(path)) for path in sorted(directory.glob("node-*.toml"))}
         own = {str(config["node"]): config for config in configs.values()}
         tables = {table: {node: own[node][table][node] for node in nodes} for table in ("peers", "redis")}
-    except (tomllib.TOMLDecodeError, KeyError, TypeError) as cause:
+    except (KeyError, TypeError) as cause:
         raise UsageError(f"{directory} needs a valid file for each of the nodes {', '.join(nodes)}") from cause
     for path, config in configs.items():
         _write_secret(path.with_suffix(".old"), read_text(path))
@@ -149,7 +156,7 @@ def _toml_lines(table: Table, prefix: str = "") -> Iterator[str]:
 
 
 def _write_env(directory: Path, config: Table) -> None:
-    here = shlex.quote(str(directory.absolute()))
+    here = '"$quorate_dir"'
     values = {
         "AT": shlex.quote(",".join(config["redis"].values())),
         "AUTHORITY": f"{here}/ca.pem",
@@ -159,7 +166,8 @@ def _write_env(directory: Path, config: Table) -> None:
     }
     if http := config["listen"].get("http"):
         values["HTTP"] = f"https://127.0.0.1:{parse_address(http, 'http').port}"
-    _write_secret(directory / "env", "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items()))
+    exports = "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items())
+    _write_secret(directory / "env", _FIND_DIRECTORY % shlex.quote(str(directory.absolute() / "env")) + exports)
 
 
 def _write_secret(path: Path, text: str) -> None:

@@ -19,7 +19,10 @@ members = typer.Typer(help="Show the members of a cluster, add one, remove one."
 def up(
     nodes: Annotated[int, typer.Option(help="Number of nodes.", min=1, max=9)] = 3,
     directory: Annotated[Path, typer.Option("--dir", help="Directory for the data of the nodes.")] = Path("data"),
-    port: Annotated[int, typer.Option(help="Redis port of the first node; the others use the next ones.")] = 6380,
+    port: Annotated[
+        int | None,
+        typer.Option(help="Redis port of the first node; the others use the next ones. Default: as before, or 6380."),
+    ] = None,
     keyspaces: Annotated[
         Path | None, typer.Option(help="TOML file of \\[keyspaces.NAME] tables, for a new cluster.")
     ] = None,

@@ -24,7 +24,8 @@ from quorate.api.backup import check_configs, found_keyspaces, is_witness
 from quorate.api.backups.repository import Digest, Image, Pair, is_group
 from quorate.api.backups.timeline import Point, Timeline
 from quorate.api.config_file import load_config
-from quorate.api.process import serve_real, write_local_configs
+from quorate.api.local_configs import write_local_configs
+from quorate.api.process import serve_real
 from quorate.api.range_backup import BLOCK_ROW_COUNT, Row, sync_directory, write_rows
 from quorate.kernel import NodeId
 from quorate.kernel.errors import ConfigError, Corrupt, Unreachable, UsageError

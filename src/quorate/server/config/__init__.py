@@ -15,6 +15,7 @@ from quorate.server.config.keyspaces import (
     replica_counts,
 )
 from quorate.server.config.loader import check, check_keyspaces, load, parse, to_keyspaces
+from quorate.server.config.positions import naming_lines, parse_toml
 from quorate.server.config.reload import RELOADABLE, changed_keys, with_reloadable
 from quorate.server.config.schema import Config, Limits, Listen, Storage, Timing
 from quorate.server.config.signing import AUDIT_GROUP, Signing
@@ -44,8 +45,10 @@ __all__ = [
     "keyspace_problems",
     "level_word",
     "load",
+    "naming_lines",
     "parse",
     "parse_address",
+    "parse_toml",
     "replica_counts",
     "to_keyspaces",
     "with_reloadable",

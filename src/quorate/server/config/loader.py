@@ -3,8 +3,8 @@
 import difflib
 import ipaddress
 import re
-import tomllib
 from collections.abc import Callable, Mapping
+from functools import reduce
 from typing import Any, Final, get_args, get_type_hints
 
 import msgspec
@@ -14,6 +14,7 @@ from quorate.env import parse_address
 from quorate.kernel.errors import ConfigError
 from quorate.server.config.feasibility import MULTI_LEADER_KEYS, NOT_FOR_MULTI_LEADER, keyspace_problems
 from quorate.server.config.keyspaces import Keyspace
+from quorate.server.config.positions import naming_lines, parse_toml
 from quorate.server.config.schema import Config
 from quorate.store import User
 
@@ -39,10 +40,11 @@ def load(text: str, *, name: str = "configuration") -> Config:
     """Return the configuration in a TOML text.
 
     Raises:
-        ConfigError: The message names the file and the key, and suggests a known key for an unknown one.
+        ConfigError: The message names the file, the key and its line, and suggests a known key for an unknown one.
     """
-    config = parse(text, name=name)
-    check(config, name=name)
+    with naming_lines(text, name):
+        config = parse(text, name=name)
+        check(config, name=name)
     return config
 
 
@@ -52,12 +54,9 @@ def parse(text: str, *, name: str = "configuration", expand: Callable[[Any], Any
     `expand` replaces references in the parsed tables.
 
     Raises:
-        ConfigError: as for `load`.
+        ConfigError: as for `load`, without the line of a key.
     """
-    try:
-        tree = expand(tomllib.loads(text))
-    except tomllib.TOMLDecodeError as cause:
-        raise ConfigError(f"{name}: not TOML: {cause}") from cause
+    tree = expand(parse_toml(text, name))
     _refuse_unknown(tree, Config, name, "")
     for table in ("peers", "redis", "nodes"):
         keys = tree.get(table, {})
@@ -68,8 +67,30 @@ def parse(text: str, *, name: str = "configuration", expand: Callable[[Any], Any
     try:
         config = msgspec.convert(tree, Config, strict=False)
     except msgspec.ValidationError as cause:
-        raise ConfigError(f"{name}: {cause}") from cause
+        raise ConfigError(f"{name}: {_wrong_value(tree, str(cause))}") from cause
     return config
+
+
+def _wrong_value(tree: dict[str, Any], message: str) -> str:
+    """Return a message of msgspec as "KEY: problem".
+
+    msgspec writes `[...]` for any entry of a table, so each entry is tried alone. This changes the tree.
+    """
+    problem, _, place = message.partition(" - at `$.")
+    key = place.removesuffix("`")
+    if "[...]" in key:
+        parents = key.partition("[...]")[0].split(".")
+        table = reduce(lambda outer, part: outer[part], parents, tree)
+        for title, entry in list(table.items()):
+            table.clear()
+            table[title] = entry
+            try:
+                msgspec.convert(tree, Config, strict=False)
+            except msgspec.ValidationError as cause:
+                if str(cause) == message:
+                    key = key.replace("[...]", f".{title}", 1)
+                    break
+    return f"{key}: {problem}" if key else message
 
 
 def to_keyspaces(tables: Mapping[str, Any], *, name: str = "keyspaces") -> dict[str, Keyspace]:
@@ -96,7 +117,7 @@ def check(config: Config, *, name: str = "configuration") -> None:
         raise ConfigError(f"{name}: drills: set http_password too, which protects them")
     if config.node not in config.peers:
         raise ConfigError(f"{name}: peers: node {config.node} itself must be listed")
-    addresses = config.peer_addresses
+    addresses = {node: parse_address(text, f"{name}: peers.{node}") for node, text in sorted(config.peers.items())}
     doubled = [node for node, address in addresses.items() if list(addresses.values()).count(address) > 1]
     if doubled:
         raise ConfigError(f"{name}: peers: nodes {doubled} have the same address")
@@ -125,11 +146,11 @@ def check(config: Config, *, name: str = "configuration") -> None:
     check_keyspaces(config, name=name)
     if any(config.tls.files) and not all(config.tls.files):
         raise ConfigError(f"{name}: tls: certificate, key and authority are needed together")
-    for table in (config.limits, config.timing, config.storage):
-        for key, value in msgspec.structs.asdict(table).items():
+    for table in ("limits", "timing", "storage"):
+        for key, value in msgspec.structs.asdict(getattr(config, table)).items():
             least, most = _RANGES.get(key, (1, 1 << 40))
             if not least <= value <= most:
-                raise ConfigError(f"{name}: {key}: must be from {least} to {most}, got {value}")
+                raise ConfigError(f"{name}: {table}.{key}: must be from {least} to {most}, got {value}")
     if config.limits.all_clients_bytes_max < config.limits.client_bytes_max:
         raise ConfigError(f"{name}: limits: all_clients_bytes_max must be at least client_bytes_max")
     if config.tls.ports and not config.tls.certificate:
