@@ -22,12 +22,15 @@ from quorate.sql.errors import (
     SerializationFailure,
     Warning,  # noqa: A004  (PEP 249 requires the name)
 )
+from quorate.sql.output import OUTPUT_FORMATS
+from quorate.sql.script import Script
 from quorate.sql.text import split_statements
 
 apilevel, threadsafety, paramstyle = "2.0", 1, "qmark"
 connect = Connection
 
 __all__ = [
+    "OUTPUT_FORMATS",
     "CommitUnknown",
     "Connection",
     "Cursor",
@@ -40,6 +43,7 @@ __all__ = [
     "NotSupportedError",
     "OperationalError",
     "ProgrammingError",
+    "Script",
     "SerializationFailure",
     "Warning",
     "apilevel",

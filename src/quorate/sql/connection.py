@@ -24,6 +24,8 @@ _SCHEMA_VERBS: Final = ("CREATE", "DROP", "REINDEX")
 _VERBS: Final = ("SELECT", "VALUES", "WITH", "EXPLAIN", "INSERT", "REPLACE", "UPDATE", "DELETE", *_SCHEMA_VERBS)
 _CONTROL: Final = re.compile(r"(BEGIN|COMMIT|END|ROLLBACK)(?:(?<=BEGIN) DEFERRED)?(?: TRANSACTION)?")
 _SAVEPOINT: Final = re.compile(r"SAVEPOINT|(RELEASE|ROLLBACK( TRANSACTION)? TO)( SAVEPOINT)?")
+# The first line of a dump of SQLite. It changes nothing, because REFERENCES is refused.
+_NO_FOREIGN_KEYS: Final = re.compile(r"PRAGMA FOREIGN_KEYS [=(] (OFF|0|FALSE|NO)( \))?")
 _ERRORS: Final[dict[type[Exception], type[errors.Error]]] = {
     Conflict: errors.SerializationFailure,
     IndefiniteError: errors.CommitUnknown,
@@ -163,7 +165,7 @@ class Connection:
                 {"BEGIN": self._begin, "ROLLBACK": self.rollback}.get(words[0], self.commit)()
             elif _SAVEPOINT.fullmatch(" ".join(words[:-1])):
                 self._savepoint(words[0], words[-1].strip("\"'`[]"))
-            elif words:
+            elif words and not _NO_FOREIGN_KEYS.fullmatch(" ".join(words)):
                 raise errors.unsupported(" ".join(words[:2]))
             return Result()
 

@@ -8,8 +8,9 @@ import apsw
 
 from quorate.sql.errors import ProgrammingError, unsupported
 
+# SQLite takes a byte order mark for white space; `cat` leaves one between two scripts.
 _TOKEN: Final = re.compile(
-    r"""--[^\n]*|/\*.*?(?:\*/|\Z)|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)+|\[[^]]*]|[:@]?[\w$]+|\S)""", re.DOTALL
+    r"""\ufeff|--[^\n]*|/\*.*?(?:\*/|\Z)|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)+|\[[^]]*]|[:@]?[\w$]+|\S)""", re.DOTALL
 )
 # Virtual tables would ignore these, or give them another meaning.
 _REFUSED: Final = re.compile(r"\b(RETURNING|(?:INSERT|UPDATE) OR (?:FAIL|ROLLBACK)|UPDATE OR REPLACE|ON CONFLICT)\b")
@@ -18,8 +19,24 @@ _REFUSED_IN_SCHEMA: Final = re.compile(
 )
 
 
+def tokens_of(text: str) -> Iterator[re.Match[str]]:
+    """Yield the tokens of a text, without comments."""
+    return (token for token in _TOKEN.finditer(text) if token[1])
+
+
+def is_unfinished(statement: str) -> bool:
+    """Return whether a statement ends within quotes or within /* */."""
+    return not _is_complete(f"{statement}\n;")
+
+
+def _is_complete(text: str) -> bool:
+    return apsw.complete(text.replace("\0", " "))  # `words_of` refuses that character
+
+
 def words_of(statement: str) -> list[str]:
     """Return the tokens of one statement in upper case. Raise NotSupportedError for clauses that cannot work."""
+    if "\0" in statement:
+        raise ProgrammingError("the statement has a zero byte, as text in UTF-16 does; use UTF-8, and char(0) in data")
     words = [word.upper() for word in _TOKEN.findall(statement) if word]
     while words[-1:] == [";"]:
         words.pop()
@@ -37,7 +54,7 @@ def split_statements(lines: Iterable[str]) -> Iterator[str]:
     for line in lines:
         for part in re.split("(?<=;)", line):
             pending += part
-            if part.endswith(";") and apsw.complete(pending):
+            if part.endswith(";") and _is_complete(pending):
                 yield pending
                 pending = ""
     if pending.strip():
