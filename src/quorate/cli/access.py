@@ -9,7 +9,8 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 
-from quorate.kernel.errors import UsageError
+from quorate.kernel import BYTE_ORDER_MARK, decode_text
+from quorate.kernel.errors import QuorateError, UsageError
 
 Command = Callable[..., None]
 
@@ -82,9 +83,12 @@ def _with_options(command: Command, options: dict[str, tuple[Any, str]]) -> Comm
     def run(**values: Any) -> None:
         login = {name: values.pop(name) for name in options}
         at, admin_password = login.pop("at"), login.pop("admin_password", None)
-        if admin_password is not None:
-            login |= {"user": login.pop("admin_user"), "password": _read_password(admin_password)}
-        command(access=Access(at, login), **values)
+        if admin_password is None:
+            access = Access(at, login)
+        else:
+            login["user"] = login.pop("admin_user")
+            access = _with_admin_password(Access(at, login), admin_password)
+        command(access=access, **values)
 
     own = [parameter for parameter in signature.parameters.values() if parameter.name != "access"]
     added = [
@@ -95,14 +99,31 @@ def _with_options(command: Command, options: dict[str, tuple[Any, str]]) -> Comm
     return run
 
 
-def _read_password(text: str) -> str:
-    """Return a password given directly or as @FILE. Errors never show the text, because it may be the password."""
+def _with_admin_password(access: Access, text: str) -> Access:
+    """Add a password given directly or as @FILE. Errors never show the text, because it may be the password."""
     if not text.startswith("@"):
-        return text
+        return _with_password(access, text)
     try:
-        return Path(text[1:]).read_text(encoding="utf-8").strip()
+        data = Path(text[1:]).read_bytes()
     except OSError as cause:
         raise UsageError(
             f"the admin password file cannot be read ({cause.strerror}): "
             "give --admin-password @FILE, or set QUORATE_ADMIN_PASSWORD"
         ) from cause
+    plain = _with_password(access, decode_text(data, text[1:]).strip())
+    if data.startswith(BYTE_ORDER_MARK.encode()) and _is_refused(plain):
+        # Earlier releases took the mark for a part of the password, and a hash that they made still contains it.
+        return _with_password(access, BYTE_ORDER_MARK + decode_text(data, text[1:]).rstrip())
+    return plain
+
+
+def _with_password(access: Access, password: str) -> Access:
+    return access._replace(login=access.login | {"password": password})
+
+
+def _is_refused(access: Access) -> bool:
+    try:
+        access.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S)
+    except QuorateError as cause:  # the command itself reports other errors
+        return "invalid username-password pair" in str(cause)
+    return False

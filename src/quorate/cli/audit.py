@@ -110,10 +110,11 @@ def verify(
     import msgspec
 
     from quorate.protocols.audit import Proof
+    from quorate.runtime import read_text
     from quorate.server import Signing
 
     try:
-        public = msgspec.toml.decode(members.read_bytes(), type=Signing).public
-    except (msgspec.DecodeError, UnicodeDecodeError) as cause:
+        public = msgspec.toml.decode(read_text(members), type=Signing).public
+    except msgspec.DecodeError as cause:
         raise UsageError(f'{members} must have one line public.ID = "KEY" per member: {cause}') from cause
-    _print(Proof.from_json(proof.read_bytes()).verify(cluster, public))
+    _print(Proof.from_json(read_text(proof)).verify(cluster, public))

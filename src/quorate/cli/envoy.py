@@ -1,9 +1,13 @@
 """Builds Envoy's start-up configuration. Envoy polls the nodes for instances; no request passes through Quorate."""
 
+import os
 from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from quorate.env import Address
+from quorate.kernel import hash_key
 
 Json: TypeAlias = dict[str, Any]
 
@@ -30,11 +34,23 @@ def _fixed_cluster(name: str, addresses: Sequence[Address]) -> Json:
     return {"name": name, "type": "STRICT_DNS", "dns_lookup_family": "V4_PREFERRED", "load_assignment": assignment}
 
 
+def _pem_source(path: str) -> Json:
+    """Name a PEM file for Envoy. One that Envoy would misread is converted, and passed in an environment variable."""
+    from quorate.runtime import plain_pem
+
+    with suppress(OSError):  # the configuration may be printed for another machine
+        if (plain := plain_pem(Path(path))) != Path(path).read_bytes().replace(b"\r\n", b"\n"):
+            variable = f"QUORATE_ENVOY_PEM_{hash_key(path):X}"
+            os.environ[variable] = plain.decode()
+            return {"environment_variable": variable}
+    return {"filename": path}
+
+
 def _security(side: str, files: tuple[str, str, str] | None, names: Sequence[str], **fields: object) -> Json:
     """Return the TLS settings for certificate, key and authority. The other side must have one of the names, if any."""
     if files is None:
         return {}
-    certificate, key, authority = ({"filename": path} for path in files)
+    certificate, key, authority = map(_pem_source, files)
     matchers = [{"san_type": kind, "matcher": {"exact": name}} for name in names for kind in ("DNS", "IP_ADDRESS")]
     fields["common_tls_context"] = {
         "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},

@@ -7,6 +7,7 @@ import textwrap
 from collections import deque
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta
+from io import TextIOWrapper
 from itertools import groupby
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -15,6 +16,7 @@ import msgspec
 import typer
 
 from quorate.cli.access import Access, for_admin
+from quorate.kernel import encoding_of
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 
 _TIMEOUT_S: Final = 3.0
@@ -71,7 +73,8 @@ def _read_log(path: Path) -> Iterator[Any]:
     """Yield the last events of a log in text or JSON; ignore other lines."""
     from quorate.doors.http import LogEvent
 
-    with path.open(encoding="utf-8", errors="replace") as lines:
+    with path.open("rb") as file:
+        lines = TextIOWrapper(file, encoding_of(file.peek(4)), errors="replace")  # a crash may leave any bytes in a log
         for line in deque(lines, _LINE_COUNT_MAX):
             if (start := line.find('{"time":')) >= 0:
                 with contextlib.suppress(msgspec.DecodeError):

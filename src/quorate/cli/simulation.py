@@ -121,13 +121,14 @@ def _replay(options: "SimOptions", *, trace: bool, schedule: Path | None, save: 
     from quorate.kernel import SECOND
     from quorate.kernel.errors import UsageError
     from quorate.lab.campaigns import print_failure, run_one, schedule_lines
+    from quorate.runtime import read_text
     from quorate.sim import FaultSchedule
 
     check_paths(save)
     console = Console()
     if schedule is not None:
         try:
-            faults = FaultSchedule.from_json(schedule.read_bytes())
+            faults = FaultSchedule.from_json(read_text(schedule))
         except msgspec.DecodeError as cause:
             raise UsageError(f"{schedule} is not a fault schedule: {cause}") from cause
         options = msgspec.structs.replace(options, faults=faults)

@@ -1,14 +1,15 @@
 """The command that checks a network of quorum slices."""
 
-import tomllib
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
-import msgspec
 import typer
 
 from quorate.cli.check import Judging
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import ConfigError
+
+if TYPE_CHECKING:
+    from quorate.protocols.scp import Trust
 
 app = typer.Typer(help="Check networks in which each node chooses whom it trusts.", no_args_is_help=True)
 
@@ -22,12 +23,9 @@ def check(
 
     Exit status: 0 they intersect, 1 they do not, 2 unknown, 3 error.
     """
-    from quorate.protocols.scp import SearchTooLarge, Trust, TrustSearch
+    from quorate.protocols.scp import SearchTooLarge, TrustSearch
 
-    try:
-        trust = Trust(msgspec.convert(tomllib.loads(file.read_text("utf-8")), dict[str, str]))
-    except (ValueError, msgspec.ValidationError) as cause:
-        raise UsageError(f'{file} must have one line per node, such as a = "2 of (b c d)": {cause}') from cause
+    trust = _read_trust(file)
     search, status = TrustSearch(trust, steps), 2
     try:
         if split := search.split():
@@ -43,6 +41,23 @@ def check(
     except SearchTooLarge as cause:
         typer.echo(f"{'unknown' if status else 'further results are unknown'}: {cause}; raise --steps")
     raise typer.Exit(status)
+
+
+def _read_trust(file: Path) -> "Trust":
+    from quorate.protocols.scp import Trust
+    from quorate.runtime import read_text
+    from quorate.server import naming_lines, parse_toml
+
+    text = read_text(file)
+    rules = parse_toml(text, str(file))
+    with naming_lines(text, str(file), lead="the rule of "):
+        try:
+            for node, rule in rules.items():
+                if not isinstance(rule, str):
+                    raise ConfigError(f'{node}: the file must have one line per node, such as a = "2 of (b c d)"')
+            return Trust(rules)
+        except ConfigError as cause:
+            raise ConfigError(f"{file}: {cause}") from cause
 
 
 def _listed(*groups: frozenset[str]) -> str:

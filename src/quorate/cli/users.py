@@ -15,8 +15,12 @@ trail = typer.Typer(no_args_is_help=True, help="Check the trail of security even
 
 
 def _read_password() -> bytes:
-    ask = sys.stdin.isatty()
-    text: str = typer.prompt("New password", hide_input=True, confirmation_prompt=True) if ask else sys.stdin.readline()
+    from quorate.runtime import input_lines
+
+    if sys.stdin.isatty():
+        text: str = typer.prompt("New password", hide_input=True, confirmation_prompt=True)
+    else:
+        text = next(input_lines(), "")
     if not (text := text.rstrip("\r\n")):
         raise UsageError("the password is empty; type it, or send it to standard input")
     return text.encode()

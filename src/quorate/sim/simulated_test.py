@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.kernel import Duration, seconds
+from quorate.kernel import Duration, decode_text, seconds
 from quorate.kernel.errors import UsageError
 from quorate.sim.coverage import Coverage
 from quorate.sim.disk import DiskPolicy
@@ -222,7 +222,7 @@ def _saved_runs() -> list[Path]:
 
 def _read_recipe(path: Path) -> Recipe:
     try:
-        return msgspec.json.decode(path.read_bytes(), type=Recipe)
+        return msgspec.json.decode(decode_text(path.read_bytes(), str(path)), type=Recipe)
     except msgspec.DecodeError as error:
         raise UsageError(f"{path} is not a saved run: {error}; correct or delete it") from error
 

@@ -28,6 +28,7 @@ from quorate.kernel import Machine, errors, spacetime
 from quorate.lab.explore.catalogue import filled, make_explorable
 from quorate.lab.explore.options import WORDS, Explorable, ExploreOptions
 from quorate.lab.explore.simulated import simulate_example
+from quorate.runtime import read_text
 
 _COUNTS: Final = {word: field for word, field in WORDS.items() if field.endswith("_count")}
 _FLAGS: Final = {word: field for word, field in WORDS.items() if field.startswith("is_")}
@@ -261,10 +262,7 @@ def replay_transcript(path: Path, console: Console, *, is_simulated: bool = Fals
     Raises:
         UsageError: the file is not a transcript.
     """
-    try:
-        text = path.read_text("utf-8")
-    except (OSError, UnicodeDecodeError) as cause:
-        raise errors.UsageError(f"{path}: {cause}") from cause
+    text = read_text(path)
     reading, blocks = _read(text)
     now = "\n\n".join(blocks) + "\n"
     lines: Sequence[str] = list(

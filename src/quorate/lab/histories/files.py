@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -23,10 +24,11 @@ from quorate.check import (
     model_named,
     refutes,
 )
-from quorate.kernel import errors
+from quorate.kernel import BadText, decode_leniently, errors
 from quorate.lab.histories.checkers import LEVEL_DEFAULT, LEVEL_MODELS, JudgeOptions, judge_named
 from quorate.lab.histories.detection import detect_format, detect_model
 from quorate.lab.histories.page import findings_page
+from quorate.runtime import read_lines
 
 FORMATS: Final = ("jsonl", "edn", "edn-keyed", "etcd-log", "maelstrom")
 """Formats that can be read."""
@@ -60,19 +62,13 @@ def read_history(path: Path, notation: str | None = None) -> History:
         _refuse_too_large(path)
         match chosen:
             case "jsonl":
-                with path.open("rb") as lines:
-                    if lines.peek().lstrip().startswith(b"["):
-                        return formats.read_jepsen_json("".join(_decoded(lines)))
-                    return History.from_lines(lines)
+                return _read_json(_lines(path))
             case "edn" | "edn-keyed":
-                with path.open("rb") as lines:
-                    return formats.read_jepsen(_decoded(lines), keyed=True if chosen == "edn-keyed" else None)
+                return formats.read_jepsen(_lines(path), keyed=True if chosen == "edn-keyed" else None)
             case "maelstrom":
-                with path.open("rb") as lines:
-                    return from_maelstrom(formats.read_jepsen(_decoded(lines)))
+                return from_maelstrom(formats.read_jepsen(_lines(path)))
             case "etcd-log":
-                with path.open("rb") as lines:
-                    return formats.read_etcd_log(_decoded(lines))
+                return formats.read_etcd_log(_lines(path))
             case _:
                 raise errors.UsageError(f"unknown format {chosen!r}; choose from {', '.join(FORMATS)}")
     except OSError as cause:
@@ -88,7 +84,7 @@ def _format_of(path: Path) -> str:
         if path.is_file():
             with path.open("rb") as file:
                 head = file.read(_HEAD_BYTES)
-    return detect_format(head) or _SUFFIXES.get(path.suffix, "jsonl")
+    return detect_format(decode_leniently(head).encode()) or _SUFFIXES.get(path.suffix, "jsonl")
 
 
 def _refuse_too_large(path: Path) -> None:
@@ -101,12 +97,27 @@ def _refuse_too_large(path: Path) -> None:
         )
 
 
-def _decoded(lines: Iterable[bytes]) -> Iterator[str]:
-    for number, line in enumerate(lines, start=1):
-        try:
-            yield line.decode()
-        except UnicodeDecodeError as cause:
-            raise BadHistory(f"not UTF-8: {cause.reason} at byte {cause.start + 1}", line=number) from cause
+def _lines(path: Path) -> Iterator[str]:
+    try:
+        yield from read_lines(path)
+    except BadText as cause:
+        if cause.line is None:
+            raise
+        error = BadHistory(str(cause))
+        error.line = cause.line
+        raise error from cause
+
+
+def _read_json(lines: Iterator[str]) -> History:
+    """Read one array of operations, or one operation per line."""
+    head = []
+    for line in lines:
+        head.append(line)
+        if line.strip():
+            break
+    if "".join(head).lstrip().startswith("["):
+        return formats.read_jepsen_json("".join(chain(head, lines)))
+    return History.from_lines(chain(head, lines))
 
 
 def from_maelstrom(history: History) -> History:
@@ -193,11 +204,7 @@ def read_order(path: Path) -> dict[int, tuple[int, ...]]:
     """
     found: dict[int, tuple[int, ...]] = {}
     decoder = msgspec.json.Decoder(list[int])
-    try:
-        lines = path.read_bytes().splitlines()
-    except OSError as cause:
-        raise errors.UsageError(f"cannot read {path}: {cause.strerror}") from cause
-    for number, line in enumerate(lines, start=1):
+    for number, line in enumerate(_lines(path), start=1):
         if line.strip():
             try:
                 index, *stamps = decoder.decode(line)
@@ -296,11 +303,7 @@ def judge_stream(
     Complexity: as `check_stream`.
     """
     chosen = model_named(model, initial)
-    try:
-        with history.open("rb") as lines:
-            finding = check_stream(lines, chosen, budget=BUDGET_DEFAULT if budget is None else budget)
-    except OSError as cause:
-        raise errors.UsageError(f"cannot read {history}: {cause.strerror}") from cause
+    finding = check_stream(_lines(history), chosen, budget=BUDGET_DEFAULT if budget is None else budget)
     if not finding.operation_count:
         raise BadHistory(f"{history} has no client operations to check")
     # A streamed operation's places are its line numbers.

@@ -13,6 +13,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from quorate.kernel import decode_text
 from quorate.kernel.errors import UsageError
 from quorate.lab.jobs.job import Job
 from quorate.lab.jobs.reply import Lost, Raised, Returned
@@ -62,8 +63,9 @@ class Results:
 
     def _load(self) -> None:
         with open(self._file.fileno(), "rb", closefd=False) as lines:
-            for number, line in enumerate(lines, 1):
-                if not line.endswith(b"\n") and (number > 1 or HEAD.startswith(line[: len(HEAD)])):
+            # Lines are found again by their offsets, so only the first one is decoded here.
+            for number, line in enumerate((part for one in lines for part in one.splitlines(keepends=True)), 1):
+                if not line.endswith((b"\n", b"\r")) and (number > 1 or HEAD.startswith(line[: len(HEAD)])):
                     break
                 if number == 1:
                     self._read_head(line)
@@ -78,7 +80,7 @@ class Results:
 
     def _read_head(self, line: bytes) -> None:
         try:
-            self.head = msgspec.json.decode(line, type=Head)
+            self.head = msgspec.json.decode(decode_text(line, str(self.path)), type=Head)
         except msgspec.DecodeError as cause:
             raise UsageError(f"{self.path} is not a results file: {cause}") from cause
         if self.head.version != VERSION:

@@ -69,7 +69,12 @@ class Trust:
     def __init__(self, rules: Mapping[str, str]) -> None:
         if not 1 <= len(rules) <= _NODE_COUNT_MAX:
             raise ConfigError(f"between 1 and {_NODE_COUNT_MAX} nodes must have a rule, got {len(rules)}")
-        self.rules = {node: _parse_rule(text) for node, text in rules.items()}
+        self.rules: dict[str, Rule] = {}
+        for node, text in rules.items():
+            try:
+                self.rules[node] = _parse_rule(text)
+            except ConfigError as cause:
+                raise ConfigError(f"the rule of {node} is invalid: {cause}") from None
         self.nodes = frozenset(rules)
         for node, rule in self.rules.items():
             named = rule.nodes
