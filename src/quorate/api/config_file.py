@@ -26,7 +26,9 @@ def load_config(path: Path) -> Config:
     """Return the configuration in a file. A ConfigError names the file, the key and its line."""
     text = read_text(path)
     with naming_lines(text, str(path)):
-        return with_settled_paths(checked_config(text, path, str(path)), path, text)
+        config = with_settled_paths(_parse(text, path, str(path)), path, text)
+        check(config, name=str(path))
+    return config
 
 
 def parse_config(path: Path) -> Config:
