@@ -125,7 +125,7 @@ def table_of(kind: type, *, skipped: tuple[str, ...] = ()) -> list[str]:
     comments = comments_of(kind)
     rows = ["| Key | Type | Default | Meaning |", "| --- | --- | --- | --- |"]
     for field in msgspec.structs.fields(kind):
-        if field.name in skipped:
+        if field.name in skipped or comments[field.name].startswith("Deprecated"):
             continue
         default = (
             "required" if field.required else shown(field.default if field.default is not msgspec.NODEFAULT else {})

@@ -107,8 +107,8 @@ def test_packages_are_imported_by_their_front_door() -> None:
     found = []
     for path in source_files():
         own = path.relative_to(SOURCE).parts[0]
-        if path.relative_to(SOURCE).parts[:2] == ("lab", "museum"):
-            continue  # it plants bugs in private parts of other packages
+        if path.relative_to(SOURCE).parts[:2] == ("lab", "museum") or own == "deprecated":
+            continue  # they plant bugs in private parts of other packages, or keep old names of such parts
         for node in statements(tree_of(path)):
             if isinstance(node, ast.ImportFrom) and node.module and node.module.startswith("quorate."):
                 parts = node.module.split(".")[1:]

@@ -7,12 +7,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from quorate.client import LocalExecutor
+from quorate.deprecated import old_code
 from quorate.doors.access import Trail
 from quorate.doors.dns import DNSServer
 from quorate.doors.http import HttpConfig, HttpServer, Overview
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
-from quorate.server.config import Config, parse_address
+from quorate.server.config import Config, Limits, parse_address
 from quorate.server.config.loader import users_in
 from quorate.server.drills import Drills
 from quorate.server.history import History
@@ -85,6 +86,8 @@ class Server:
         if listen.redis:
             self._resp = RespServer(env, self.node, _resp_config(config), self.node.timings, self.users)
             self._resp.tracer = self.node.tracer
+            if min(config.limits.value_bytes_max, config.limits.client_output_bytes_max) < Limits().value_bytes_max:
+                old_code("resp").apply_limits(self._resp, config.limits)
             self._resp.report = lambda: report_of(self.overview(has_names=True), self.node.config, self.history)
             self._resp.is_witness = lambda: self.node.first.is_witness
             self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self.tls("redis"))

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from quorate.deprecated import warn_deprecated
 from quorate.kernel import SECOND, Duration
 from quorate.kernel.errors import ConfigError
 from quorate.store import ARGUMENT_BYTES_MAX
@@ -47,8 +48,18 @@ class RespConfig:
     linger_timeout: Duration = Duration(5 * SECOND)
     # How long `RespServer.stop` waits for requests in flight.
     stop_timeout: Duration = Duration(2 * SECOND)
+    # Deprecated; see docs/deprecated.md.
+    output_bytes_max: int = 256 << 20
+    push_bytes_max: int = 32 << 20
+
+    @property
+    def has_old_limits(self) -> bool:
+        """Whether a deprecated limit is set."""
+        return (self.output_bytes_max, self.push_bytes_max) != (256 << 20, 32 << 20)
 
     def __post_init__(self) -> None:
+        if self.has_old_limits:
+            warn_deprecated("RespConfig(output_bytes_max=, push_bytes_max=)", "client_bytes_max")
         minimums = {
             "connection_count_max": 1,
             "bulk_bytes_max": 4096,
@@ -58,6 +69,8 @@ class RespConfig:
             "output_pause_bytes": 1,
             "client_bytes_max": self.output_pause_bytes,
             "all_clients_bytes_max": self.client_bytes_max,
+            "output_bytes_max": 1,
+            "push_bytes_max": 1,
         }
         for name, minimum in minimums.items():
             value = getattr(self, name)

@@ -5,6 +5,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
+from quorate.deprecated import old_code
 from quorate.doors.access import Users, configured_users
 from quorate.doors.resp import commands
 from quorate.doors.resp.access import Accounts
@@ -75,6 +76,9 @@ class RespServer:
         self.memory = ClientMemory(self.config)
         self.blocking = Blocking(backend, self.clock)
         self.address: Address | None = None
+        self.new_connection: Callable[[RespServer, int], Connection] = Connection
+        if self.config.has_old_limits:
+            old_code("resp").apply_limits(self)
         # Open connections by id, oldest first / those that do not read their replies.
         self.connections: dict[int, Connection] = {}
         self.blocked: dict[int, Connection] = {}
@@ -146,7 +150,7 @@ class RespServer:
 
     def _make_connection(self) -> Connection:
         self._last_id += 1
-        return Connection(self, self._last_id)
+        return self.new_connection(self, self._last_id)
 
     def admit(self, connection: Connection) -> ReplyError | None:
         """Register a new connection, or return why it is refused."""

@@ -9,6 +9,7 @@ from typing import Any, Final, get_args, get_type_hints
 
 import msgspec
 
+from quorate.deprecated import old_code
 from quorate.doors.access import configured_users
 from quorate.env import parse_address
 from quorate.kernel.errors import ConfigError
@@ -68,6 +69,8 @@ def parse(text: str, *, name: str = "configuration", expand: Callable[[Any], Any
         config = msgspec.convert(tree, Config, strict=False)
     except msgspec.ValidationError as cause:
         raise ConfigError(f"{name}: {_wrong_value(tree, str(cause))}") from cause
+    if tree.keys() & {"limits", "timing", "storage"}:
+        config = old_code("config").modernized(config, _RANGES, name)
     return config
 
 

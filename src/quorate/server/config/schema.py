@@ -102,6 +102,10 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     all_clients_bytes_max: int = 512 << 20
     # Memory for values that are also on disk. Above: the oldest are dropped, and read from disk when needed.
     cache_bytes_max: int = 256 << 20
+    # Deprecated; see docs/deprecated.md. The default means that the key is not set.
+    value_bytes_max: int = 1 << 40
+    # Deprecated, in the same way.
+    client_output_bytes_max: int = 1 << 40
 
 
 class Timing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
