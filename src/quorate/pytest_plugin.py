@@ -28,6 +28,8 @@ _FAILURES = "quorate_failures"
 _REPORTS = pytest.StashKey[list[str]]()
 _DIRECTORY = pytest.StashKey[tempfile.TemporaryDirectory[str]]()
 _IS_CONFIGURED = pytest.StashKey[bool]()
+_OLD_OPTIONS = ("--seed", "--seeds", "--no-shrink", "--no-spread", "--audit")
+_WARNINGS = pytest.StashKey[list[str]]()
 _current: list[pytest.Item] = []
 
 
@@ -47,6 +49,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="run one seed in fresh processes and report the first callback that differs",
     )
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_load_initial_conftests(
+    early_config: pytest.Config, parser: pytest.Parser, args: list[str]
+) -> Generator[None, Any, Any]:
+    """Accept the deprecated options, unless a conftest has defined options of the same names."""
+    result = yield
+    if any(word.partition("=")[0] in _OLD_OPTIONS for word in args):
+        from quorate.deprecated import old_code
+
+        early_config.stash[_WARNINGS] = old_code("pytest_options").rename(parser, args, _OLD_OPTIONS)
+    return result
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -240,6 +255,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     """Print what each passing simulated test has covered, unless pytest is quiet."""
+    for warning in config.stash.get(_WARNINGS, []):
+        terminalreporter.line(warning)
     lines = [
         f"{report.nodeid}: {line}"
         for report in terminalreporter.getreports("passed")

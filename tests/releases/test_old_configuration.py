@@ -5,7 +5,7 @@ import asyncio
 import msgspec
 import pytest
 
-from quorate.client import Connection
+from quorate.client import Connection, Database, RemoteExecutor
 from quorate.kernel.errors import ConfigError, QuorateError, TooLarge
 from quorate.lab.campaigns import SimCluster
 from quorate.server import Limits, load
@@ -35,6 +35,10 @@ def test_an_old_key_is_accepted_with_one_line(line, words, request, caplog):
     (message,) = caplog.messages
     assert f"limits.{line.split()[0]} is deprecated" in message
     assert words in message
+
+
+def test_a_value_limit_without_effect_is_kept_for_the_replay_of_old_logs(request):
+    assert loaded("[limits]\nvalue_bytes_max = 2000000\n", request).limits.value_bytes_max == 2_000_000
 
 
 def test_a_file_without_old_keys_logs_nothing(request, caplog):
@@ -73,11 +77,11 @@ def test_what_no_release_accepted_is_refused(line, request):
         loaded(f"[limits]\n{line}\n", request)
 
 
-def run_with_limits_on_node_1(limits, program):
+def run_with_node_1(program, **changes):
     class Cluster(SimCluster):
         def config(self, node):
             config = super().config(node)
-            return msgspec.structs.replace(config, limits=limits) if node == 1 else config
+            return msgspec.structs.replace(config, **changes) if node == 1 else config
 
     with World(1) as world:
         cluster = Cluster(world, node_count=3)
@@ -94,8 +98,6 @@ def run_with_limits_on_node_1(limits, program):
 @pytest.mark.slow
 def test_a_value_limit_refuses_at_the_port_and_never_makes_replicas_differ():
     """In release 0.1.0 each replica applied its own limit, and so lost values that the others stored."""
-    from quorate.client import Database, RemoteExecutor
-
     long = b"x" * 101
 
     async def program(env, cluster, limited, other):
@@ -122,7 +124,7 @@ def test_a_value_limit_refuses_at_the_port_and_never_makes_replicas_differ():
         await other.request([b"SET", b"b", long])
         assert await limited.request([b"GET", b"b"]) == long
 
-    run_with_limits_on_node_1(Limits(value_bytes_max=100), program)
+    run_with_node_1(program, limits=Limits(value_bytes_max=100))
 
 
 @pytest.mark.slow
@@ -140,4 +142,16 @@ def test_an_output_limit_disconnects_a_client_that_does_not_read_but_allows_long
 
         assert [len(cluster.servers[node]._resp.connections) for node in (1, 2)] == [0, 1]
 
-    run_with_limits_on_node_1(Limits(client_output_bytes_max=100_000), program)
+    run_with_node_1(program, limits=Limits(client_output_bytes_max=100_000))
+
+
+@pytest.mark.slow
+def test_the_default_user_administers_only_where_the_documented_rule_allows_it():
+    async def program(_env, _cluster, allowed, other):
+        for request in ([b"CONFIG", b"RESETSTAT"], [b"QUORATE.SNAPSHOT"]):
+            assert await allowed.request(request) == b"OK"
+            with pytest.raises(QuorateError, match="no permissions"):
+                await other.request(request)
+
+    access = load(MINIMAL + '[access.users]\ndefault = "+@admin"\n').access
+    run_with_node_1(program, access=access, admin_password="")

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 
+from quorate.deprecated import old_code
 from quorate.kernel import BYTE_ORDER_MARK, decode_text
 from quorate.kernel.errors import QuorateError, UsageError
 
@@ -43,6 +44,10 @@ _ADMIN_PASSWORD = Annotated[
         envvar="QUORATE_ADMIN_PASSWORD",
     ),
 ]
+_ADMIN_LOGIN: Final = {
+    "admin_user": (_ADMIN_USER, "admin"),
+    "admin_password": (_ADMIN_PASSWORD, ADMIN_PASSWORD_DEFAULT),
+}
 
 
 class Access(NamedTuple):
@@ -72,8 +77,13 @@ def for_clients(command: Command) -> Command:
 
 def for_admin(command: Command) -> Command:
     """Do the same for a command that only administrators may run."""
-    login = {"admin_user": (_ADMIN_USER, "admin"), "admin_password": (_ADMIN_PASSWORD, ADMIN_PASSWORD_DEFAULT)}
-    return _with_options(command, {**_COMMON, **login})
+    return _with_options(command, {**_COMMON, **_ADMIN_LOGIN})
+
+
+def for_admin_with_old_login(command: Command) -> Command:
+    """Do the same for an administrative command that also accepts the deprecated option --password."""
+    option = Annotated[str, typer.Option("--password", envvar="QUORATE_PASSWORD", hidden=True)]
+    return _with_options(command, {**_COMMON, **_ADMIN_LOGIN, "password": (option, "")})
 
 
 def _with_options(command: Command, options: dict[str, tuple[Any, str]]) -> Command:
@@ -82,8 +92,10 @@ def _with_options(command: Command, options: dict[str, tuple[Any, str]]) -> Comm
     @functools.wraps(command)
     def run(**values: Any) -> None:
         login = {name: values.pop(name) for name in options}
-        at, admin_password = login.pop("at"), login.pop("admin_password", None)
-        if admin_password is None:
+        at, has_old_login = login.pop("at"), {"password", "admin_password"} <= login.keys()
+        if has_old_login and old_code("cli").run_as_default_user(command, at, login, values):
+            return
+        if (admin_password := login.pop("admin_password", None)) is None:
             access = Access(at, login)
         else:
             login["user"] = login.pop("admin_user")

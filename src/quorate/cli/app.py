@@ -10,6 +10,7 @@ import typer
 from typer.core import TyperGroup
 
 from quorate import __version__
+from quorate.deprecated import old_code
 
 _SECTIONS: Final = {
     "Start": {
@@ -80,6 +81,8 @@ _SECTION_OF: Final = {name: section for section, commands in _SECTIONS.items() f
 def _load(name: str) -> Any:
     section = _SECTION_OF[name]
     target = pkgutil.resolve_name(f"quorate.cli.{_SECTIONS[section][name]}")
+    if name == "bench":
+        target = old_code("cli").with_benchmarks(target)
     parent = typer.Typer(pretty_exceptions_enable=False)
     if isinstance(target, typer.Typer):
         parent.add_typer(target, name=name, rich_help_panel=section)

@@ -8,7 +8,7 @@ import typer
 from rich.console import Console
 from rich.table import Column, Table
 
-from quorate.cli.access import Access, for_admin, for_clients
+from quorate.cli.access import Access, for_admin, for_admin_with_old_login, for_clients
 from quorate.kernel.errors import IndefiniteError, Unreachable
 
 ASK_TIMEOUT_S = 10.0
@@ -125,7 +125,7 @@ def _shown(value: bytes | int) -> str:
 
 
 @members.command("add")
-@for_admin
+@for_admin_with_old_login
 def add_member(
     node: Annotated[int, typer.Argument(help="Id of the new node, never used before.")],
     peer: Annotated[str, typer.Argument(help="Its peer address, host:port.")],
@@ -150,14 +150,14 @@ def add_edge(
 
 
 @members.command("remove")
-@for_admin
+@for_admin_with_old_login
 def remove_member(node: Annotated[int, typer.Argument(help="Id of the node.")], access: Access) -> None:
     """Remove a node permanently. Its id cannot be used again."""
     access.ask(b"MEMBERS", b"REMOVE", str(node).encode())
     typer.echo(f"node {node} is no longer a member")
 
 
-@for_admin
+@for_admin_with_old_login
 def transfer_leader(node: Annotated[int, typer.Argument(help="Id of the new leader.")], access: Access) -> None:
     """Transfer leadership to a node, for example before maintenance."""
     access.ask(b"TRANSFER", str(node).encode(), timeout=ASK_TIMEOUT_S)

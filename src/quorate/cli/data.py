@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 from rich.console import Console
 
-from quorate.cli.access import Access, for_admin
+from quorate.cli.access import Access, for_admin_with_old_login
 
 snapshot = typer.Typer(help="Save a stopped node's data to a file; restore a cluster from such files.")
 
@@ -46,7 +46,7 @@ def restore(
 
 
 @snapshot.command("join")
-@for_admin
+@for_admin_with_old_login
 def join(
     files: Annotated[list[Path], typer.Argument(help="Snapshots of one cluster.")],
     access: Access,

@@ -9,7 +9,7 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
-from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin, for_clients
+from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin_with_old_login, for_clients
 from quorate.kernel.errors import QuorateError
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ def _root() -> None:
     """Check the declared keyspaces."""
 
 
-@for_admin
+@for_admin_with_old_login
 def repair(
     keyspace: Annotated[str, typer.Argument(help="Name of a leaderless keyspace.")],
     access: Access,

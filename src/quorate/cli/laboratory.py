@@ -73,6 +73,7 @@ def league(
 
 
 def bench(
+    context: typer.Context,
     systems: Annotated[
         str, typer.Option(help="Names with commas; the first is compared with all others.")
     ] = "quorate,etcd,redis",
@@ -83,6 +84,8 @@ def bench(
     value_bytes: Annotated[int, typer.Option(help="Size of a value in bytes.", min=1)] = 256,
 ) -> None:
     """Compare local three-node clusters: rates, latencies, and ratios for each pair."""
+    if context.invoked_subcommand is not None:
+        return
     from quorate.lab import BenchOptions, run_bench
 
     options = BenchOptions(

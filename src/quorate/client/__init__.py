@@ -14,6 +14,7 @@ from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, operation_name, program_span, to_span_context
 from quorate.client.watch import Watch
 from quorate.client.wire import Connection
+from quorate.deprecated import keep_old_names
 
 __all__ = [
     "ISOLATIONS",
@@ -54,3 +55,5 @@ __all__ = [
     "to_time",
     "transactional",
 ]
+
+keep_old_names(__name__)

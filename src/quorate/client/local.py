@@ -8,6 +8,7 @@ import msgspec
 
 from quorate.client.executor import Consistency, KeyChange
 from quorate.client.tracing import is_tracing, operation_name, request_span
+from quorate.deprecated import old_code
 from quorate.env import Env, Tracer, error_type
 from quorate.kernel.errors import NotLeader, from_code
 from quorate.store import (
@@ -54,11 +55,11 @@ def plain(reply: Any) -> Any:
 class LocalExecutor:
     """Runs commands on a node in this process."""
 
-    def __init__(self, node: Backend, env: Env, tracer: Tracer | None = None) -> None:
+    def __init__(self, node: Backend, env: Env | None = None, tracer: Tracer | None = None) -> None:
         self._tracer = tracer
         self.node = node
-        self.env = env
-        self.rng = env.rng
+        self.env: Env = env or old_code("store").env_of(node)
+        self.rng = self.env.rng
         # Listeners of open watches.
         self._listeners: dict[Callable[[KeyChange | None], None], None] = {}
 

@@ -9,6 +9,7 @@ from typing import Any, cast
 import hiredis
 
 from quorate.client.tracing import request_span
+from quorate.deprecated import warn_deprecated
 from quorate.env import Address, Streams
 from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable, from_code
 
@@ -31,11 +32,13 @@ def to_error(text: str) -> QuorateError:
 class Connection(asyncio.Protocol):
     """A connection to one node. A request fails with a definite error if nothing was sent, else an indefinite one."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_push: Callable[[list[Any]], None] | None = None) -> None:
+        if on_push is not None:
+            warn_deprecated("the argument on_push", "the attribute Connection.on_push")
         self.is_open = False
         # Called once when the connection ends, unless cleared.
         self.on_lost: Callable[[], None] | None = None
-        self.on_push: Callable[[list[Any]], None] | None = None
+        self.on_push = on_push
         self._address: Address | None = None
         # The reply to the last QUORATE.TRACE.
         self._traced: asyncio.Future[Any] | None = None
@@ -54,9 +57,10 @@ class Connection(asyncio.Protocol):
         user: str = "default",
         password: str = "",
         tls: ssl.SSLContext | None = None,
+        on_push: Callable[[list[Any]], None] | None = None,
     ) -> "Connection":
         """Connect and log in. Raise Unreachable, or the node's error."""
-        connection = cls()
+        connection = cls() if on_push is None else cls(on_push)
         connection._address = address
         try:
             await streams.connect(address, lambda: connection, tls=tls)

@@ -5,11 +5,16 @@ implement old names on top of any layer, and are imported when a program first u
 """
 
 import importlib
+import opcode
 import sys
 import warnings
+from operator import attrgetter
+from types import FrameType
 from typing import Any
 
-__all__ = ["old_code", "warn_deprecated"]
+from quorate.deprecated.names import OLD_MEMBERS, OLD_METRICS, OLD_NAMES
+
+__all__ = ["OLD_METRICS", "keep_old_names", "old_code", "warn_deprecated"]
 
 
 def old_code(module: str) -> Any:
@@ -23,3 +28,64 @@ def warn_deprecated(old: str, new: str) -> None:
     while frame.f_back is not None and str(frame.f_globals.get("__name__")).partition(".")[0] == "quorate":
         frame, level = frame.f_back, level + 1
     warnings.warn(f"{old} is deprecated; use {new}", DeprecationWarning, stacklevel=level)
+
+
+def keep_old_names(package: str) -> None:
+    """Give a package its old names, and its classes their old members. Call it at the end of the `__init__`."""
+    module = sys.modules[package]
+    found = vars(module)
+    for path, (kind, target, replacement) in OLD_MEMBERS.get(package, {}).items():
+        owner, _, member = path.rpartition(".")
+        name = f"{owner.rpartition('.')[2]}.{member}"
+        setattr(attrgetter(owner)(module), member, _member(name, kind, _Target(target), replacement))
+    if package not in OLD_NAMES:
+        return
+    names, otherwise = OLD_NAMES[package], found.get("__getattr__")
+
+    def load(name: str) -> Any:
+        if name not in names:
+            if otherwise is None:
+                raise AttributeError(f"module {package!r} has no attribute {name!r}")
+            return otherwise(name)
+        target, replacement = names[name]
+        if not _is_import_machinery(sys._getframe(1)):
+            warn_deprecated(f"{package}.{name}", replacement or "quorate." + target.replace(":", ".").rstrip("."))
+        return _Target(target).__wrapped__
+
+    # Programs that import * get the old names as they did.
+    found.update(__getattr__=load, __all__=[*found["__all__"], *names])
+
+
+def _is_import_machinery(frame: FrameType) -> bool:
+    """Return whether a frame only probes for a name before the import takes it, or imports all names."""
+    operation = opcode.opname[frame.f_code.co_code[frame.f_lasti]]
+    return frame.f_code.co_name == "_handle_fromlist" or operation in ("IMPORT_STAR", "CALL_INTRINSIC_1")
+
+
+class _Target:
+    """The value of "module:name" below `quorate`. `inspect.signature` follows `__wrapped__`, which imports it."""
+
+    def __init__(self, path: str) -> None:
+        self._module, _, self._name = path.partition(":")
+
+    @property
+    def __wrapped__(self) -> Any:
+        module = importlib.import_module(f"quorate.{self._module}")
+        return getattr(module, self._name) if self._name else module
+
+
+def _member(path: str, kind: str, target: _Target, replacement: str) -> Any:
+    """Return a method or property that warns, and then calls the target with the same arguments."""
+
+    def call(*args: Any, **keywords: Any) -> Any:
+        if replacement:
+            warn_deprecated(path, replacement)
+        return target.__wrapped__(*args, **keywords)
+
+    async def call_async(*args: Any, **keywords: Any) -> Any:
+        return await call(*args, **keywords)
+
+    function: Any = call_async if kind == "async" else call
+    function.__wrapped__, function.__qualname__, function.__name__ = target, path, path.partition(".")[2]
+    function.__doc__ = "Deprecated; see docs/deprecated.md."
+    return property(function) if kind == "property" else classmethod(function) if kind == "class" else function

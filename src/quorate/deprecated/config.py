@@ -51,8 +51,8 @@ def _with_old_keys(limits: Limits, name: str) -> Limits:
             f"{name}: limits.value_bytes_max is deprecated, and {effect}. "
             f"All replicas store values of up to {value_bytes_max} bytes; remove the key"
         )
-        if limits.value_bytes_max >= value_bytes_max:
-            limits = replace(limits, value_bytes_max=unset.value_bytes_max)
+        # The value stays, because a log of release 0.1.0 means what it meant under this limit.
+        limits = replace(limits, value_bytes_max=min(limits.value_bytes_max, unset.value_bytes_max - 1))
     if limits.client_output_bytes_max != unset.client_output_bytes_max:
         _log_once(f"{name}: limits.client_output_bytes_max is deprecated; use limits.client_bytes_max")
         output_bytes = min(limits.client_output_bytes_max, unset.client_output_bytes_max)

@@ -1,5 +1,6 @@
 """Shared by all layers: ids, time, errors, events, effects, machines and their shell, codecs, marks, seeds."""
 
+from quorate.deprecated import keep_old_names
 from quorate.kernel import errors, marks
 from quorate.kernel.caller import Caller
 from quorate.kernel.codec import FORMAT, Codec, Malformed
@@ -102,3 +103,5 @@ __all__ = [
     "seconds",
     "unseal",
 ]
+
+keep_old_names(__name__)

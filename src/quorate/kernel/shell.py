@@ -28,6 +28,7 @@ class Shell(ABC, Generic[M]):
     """
 
     machine: M
+    is_running: bool
 
     def __init__(self) -> None:
         # Called after every step, before its effects are performed.

@@ -5,6 +5,7 @@ Every service owns its work through a tenure (`client/locks.py`), so a process t
 
 from typing import TYPE_CHECKING
 
+from quorate.deprecated import keep_old_names
 from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
@@ -88,3 +89,5 @@ __all__ = [
     "workflow",
     "workflows",
 ]
+
+keep_old_names(__name__)

@@ -1,5 +1,6 @@
 """A deterministic simulator: a whole cluster in one process, in virtual time, from one seed."""
 
+from quorate.deprecated import keep_old_names
 from quorate.sim.audit import Diverged, audit
 from quorate.sim.audit_log import StepLog
 from quorate.sim.choices import Choices, Stream
@@ -121,3 +122,5 @@ __all__ = [
     "shrink_trial",
     "simulate",
 ]
+
+keep_old_names(__name__)

@@ -98,7 +98,7 @@ class Outcome(msgspec.Struct, frozen=True):
     # Simulated nanoseconds.
     now: int
     # Also the faults that were refused, or that were due after the end.
-    planned: FaultSchedule
+    planned: FaultSchedule = FaultSchedule()
 
     @property
     def mark(self) -> tuple[str, ...] | None:
@@ -226,6 +226,7 @@ class Shrunk:
     def __init__(self, program: Program, setup: Setup, recipe: Recipe, outcome: Outcome) -> None:
         self.recipe = recipe
         self.outcome = outcome
+        self.original = setup, recipe
         self.run_count = 0
         self.run_count_max = SHRINK_RUN_COUNT_MAX
         self._program = program

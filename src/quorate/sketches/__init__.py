@@ -1,5 +1,6 @@
 """Probabilistic data structures: membership filters, counters, hash trees and set reconciliation."""
 
+from quorate.deprecated import keep_old_names
 from quorate.sketches.blocked import BlockedBloomFilter
 from quorate.sketches.bloom import BloomFilter, CountingBloomFilter, ScalableBloomFilter, bloom_size
 from quorate.sketches.common import BadCapacity, BadErrorRate, Full, Incompatible, NotThere
@@ -39,3 +40,5 @@ __all__ = [
     "XorTree",
     "bloom_size",
 ]
+
+keep_old_names(__name__)

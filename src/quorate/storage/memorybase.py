@@ -49,6 +49,8 @@ class _Restorer:
 class MemoryBase:
     """An ordered map in memory; see `Base`."""
 
+    meta: bytes | None
+
     def __init__(self, meta: bytes | None = None, pairs: Iterable[tuple[bytes, bytes]] = ()) -> None:
         """Create a base that holds the state of a checkpoint."""
         self._lock = asyncio.Lock()

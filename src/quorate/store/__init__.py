@@ -1,5 +1,6 @@
 """The replicated state machine: Redis data types, sessions and transactions, in memory over an on-disk checkpoint."""
 
+from quorate.deprecated import keep_old_names
 from quorate.storage import MemoryBase
 from quorate.store import access, leaderless, range_calls
 from quorate.store import commands as _commands  # registers the commands
@@ -141,3 +142,5 @@ __all__ = [
     "unknown_command",
     "wrong_arity",
 ]
+
+keep_old_names(__name__)

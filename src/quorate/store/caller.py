@@ -2,15 +2,19 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any, Protocol
 
 from quorate import kernel
 from quorate.kernel.errors import from_code
 from quorate.store.command import Command
 from quorate.store.reply import Reply, ReplyError
 
-Caller: TypeAlias = "kernel.Caller[Reply | Command]"
-"""A client connection. A `Command` in place of a reply is a read that was not executed."""
+
+class Caller(kernel.Caller[Reply | Command], Protocol):
+    """A client connection. A `Command` in place of a reply is a read that was not executed."""
+
+    def __hash__(self) -> int:
+        return object.__hash__(self)
 
 
 class Answer:

@@ -5,12 +5,13 @@ name, the log does not interpret the command, and the state machine looks up its
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, TypeAlias, TypeVar, final
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, final
 
 import msgspec
 
+from quorate.deprecated import warn_deprecated
 from quorate.kernel import Codec, RequestKey
 from quorate.store.reply import Reply, ReplyError, wrong_arity
 
@@ -39,14 +40,12 @@ class Batch(msgspec.Struct, array_like=True, gc=False):
 BATCHES: Codec[Batch] = Codec(Batch)
 
 
-@dataclass(frozen=True, slots=True, eq=False, kw_only=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class CommandSpec:
     """The description of a command, with the fields of Redis' own COMMAND table."""
 
     # Lower case, as COMMAND INFO shows it.
     name: str
-    # How to call the command, or what it does; shown by COMMAND DOCS.
-    summary: str
     # Number of arguments including the name; a negative number is a minimum.
     arity: int
     # Sorted words: write, readonly, denyoom, fast, movablekeys …
@@ -55,8 +54,15 @@ class CommandSpec:
     first_key: int = 0
     last_key: int = 0
     step: int = 0
+    # Executes the command; each subclass says with which arguments.
+    handler: Any = None
     # Position of the number of keys in commands such as `ZUNION numkeys key …`; 0: none.
     count_at: int = 0
+    _: KW_ONLY
+    # How to call the command, or what it does; shown by COMMAND DOCS.
+    summary: str = ""
+    # The format that introduced it. A store with an older one must treat it as older versions do: as unknown.
+    since: int = 1
     # Returns keys in other positions, such as the one after STORE.
     more_keys: Callable[[Sequence[bytes]], list[bytes]] | None = None
     # Returns why the subcommand in a call is refused; None for commands without subcommands.
@@ -69,6 +75,8 @@ class CommandSpec:
     is_readonly: bool = field(init=False)
 
     def __post_init__(self) -> None:
+        if self.handler is not None and type(self) is CommandSpec:
+            warn_deprecated("CommandSpec(handler=)", "quorate.store.command.StoreCommand")
         derived = {
             "upper_name": self.name.upper().encode(),
             "arity_min": abs(self.arity),
@@ -105,8 +113,6 @@ class StoreCommand(CommandSpec):
     """A command of the state machine."""
 
     handler: Handler
-    # The format that introduced it. A store with an older one must treat it as older versions do: as unknown.
-    since: int = 1
 
 
 COMMANDS: dict[bytes, StoreCommand] = {}

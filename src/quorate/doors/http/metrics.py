@@ -6,6 +6,7 @@ Source: Prometheus exposition formats, text format 0.0.4.
 from itertools import accumulate
 from typing import Final
 
+from quorate.deprecated import OLD_METRICS
 from quorate.doors.http.metric_names import HELP
 from quorate.doors.http.overview import REQUEST_KINDS, Overview
 from quorate.kernel import SECOND
@@ -21,15 +22,21 @@ _PER_DATABASE: Final = {"keys": "database_keys", "expires": "database_expiring_k
 class _Page:
     """Collects the lines of each metric, which the format requires to be adjacent."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, with_old_names: bool) -> None:
+        self._with_old_names = with_old_names
         self.families: dict[str, list[str]] = {}
 
     def put(self, name: str, value: float, suffix: str = "", /, **labels: object) -> None:
         if f"{name}_total" in HELP:
             name += "_total"
+        self._add(name, HELP.get(name, name), value, suffix, labels)
+        if self._with_old_names and (old := name.removesuffix("_total")) in OLD_METRICS:
+            self._add(old, f"Deprecated; use quorate_{name}.", value, suffix, labels)
+
+    def _add(self, name: str, meaning: str, value: float, suffix: str, labels: dict[str, object]) -> None:
         if name not in self.families:
             kind = "histogram" if suffix else "counter" if name.endswith("_total") else "gauge"
-            self.families[name] = [f"# HELP quorate_{name} {HELP.get(name, name)}", f"# TYPE quorate_{name} {kind}"]
+            self.families[name] = [f"# HELP quorate_{name} {meaning}", f"# TYPE quorate_{name} {kind}"]
         pairs = ",".join(f'{label}="{str(text).translate(_ESCAPES)}"' for label, text in labels.items() if text != "")
         self.families[name].append(f"quorate_{name}{suffix}{pairs and '{' + pairs + '}'} {value}")
 
@@ -40,9 +47,12 @@ class _Page:
         self.put(name, sum(histogram.counts), "_count", **labels)
 
 
-def render_metrics(overview: Overview) -> bytes:
-    """Return the body of `/metrics`."""
-    page = _Page()
+def render_metrics(overview: Overview, *, with_old_names: bool = False) -> bytes:
+    """Return the body of `/metrics`.
+
+    The old names are optional, because many parsers take the gauge `x` and the counter `x_total` for one metric.
+    """
+    page = _Page(with_old_names=with_old_names)
     _put_node(page, overview)
     _put_data(page, overview)
     for kind, keyspace, histogram in overview.histograms:

@@ -1,5 +1,6 @@
 """The Redis port: serves RESP2 and RESP3 for a backend."""
 
+from quorate.deprecated import keep_old_names
 from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.parser import RequestParser
 from quorate.doors.resp.server import RespServer
@@ -18,3 +19,5 @@ __all__ = [
     "Verbatim",
     "encode",
 ]
+
+keep_old_names(__name__)

@@ -1,5 +1,6 @@
 """Compare replication designs under the same load and faults."""
 
+from quorate.deprecated import keep_old_names
 from quorate.lab.compare.anomalies import show_anomaly
 from quorate.lab.compare.card import CompareOptions, compare_designs
 from quorate.lab.compare.commit import compare_commit
@@ -50,3 +51,5 @@ __all__ = [
     "show_anomaly",
     "updates_svg",
 ]
+
+keep_old_names(__name__)

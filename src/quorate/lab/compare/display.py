@@ -60,8 +60,9 @@ def summary_rows(cards: Sequence[Card]) -> list[tuple[str, list[str]]]:
     return [(name, [read(card) for card in cards]) for name, read in rows]
 
 
-def summary_table(comparison: Comparison, cards: Sequence[Card]) -> Table:
-    """Return the overview with one column per card."""
+def summary_table(comparison: Comparison, cards: Sequence[Card] | None = None) -> Table:
+    """Return the overview with one column per card; by default, for all cards."""
+    cards = comparison.cards if cards is None else cards
     options = comparison.options
     seeds = ", ".join(map(str, options.seeds))
     load = f"{options.node_count} nodes, {options.rate:g} operations/s"
@@ -165,7 +166,7 @@ def _predicted(card: Card) -> str:
 # -- one design -------------------------------------------------------------------------------------------------------
 
 
-def card_panel(card: Card, *, is_wide: bool) -> Panel:
+def card_panel(card: Card, *, is_wide: bool = True) -> Panel:
     """Return the card of one design; a narrow one omits the strip of writes over time."""
     body: list[RenderableType] = [_scenario_table(card, is_wide=is_wide), Text()]
     body += [Text(f"{card.letters.text}: {reason}", style="cyan") for reason in card.letters.reasons]

@@ -9,6 +9,7 @@ from quorate.kernel import MILLISECOND
 from quorate.lab.compare.load import Audit
 from quorate.lab.compare.plan import RunPlan
 from quorate.lab.compare.results import (
+    STRIP_STEP_NS,
     Judgement,
     Moment,
     Observed,
@@ -19,7 +20,6 @@ from quorate.lab.compare.results import (
 )
 from quorate.lab.load import Call, Recorder, percentile
 
-STRIP_STEP_NS = 250 * MILLISECOND
 # Search steps per weak model. Strong models need no search, because written values are distinct.
 BUDGET = 10_000
 # The consistency models that a history of reads and writes can refute, strongest first.

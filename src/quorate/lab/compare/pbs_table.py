@@ -1,5 +1,6 @@
 """Compare PBS predictions and measurements on simulated clusters with the figures in the paper."""
 
+import math
 from collections.abc import Sequence
 
 import msgspec
@@ -7,7 +8,7 @@ from rich.console import Console
 from rich.table import Table
 
 from quorate.lab.charts import Axis, Series, chart, colour_of, figure
-from quorate.lab.compare.fits import FITS, PUBLISHED, Fit, Published, fit_named
+from quorate.lab.compare.fits import FITS, PUBLISHED, REPLICA_COUNT, Fit, Published, fit_named
 from quorate.lab.compare.pbs import Prediction, predict_fit
 from quorate.lab.compare.pbs_cluster import measure_fit
 from quorate.lab.load import percentile
@@ -45,6 +46,8 @@ class PBSRow(msgspec.Struct, frozen=True, kw_only=True):
     read_ms: float
     write_ms: float
     # On the simulated cluster: share of consistent reads right after the acknowledgement, and number of reads.
+    # Probability that quorums drawn at random do not overlap.
+    miss: float = math.nan
     measured: float | None = None
     measured_count: int = 0
     published: Published | None = None
@@ -94,6 +97,7 @@ def _row(fit: Fit, r: int, w: int, options: PBSOptions) -> PBSRow:
         visible_ms=found.visible_ms(),
         read_ms=percentile(found.read_latencies, 0.999),
         write_ms=percentile(found.write_latencies, 0.999),
+        miss=math.comb(REPLICA_COUNT - w, r) / math.comb(REPLICA_COUNT, r),
         measured=measured,
         measured_count=measured_count,
         published=paper[0] if paper else None,

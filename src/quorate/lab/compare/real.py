@@ -10,9 +10,8 @@ Load, scenarios, link delays, measurements and checks are the same as in simulat
 
 import asyncio
 import contextlib
-import functools
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -57,8 +56,14 @@ def run_real(plan: RunPlan) -> RunResult:
         return runner.run(_Real(plan).run())
 
 
-run_really = functools.partial(run_here, run=run_real)
-"""Executes runs one after another on real processes. A `Runner`."""
+def run_really(
+    plans: Sequence[RunPlan] = (),
+    on_done: Callable[[int], None] = lambda _: None,
+    *,
+    run: Callable[[RunPlan], RunResult] = run_real,
+) -> list[RunResult]:
+    """Execute runs one after another on real processes. A `Runner`."""
+    return run_here(plans, on_done, run=run)
 
 
 def configuration_of(design: Design, node_count: int) -> str:

@@ -2,7 +2,10 @@
 
 import msgspec
 
+from quorate.kernel import MILLISECOND
 from quorate.lab.compare.plan import RunPlan
+
+STRIP_STEP_NS = 250 * MILLISECOND
 
 
 class Observed(msgspec.Struct, kw_only=True):
@@ -120,4 +123,6 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True):
     # Acknowledged register writes that are newer than the register's final value.
     undone_count: int
     # Whether real processes ran. Then times include this machine's delays, and messages are not counted.
+    # The time that one value of a strip covers.
+    strip_step_ns: int = STRIP_STEP_NS
     is_real: bool = False

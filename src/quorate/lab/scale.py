@@ -1,0 +1,7 @@
+"""Deprecated: the former name of `quorate.lab.jobs`."""
+
+from quorate.deprecated import keep_old_names
+
+__all__: list[str] = []
+
+keep_old_names(__name__)
