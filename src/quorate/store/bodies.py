@@ -51,8 +51,9 @@ def _lenient_type(hint: Any) -> Any:
     if not isinstance(hint, type) or not issubclass(hint, msgspec.Struct):
         return hint
     assert hint.__struct_config__.forbid_unknown_fields, "every struct of a body forbids unknown fields"
+    field: Any = msgspec.field  # its overloads take only one of these arguments
     fields = [
-        (one.name, _lenient_type(one.type), msgspec.field(default=one.default, default_factory=one.default_factory))
+        (one.name, _lenient_type(one.type), field(default=one.default, default_factory=one.default_factory))
         for one in msgspec.structs.fields(hint)
     ]
     return msgspec.defstruct(hint.__name__, fields, array_like=True)

@@ -45,9 +45,9 @@ class PBSRow(msgspec.Struct, frozen=True, kw_only=True):
     # 99.9th percentiles.
     read_ms: float
     write_ms: float
-    # On the simulated cluster: share of consistent reads right after the acknowledgement, and number of reads.
     # Probability that quorums drawn at random do not overlap.
     miss: float = math.nan
+    # On the simulated cluster: share of consistent reads right after the acknowledgement, and number of reads.
     measured: float | None = None
     measured_count: int = 0
     published: Published | None = None

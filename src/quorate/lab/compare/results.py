@@ -122,7 +122,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True):
     lost: list[str]
     # Acknowledged register writes that are newer than the register's final value.
     undone_count: int
-    # Whether real processes ran. Then times include this machine's delays, and messages are not counted.
     # The time that one value of a strip covers.
     strip_step_ns: int = STRIP_STEP_NS
+    # Whether real processes ran. Then times include this machine's delays, and messages are not counted.
     is_real: bool = False

@@ -75,7 +75,8 @@ def _shallow(text: bytes) -> bytes:
     steps = memoryview(_STRING.sub(b"", text).translate(_STEPS, _OTHERS)).cast("b")
     if max(accumulate(steps), default=0) <= _DEPTH_MAX:
         return text
-    kept, start, depth = [], 0, 0
+    kept: list[bytes] = []
+    start = depth = 0
     for token in _STRING_OR_BRACKET.finditer(text):
         if token[0] in (b"[", b"{"):
             depth += 1
