@@ -17,28 +17,25 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-
 from quorate import __version__
 from quorate.api.config_file import load_config, read_text
 from quorate.api.lifecycle import Lifecycle, open_certificates
+from quorate.api.resources import allow_all_clients, fit_clients, fit_process
 from quorate.api.tracing import open_tracer
 from quorate.env import Address
 from quorate.kernel import GroupId
 from quorate.kernel.errors import ConfigError, StorageError
 from quorate.runtime import (
-    HANDSHAKE_COUNT_MAX,
+    STATE_WORKERS,
     Certificates,
+    RealDisk,
     client_context,
-    fitting_connection_count,
     free_address,
     lock_directory,
     new_loop,
     process_usage,
-    raise_file_limit,
     read_formats,
     real_env,
-    worker,
     write_identity,
 )
 from quorate.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
@@ -49,8 +46,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("quorate.process")
 
-_OTHER_FILE_COUNT = 632
-"""Files of a node besides its clients: log, state, peers, new peers (256), HTTP (256) and DNS (32) connections."""
 HTTP_PASSWORD_FILE = "http-password"
 ADMIN_PASSWORD_FILE = "admin-password"
 """File in the directory of a local cluster, from which the command line reads the password."""
@@ -72,31 +67,6 @@ def _check_group_count(directory: Path, config: Config) -> None:
         )
 
 
-def _other_file_count(config: Config) -> int:
-    etcd_count = config.limits.etcd_client_count_max if config.listen.etcd else 0
-    tls_port_count = 1 + len(config.tls.ports) if config.tls.certificate else 0
-    return _OTHER_FILE_COUNT + etcd_count + HANDSHAKE_COUNT_MAX * tls_port_count
-
-
-def _fit_files(config: Config) -> Config:
-    """Return the configuration with at most as many clients as the process can open files for.
-
-    Otherwise idle clients could use up all files, and the node would fail when it needs the next log file.
-    """
-    wanted_count = config.limits.client_count_max
-    count = fitting_connection_count(wanted_count, other_count=_other_file_count(config))
-    if count == wanted_count:
-        return config
-    log.warning(
-        "limits.client_count_max is %d, but this process may open only %d more files: at most %d clients are accepted. "
-        "Raise the limit with ulimit -n or LimitNOFILE",
-        wanted_count,
-        count,
-        count,
-    )
-    return msgspec.structs.replace(config, limits=msgspec.structs.replace(config.limits, client_count_max=count))
-
-
 async def serve_real(config: Config, certificates: Certificates | None = None) -> Server:
     """Start a server on this machine: real clock, sockets and files.
 
@@ -105,12 +75,14 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
         Corrupt: Its files are damaged; the message says where and what to do.
         OSError: An address cannot be bound, or the directory cannot be written.
     """
-    config = _fit_files(config)
+    config = fit_process(config)
     directory = Path(config.data)
     env = real_env(config.node_id, directory)
     lock = lock_directory(directory, node=config.node_id, cluster=config.cluster, is_joining=config.join)
     held = contextlib.ExitStack()
     held.callback(lock.close)
+    assert isinstance(env.disk, RealDisk), "the environment is real"
+    held.callback(env.disk.close)
     try:
         total_bytes = shutil.disk_usage(directory).total
         if config.storage.free_bytes_min >= total_bytes:
@@ -122,7 +94,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
         def make_base(group: GroupId) -> LMDBBase:
             kind = "keyspace" if is_leaderless(group) else "ranges" if is_in_ranges(group) else "group"
             kind = "audit" if group == AUDIT_GROUP else kind
-            return LMDBBase(directory / "state" / f"{kind}-{group}", worker(f"state-{group}"))
+            return LMDBBase(directory / "state" / f"{kind}-{group}", STATE_WORKERS.take())
 
         tracer = open_tracer(env, config, held)
         node = Node(
@@ -144,7 +116,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
 
 async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     """Return the exit status; None if the node must start again."""
-    raise_file_limit(config.limits.client_count_max + _other_file_count(config))
+    allow_all_clients(config)
     certificates = open_certificates(config)
     server = await serve_real(config, certificates)
     # Exclude imported modules from garbage collection; scanning them takes some 25 ms per full collection.
@@ -190,8 +162,8 @@ def run_node(config: Config, path: Path) -> int:
 
 def _read_again(path: Path) -> Config:
     config = load_config(path)
-    raise_file_limit(config.limits.client_count_max + _other_file_count(config))
-    return _fit_files(config)
+    allow_all_clients(config)
+    return fit_clients(config)
 
 
 def write_local_configs(

@@ -4,16 +4,18 @@ from quorate.runtime.certificates import Certificates, following_context
 from quorate.runtime.clock import RealClock
 from quorate.runtime.directory import DirectoryLock, lock_directory, read_formats, read_identity, write_identity
 from quorate.runtime.disk import RealDisk
-from quorate.runtime.files import fitting_connection_count, raise_file_limit
+from quorate.runtime.files import fitting_connection_count, raise_file_limit, reserve_files
 from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
 from quorate.runtime.ports import free_address
 from quorate.runtime.real import new_loop, real_env, run, worker
 from quorate.runtime.systemd import report_ready
 from quorate.runtime.tls import client_context, make_certificates, server_context
 from quorate.runtime.usage import process_usage
+from quorate.runtime.workers import STATE_WORKERS, no_thread
 
 __all__ = [
     "HANDSHAKE_COUNT_MAX",
+    "STATE_WORKERS",
     "Certificates",
     "DirectoryLock",
     "RealClock",
@@ -27,12 +29,14 @@ __all__ = [
     "lock_directory",
     "make_certificates",
     "new_loop",
+    "no_thread",
     "process_usage",
     "raise_file_limit",
     "read_formats",
     "read_identity",
     "real_env",
     "report_ready",
+    "reserve_files",
     "run",
     "server_context",
     "worker",

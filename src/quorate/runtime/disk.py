@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 
 from quorate.kernel.errors import DiskError, DiskFull, SyncFailed, UsageError
+from quorate.runtime.workers import SYNC_WORKERS
 
 _FULL = (errno.ENOSPC, errno.EDQUOT)
 
@@ -85,7 +86,7 @@ class RealDisk:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._syncer = concurrent.futures.ThreadPoolExecutor(1, thread_name_prefix="sync")
+        self._syncer: concurrent.futures.Executor | None = None
 
     def _path(self, name: str) -> Path:
         parts = name.split("/")
@@ -97,6 +98,7 @@ class RealDisk:
         """Open for reading and writing."""
         path = self._path(name)
         flags = os.O_RDWR | os.O_CLOEXEC
+        self._syncer = self._syncer or SYNC_WORKERS.take()
         try:
             if create:
                 path.parent.mkdir(parents=True, exist_ok=True)
@@ -152,5 +154,7 @@ class RealDisk:
         return facts.f_bavail * facts.f_frsize
 
     def close(self) -> None:
-        """Shut down the sync thread."""
-        self._syncer.shutdown(wait=True)
+        """Wait for running syncs, and release the sync thread."""
+        if self._syncer is not None:
+            self._syncer.shutdown(wait=True)
+            self._syncer = None

@@ -5,6 +5,7 @@ from quorate.storage.chunks import ChunkReader, chunks_of, read_stream, split_ch
 from quorate.storage.diskbase import DiskBase
 from quorate.storage.doctor import inspect, inspect_lmdb
 from quorate.storage.lmdbbase import LMDBBase
+from quorate.storage.lmdbfile import STATE_FILE_ADDRESS_BYTES, STATE_FILE_DESCRIPTOR_COUNT, can_map
 from quorate.storage.memorybase import MemoryBase
 from quorate.storage.scan import Cut, Log, Segment
 from quorate.storage.table import Table
@@ -13,6 +14,8 @@ from quorate.storage.wal import WriteAheadLog
 
 __all__ = [
     "REMEDY",
+    "STATE_FILE_ADDRESS_BYTES",
+    "STATE_FILE_DESCRIPTOR_COUNT",
     "Base",
     "Changes",
     "ChunkReader",
@@ -28,6 +31,7 @@ __all__ = [
     "Table",
     "Usage",
     "WriteAheadLog",
+    "can_map",
     "chunks_of",
     "inspect",
     "inspect_lmdb",

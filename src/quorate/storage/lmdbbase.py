@@ -13,7 +13,8 @@ Checksums. LMDB has none, so every stored value, and `meta`, ends in a CRC-32C o
 read verifies it.
 
 Space. LMDB reuses free pages but never shrinks its file. If more than four fifths of the file are unused after a
-checkpoint, it is replaced by a compacted copy. Open views and scans keep the old file.
+checkpoint, it is replaced by a compacted copy. Open views and scans keep the old file. The memory map
+grows with the file; see `lmdbfile`.
 
 Threads. LMDB binds a write transaction to the thread that began it, so one worker thread, which the caller provides,
 does all writing. Reads use one read transaction on the event loop's thread, which is renewed after each checkpoint, so
@@ -22,38 +23,33 @@ they always see the last complete checkpoint.
 
 import asyncio
 import contextlib
-import errno
 import hashlib
 import logging
-import os
-import shutil
 import struct
 import tempfile
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 import google_crc32c
 import lmdb
+import msgspec
 
 from quorate.kernel import marks
-from quorate.kernel.errors import Corrupt, DiskError, DiskFull, ForeignData, QuorateError, SyncFailed
+from quorate.kernel.errors import Corrupt, QuorateError
 from quorate.storage.base import REMEDY, Changes, Usage, pairs_of
 from quorate.storage.chunks import ChunkReader, chunks_of
+from quorate.storage.lmdbfile import LMDBFile, translate
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor, Future
 
 log = logging.getLogger("quorate.state")
 
-FORMAT = b"2"
-# Size of the memory map. This only reserves address space; the file grows with the data. Halved if the map fails.
-MAP_BYTES_MAX = 1 << 40
-MAP_BYTES_MIN = 1 << 28
 PREFIX_BYTES = 480
-# With less than this free, an I/O error is reported as a full disk.
-FULL_BYTES = 16 << 20
 # Changes per call to the worker thread.
 SLICE_COUNT = 1_000
 # A file with less unused space than this is not compacted.
@@ -65,6 +61,7 @@ CRC_BYTES = 4
 _CRC = struct.Struct("<I")
 
 T = TypeVar("T")
+_Slice = list[tuple[bytes, bytes | None]]
 
 
 def _is_long(stored: bytes) -> bool:
@@ -103,31 +100,24 @@ def unseal(path: Path, stored: bytes, sealed: bytes) -> bytes:
     return data
 
 
-def _is_full(path: Path) -> bool:
-    """Return whether a file of `FULL_BYTES` does not fit; unlike the free space, this respects quotas."""
-    try:
-        with tempfile.TemporaryFile(dir=path) as probe:
-            os.posix_fallocate(probe.fileno(), 0, FULL_BYTES)
-    except OSError as cause:
-        return cause.errno in {errno.ENOSPC, errno.EDQUOT}
-    return False
+class _Slices:
+    """The changes of a checkpoint in slices, which can be read again after the map was too small."""
 
+    def __init__(self, changes: Changes, spool: IO[bytes]) -> None:
+        self._changes = changes
+        # An iterator can be read only once, and may be larger than memory, so its slices are kept in a file.
+        self._spool = spool
+        self._spooled_sizes: list[int] = []
 
-def _translate(path: Path, cause: Exception) -> QuorateError:
-    """Return the storage error for an LMDB error."""
-    number = getattr(cause, "errno", None) or (cause.args[1] if len(cause.args) > 1 else None)
-    if isinstance(cause, lmdb.MapFullError) or number in {errno.ENOSPC, errno.EDQUOT}:
-        return DiskFull(f"{path}: no space left for the state")
-    if isinstance(cause, lmdb.DiskError):
-        return DiskFull(f"{path}: no space left for the state ({cause})")
-    if isinstance(cause, lmdb.CorruptedError | lmdb.PageNotFoundError | lmdb.InvalidError | lmdb.PanicError):
-        return Corrupt(f"{path / 'data.mdb'}: {cause}. {REMEDY}")
-    if number == errno.EIO or "Input/output error" in str(cause):
-        # LMDB also reports EIO when a full disk cuts a write short; nothing has been committed then.
-        if _is_full(path):
-            return DiskFull(f"{path}: no space left for the state")
-        return SyncFailed(f"{path}: {cause}")
-    return DiskError(f"{path}: {cause}")
+    def __iter__(self) -> Iterator[_Slice]:
+        self._spool.seek(0)
+        for size_bytes in self._spooled_sizes:
+            yield msgspec.msgpack.decode(self._spool.read(size_bytes), type=_Slice)
+        pairs = pairs_of(self._changes)
+        while slice_ := list(islice(pairs, SLICE_COUNT)):
+            if isinstance(self._changes, Iterator):
+                self._spooled_sizes.append(self._spool.write(msgspec.msgpack.encode(slice_)))
+            yield slice_
 
 
 class _Snapshot:
@@ -135,19 +125,17 @@ class _Snapshot:
 
     def __init__(self, base: "LMDBBase") -> None:
         self._base = base
-        self._transaction: lmdb.Transaction | None = base._environment.begin()
-        self._table = base._table
+        self._held = contextlib.ExitStack()
+        self._transaction, self._table = self._held.enter_context(base._file.view())
         self.meta = base._read_meta(self._transaction)
 
     def chunks(self, chunk_bytes: int) -> Iterator[bytes]:
-        assert self._transaction is not None, "the view is closed"
+        assert self in self._base._snapshots, "the view is closed"
         return chunks_of(self.meta, self._base._scan(self._transaction, self._table, b"", None), chunk_bytes)
 
     def close(self) -> None:
-        if self._transaction is not None:
-            self._transaction.abort()
-            self._transaction = None
-            self._base._snapshots.pop(self, None)
+        self._held.close()
+        self._base._snapshots.pop(self, None)
 
 
 class _Restorer:
@@ -158,9 +146,9 @@ class _Restorer:
         self._reader = ChunkReader(f"{base._path}: snapshot")
         self._pairs: list[tuple[bytes, bytes]] = []
         self._bytes = 0
-        self._futures: list[Future[None]] = [base._executor.submit(base._empty_spare)]
+        self._waiting: deque[Callable[[lmdb.Transaction[bytes]], None]] = deque([base._empty_spare])
         self._is_over = False
-        base._restore_count += 1
+        self._futures: list[Future[None]] = [base._executor.submit(self._write_waiting)]
 
     def write(self, chunk: bytes) -> None:
         self._pairs += self._reader.feed(chunk)
@@ -170,19 +158,26 @@ class _Restorer:
 
     def _submit_pairs(self) -> None:
         pairs, self._pairs, self._bytes = self._pairs, [], 0
-        self._futures.append(self._base._executor.submit(self._base._fill_spare, pairs))
+        self._waiting.append(partial(self._base._fill_spare, pairs))
+        self._futures.append(self._base._executor.submit(self._write_waiting))
+
+    def _write_waiting(self) -> None:
+        # There can be only one write transaction. During a checkpoint, the changes wait for a later call.
+        while self._waiting and self._base._transaction is None and not self._is_over:
+            self._base._file.write(self._waiting.popleft())
 
     async def finish(self) -> None:
         self._reader.require_complete()
-        self._submit_pairs()
-        async with self._base._lock:
+        base = self._base
+        async with base._lock:
+            self._submit_pairs()
             for future in self._futures:
                 await asyncio.wrap_future(future)
-            await self._base._work(self._base._swap, self._reader.meta)
+            await base._work(base._file.write, partial(base._swap, self._reader.meta))
+            marks.hit("lmdb: restored")
             self._is_over = True
-            self._base._restore_count -= 1
-            self._base._renew(self._reader.meta)
-            await self._base._maybe_shrink()
+            base._renew(self._reader.meta)
+            await base._maybe_shrink()
 
     def abort(self) -> None:
         if not self._is_over:
@@ -199,7 +194,7 @@ class LMDBBase:
 
         Args:
             path: directory of the environment; created if missing.
-            executor: one worker thread for this base alone; `close` shuts it down.
+            executor: runs all work in one thread; `close` or an error shuts it down.
 
         Raises:
             DiskFull, DiskError: the environment cannot be created or read.
@@ -210,45 +205,17 @@ class LMDBBase:
         self._executor = executor
         self._lock = asyncio.Lock()
         self._snapshots: dict[_Snapshot, None] = {}
-        # Restores that still write to the environment in the worker thread.
-        self._restore_count = 0
+        # The write transaction of the checkpoint in progress; only the worker thread uses it.
+        self._transaction: lmdb.Transaction[bytes] | None = None
         self._is_closed = False
-        path.mkdir(parents=True, exist_ok=True)
-        shutil.rmtree(self._copy_path, ignore_errors=True)
-        self._environment = _open_environment(path)
-        try:
-            self._prepare()
-        except lmdb.Error as cause:
-            self._environment.close()
-            raise _translate(path, cause) from cause
-        except QuorateError:
-            self._environment.close()
-            raise
-
-    def _prepare(self) -> None:
-        self._tables: dict[bytes, Any] = {}
-        with self._environment.begin(write=True) as transaction:
-            found = transaction.get(b"format")
-            if found not in {None, FORMAT}:
-                raise ForeignData(
-                    f"{self._path}: has format {found!r}, but this version reads {FORMAT!r}. Save a snapshot with the "
-                    "version that wrote it, and restore that snapshot."
-                )
-            if found is None:
-                transaction.put(b"format", FORMAT)
-                transaction.put(b"active", b"a")
-            for name in (b"a", b"b"):
-                self._tables[name] = self._environment.open_db(name, txn=transaction)
-        self._read = self._environment.begin()
-        self._active = self._read_active(self._read)
-        # The metadata that the last checkpoint stored with the data; None before the first checkpoint.
-        self.meta = self._read_meta(self._read)
-
-    def _read_active(self, transaction: "lmdb.Transaction[bytes]") -> bytes:
-        active: bytes = transaction.get(b"active", b"")
-        if active not in self._tables:
-            raise Corrupt(f"{self._path / 'data.mdb'}: the active table {active!r} does not exist. {REMEDY}")
-        return active
+        with contextlib.ExitStack() as undo:
+            undo.callback(executor.shutdown)
+            self._file = LMDBFile(path)
+            undo.callback(self._file.close)
+            with self._file.translated():
+                # The metadata that the last checkpoint stored with the data; None before the first checkpoint.
+                self.meta = self._read_meta(self._file.read)
+            undo.pop_all()
 
     def _read_meta(self, transaction: "lmdb.Transaction[bytes]") -> bytes | None:
         sealed = transaction.get(b"meta")
@@ -259,29 +226,23 @@ class LMDBBase:
     @property
     def usage(self) -> Usage:
         """How much disk space the base uses."""
-        stats = [self._read.stat(), *(self._read.stat(table) for table in self._tables.values())]
-        used_count = 2 + sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
-        page_bytes, page_count = stats[0]["psize"], self._environment.info()["last_pgno"] + 1
-        return Usage(used_count * page_bytes, (page_count - used_count) * page_bytes)
-
-    @property
-    def _table(self) -> Any:
-        return self._tables[self._active]
+        return self._file.usage
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key as of the last checkpoint."""
-        stored = _encode_key(key)
+        stored, file = _encode_key(key), self._file
         try:
-            sealed: bytes | None = self._read.get(stored, db=self._table)
+            with file.guard:
+                sealed: bytes | None = file.read.get(stored, db=file.table)
         except lmdb.Error as cause:
-            raise _translate(self._path, cause) from cause
+            raise translate(self._path, cause) from cause
         return None if sealed is None else _decode(stored, unseal(self._path, stored, sealed))[1]
 
     def scan(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs with start <= key < end, ordered by key."""
         # A separate transaction, because a checkpoint may renew the shared one during the scan.
-        with self._translated(), self._environment.begin() as transaction:
-            yield from self._scan(transaction, self._table, start, end, is_reverse=reverse)
+        with self._file.translated(), self._file.view() as (transaction, table):
+            yield from self._scan(transaction, table, start, end, is_reverse=reverse)
 
     def _scan(
         self, transaction: lmdb.Transaction, table: Any, start: bytes, end: bytes | None, *, is_reverse: bool = False
@@ -307,23 +268,20 @@ class LMDBBase:
 
     def count(self) -> int:
         """Return the number of keys."""
-        count: int = self._read.stat(self._table)["entries"]
+        with self._file.guard:
+            count: int = self._file.read.stat(self._file.table)["entries"]
         return count
 
     def _renew(self, meta: bytes | None) -> None:
         """Renew the read transaction, so that reads see the last commit."""
-        self._read.abort()
-        self._read = self._environment.begin()
-        self._active = self._read_active(self._read)
+        self._file.renew()
         self.meta = meta
 
     # -- writing, in the worker thread --------
 
     async def _work(self, work: Callable[..., T], *args: Any) -> T:
-        try:
+        with self._file.translated():
             return await asyncio.get_running_loop().run_in_executor(self._executor, work, *args)
-        except lmdb.Error as cause:
-            raise _translate(self._path, cause) from cause
 
     async def checkpoint(self, changes: Changes, meta: bytes) -> None:
         """Make changes and metadata durable atomically, in slices.
@@ -331,104 +289,95 @@ class LMDBBase:
         Complexity: O(changes · log state).
         """
         async with self._lock:
-            transaction = await self._work(self._begin)
             try:
-                # LMDB reuses a free page only when no reader is older than the commit that freed it.
-                self._renew(self.meta)
-                pairs = pairs_of(changes)
-                while slice_ := list(islice(pairs, SLICE_COUNT)):
-                    await self._work(_put_all, transaction, self._table, slice_)
-                await self._work(_commit, transaction, meta)
+                spool = tempfile.SpooledTemporaryFile(RESTORE_COMMIT_BYTES, dir=str(self._path))  # noqa: SIM115
+                with self._file.translated(), spool:
+                    slices = _Slices(changes, spool)
+                    while not await self._maybe_commit(slices, meta):
+                        await self._work(self._abort)
+                        await self._work(self._file.grow)
             except BaseException:
                 # Runs in the worker thread, after any work that is still queued.
-                self._executor.submit(_abort, transaction)
-                self._executor.submit(self._trim)
+                self._executor.submit(self._abort)
+                self._executor.submit(self._file.trim)
                 raise
             self._renew(meta)
             await self._maybe_shrink()
 
-    def _begin(self) -> lmdb.Transaction:
-        return self._environment.begin(write=True)
+    async def _maybe_commit(self, slices: _Slices, meta: bytes) -> bool:
+        """Write a checkpoint; return False if the map is too small."""
+        await self._work(self._begin)
+        # LMDB reuses a free page only when no reader is older than the commit that freed it.
+        self._renew(self.meta)
+        for slice_ in slices:
+            if not await self._work(self._fits, partial(self._put, slice_)):
+                return False
+        return await self._work(self._fits, partial(self._commit, meta))
 
-    @property
-    def _spare(self) -> Any:
-        return self._tables[_other(self._active)]
+    def _begin(self) -> None:
+        self._transaction = self._file.begin_write()
 
-    def _trim(self) -> None:
-        """Truncate the pages that a failed write added to the file, so that the next write may fit."""
-        page_count = self._environment.info()["last_pgno"] + 1
-        os.truncate(self._path / "data.mdb", page_count * self._environment.stat()["psize"])
-        # LMDB reuses the pages freed by a commit only after another commit.
-        with self._environment.begin(write=True) as transaction:
-            transaction.put(b"format", FORMAT)
+    def _fits(self, step: Callable[["lmdb.Transaction[bytes]"], None]) -> bool:
+        assert self._transaction is not None, "a checkpoint is in progress"
+        try:
+            step(self._transaction)
+        except lmdb.MapFullError:
+            return False
+        return True
+
+    def _put(self, pairs: _Slice, transaction: "lmdb.Transaction[bytes]") -> None:
+        _put_all(transaction, self._file.tables[self._file.active(transaction)], pairs)
+
+    def _commit(self, meta: bytes, transaction: "lmdb.Transaction[bytes]") -> None:
+        transaction.put(b"meta", _seal(b"meta", meta))
+        transaction.commit()
+        self._transaction = None
+
+    def _abort(self) -> None:
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None:
+            # A failed commit has already ended the transaction.
+            with contextlib.suppress(lmdb.Error):
+                transaction.abort()
 
     async def _maybe_shrink(self) -> None:
         """Replace the file by a compacted copy if it is mostly unused and the copy fits on the disk."""
         used_bytes, unused_bytes = self.usage
-        if unused_bytes < UNUSED_BYTES_MAX + 4 * used_bytes or shutil.disk_usage(self._path).free < 2 * used_bytes:
-            return
+        if unused_bytes >= UNUSED_BYTES_MAX + 4 * used_bytes and self._file.has_space_for_copy():
+            await self._work(self._shrink)
+
+    def _shrink(self) -> None:
         try:
-            await self._work(self._copy)
-        except (QuorateError, OSError) as cause:
+            self._file.copy()
+        except (lmdb.Error, QuorateError, OSError) as cause:
             log.warning("could not compact %s: %s", self._path / "data.mdb", cause)
             return
-        if self._restore_count:
-            return  # a restore writes to the old file; the next checkpoint retries
-        os.replace(self._copy_path / "data.mdb", self._path / "data.mdb")
-        # The old environment keeps its own lock file, and closes when its last view is released.
-        (self._path / "lock.mdb").unlink()
-        self._read.abort()
-        self._environment = _open_environment(self._path)
-        self._prepare()
-        await self._work(_sync, self._path)
+        self._file.use_copy()
         marks.hit("lmdb: shrunk")
 
-    @property
-    def _copy_path(self) -> Path:
-        return self._path / "copy"
-
-    def _copy(self) -> None:
-        self._copy_path.mkdir(exist_ok=True)
-        try:
-            self._environment.copy(str(self._copy_path), compact=True)
-            _sync(self._copy_path / "data.mdb")
-        except BaseException:
-            shutil.rmtree(self._copy_path)
-            raise
-
     def _give_up_restore(self) -> None:
-        try:
-            self._empty_spare()
-            self._trim()
-        finally:
-            self._restore_count -= 1
+        if self._transaction is None:  # otherwise the next restore empties the table
+            self._file.write(self._empty_spare)
+            self._file.trim()
 
-    def _empty_spare(self) -> None:
-        with self._translated(), self._environment.begin(write=True) as transaction:
-            spare = self._tables[_other(self._read_active(transaction))]
-            if transaction.stat(spare)["entries"]:
-                transaction.drop(spare, delete=False)
+    def _spare(self, transaction: "lmdb.Transaction[bytes]") -> Any:
+        return self._file.tables[_other(self._file.active(transaction))]
 
-    def _fill_spare(self, pairs: list[tuple[bytes, bytes]]) -> None:
-        with self._translated(), self._environment.begin(write=True) as transaction:
-            _put_all(transaction, self._spare, pairs)
+    def _empty_spare(self, transaction: "lmdb.Transaction[bytes]") -> None:
+        spare = self._spare(transaction)
+        if transaction.stat(spare)["entries"]:
+            transaction.drop(spare, delete=False)
 
-    def _swap(self, meta: bytes | None) -> None:
-        with self._environment.begin(write=True) as transaction:
-            transaction.put(b"active", _other(self._active))
-            if meta is None:
-                transaction.delete(b"meta")
-            else:
-                transaction.put(b"meta", _seal(b"meta", meta))
-            transaction.drop(self._table, delete=False)
-        marks.hit("lmdb: restored")
+    def _fill_spare(self, pairs: list[tuple[bytes, bytes]], transaction: "lmdb.Transaction[bytes]") -> None:
+        _put_all(transaction, self._spare(transaction), pairs)
 
-    @contextlib.contextmanager
-    def _translated(self) -> Iterator[None]:
-        try:
-            yield
-        except lmdb.Error as cause:
-            raise _translate(self._path, cause) from cause
+    def _swap(self, meta: bytes | None, transaction: "lmdb.Transaction[bytes]") -> None:
+        transaction.put(b"active", _other(self._file.active(transaction)))
+        if meta is None:
+            transaction.delete(b"meta")
+        else:
+            transaction.put(b"meta", _seal(b"meta", meta))
+        transaction.drop(self._spare(transaction), delete=False)
 
     # -- snapshots --------
 
@@ -450,38 +399,11 @@ class LMDBBase:
         self._executor.shutdown(wait=True)
         for snapshot in list(self._snapshots):
             snapshot.close()
-        self._read.abort()
-        self._environment.close()
+        self._file.close()
 
 
 def _other(table: bytes) -> bytes:
     return b"b" if table == b"a" else b"a"
-
-
-def _sync(path: Path) -> None:
-    """Make a file or the names in a directory durable."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    except OSError as cause:
-        raise SyncFailed(f"{path}: {cause}") from cause
-    finally:
-        os.close(descriptor)
-
-
-def _open_environment(path: Path) -> lmdb.Environment:
-    map_bytes = MAP_BYTES_MAX
-    while True:
-        try:
-            return lmdb.open(
-                str(path), map_size=map_bytes, max_dbs=2, max_readers=1024, subdir=True, metasync=True, sync=True
-            )
-        except lmdb.MemoryError as cause:
-            if map_bytes <= MAP_BYTES_MIN:
-                raise _translate(path, cause) from cause
-            map_bytes //= 2
-        except lmdb.Error as cause:
-            raise _translate(path, cause) from cause
 
 
 def _put_all(transaction: lmdb.Transaction, table: Any, pairs: Iterable[tuple[bytes, bytes | None]]) -> None:
@@ -496,17 +418,6 @@ def _put_all(transaction: lmdb.Transaction, table: Any, pairs: Iterable[tuple[by
         with transaction.cursor(table) as cursor:
             # Sealing copies a value, so only one at a time is sealed.
             cursor.putmulti((stored, _seal(stored, _encode_value(key, value))) for stored, key, value in items)
-
-
-def _commit(transaction: lmdb.Transaction, meta: bytes) -> None:
-    transaction.put(b"meta", _seal(b"meta", meta))
-    transaction.commit()
-
-
-def _abort(transaction: lmdb.Transaction) -> None:
-    # A failed commit has already ended the transaction.
-    with contextlib.suppress(lmdb.Error):
-        transaction.abort()
 
 
 def _stored_pairs(cursor: Any, start: bytes, end: bytes | None, *, is_reverse: bool) -> Iterator[tuple[bytes, bytes]]:

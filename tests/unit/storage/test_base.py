@@ -214,7 +214,7 @@ def test_a_damaged_image_stops_the_node() -> None:
 def test_a_map_that_cannot_grow_is_a_full_disk_and_the_old_state_stays(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorate.storage.lmdbbase.MAP_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("quorate.storage.lmdbfile.can_map", lambda _size_bytes: False)
 
     async def main() -> None:
         base = LMDBBase(tmp_path, ThreadPoolExecutor(1))
@@ -231,7 +231,7 @@ def test_a_map_that_cannot_grow_is_a_full_disk_and_the_old_state_stays(
 
 @pytest.mark.real
 def test_a_restore_that_does_not_fit_gives_its_space_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.storage.lmdbbase.MAP_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("quorate.storage.lmdbfile.can_map", lambda _size_bytes: False)
     monkeypatch.setattr("quorate.storage.lmdbbase.RESTORE_COMMIT_BYTES", 100_000)
 
     async def main() -> None:

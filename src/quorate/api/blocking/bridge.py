@@ -9,6 +9,7 @@ from concurrent.futures import CancelledError
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from quorate.kernel.errors import Stopped, UsageError
+from quorate.runtime import no_thread
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -23,7 +24,11 @@ class Loop:
         # No call is submitted after the loop has begun to close.
         self._lock = threading.Lock()
         self._thread = threading.Thread(target=self._loop.run_forever, name="quorate", daemon=True)
-        self._thread.start()
+        try:
+            self._thread.start()
+        except RuntimeError as cause:
+            self._loop.close()
+            raise no_thread(cause) from cause
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and return its result. Cancel it if the caller is interrupted.

@@ -1,0 +1,91 @@
+"""Worker threads that all nodes of a process share, so that their number does not grow with groups and stores."""
+
+import os
+import threading
+from collections.abc import Callable
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from typing import Final, ParamSpec, TypeVar
+
+from quorate.kernel.errors import ConfigError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Workers:
+    """A limited number of threads. Each runs while it has a user."""
+
+    def __init__(self, name: str, count_max: int) -> None:
+        self._name = name
+        self._count_max = count_max
+        self._forget()
+        os.register_at_fork(after_in_child=self._forget)
+
+    def _forget(self) -> None:
+        self._lock = threading.Lock()
+        self._user_counts: dict[ThreadPoolExecutor, int] = {}
+
+    def take(self) -> Executor:
+        """Return an executor that runs all its work in one thread, in order. Shut it down after use.
+
+        Raises:
+            ConfigError: not even one thread can be started.
+        """
+        with self._lock:
+            if len(self._user_counts) < self._count_max:
+                thread = ThreadPoolExecutor(1, thread_name_prefix=self._name)
+                try:
+                    thread.submit(int)  # starts it now, so that a checkpoint cannot fail for lack of a thread
+                    self._user_counts[thread] = 0
+                except RuntimeError as cause:
+                    if not self._user_counts:
+                        raise no_thread(cause) from cause
+            thread = min(self._user_counts, key=self._user_counts.__getitem__)
+            self._user_counts[thread] += 1
+        return _Share(thread, self._release)
+
+    def _release(self, thread: ThreadPoolExecutor) -> None:
+        with self._lock:
+            user_count = self._user_counts.pop(thread, 1) - 1
+            if user_count:
+                self._user_counts[thread] = user_count
+                return
+        thread.shutdown()
+
+
+def no_thread(cause: RuntimeError) -> ConfigError:
+    """Return the error for a thread that cannot be started."""
+    return ConfigError(
+        f"this process cannot start a thread ({cause}); close other stores, or raise ulimit -u, ulimit -v or TasksMax"
+    )
+
+
+class _Share(Executor):
+    """The work of one user of a thread."""
+
+    def __init__(self, thread: ThreadPoolExecutor, release: Callable[[ThreadPoolExecutor], None]) -> None:
+        self._thread = thread
+        self._release = release
+        self._is_shut_down = False
+
+    def submit(self, work: Callable[P, T], /, *args: P.args, **options: P.kwargs) -> Future[T]:
+        if self._is_shut_down:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        return self._thread.submit(work, *args, **options)
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: ARG002, FBT001, FBT002
+        """Wait for all submitted work, and give the thread back."""
+        if not self._is_shut_down:
+            self._is_shut_down = True
+            try:
+                last = self._thread.submit(int)
+            except RuntimeError:  # the interpreter is exiting, and has already waited
+                return
+            last.result()
+            self._release(self._thread)
+
+
+STATE_WORKERS: Final = Workers("state", 8)
+"""They write the state files."""
+SYNC_WORKERS: Final = Workers("sync", 16)
+"""They sync the logs. They are separate, because a checkpoint must not delay a write."""

@@ -1,0 +1,289 @@
+"""The LMDB environment of a base: its memory map, which grows with the data, and its compacted copies.
+
+LMDB maps its whole file, and a write beyond the map fails. Address space is limited, and one process may open
+thousands of files, so a map is only a few times as large as its file. The worker thread enlarges it between write
+transactions.
+
+A new map ends all read transactions. That is harmless for the shared one, which is begun again while `guard` keeps the
+event loop's thread out. But a view (a scan or a snapshot) must keep showing an earlier state. So the map grows early,
+while no view is open. If it fills up during a view nevertheless, the file is replaced by a copy with a larger map, and
+the view keeps the old file.
+"""
+
+import contextlib
+import errno
+import mmap
+import os
+import shutil
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import lmdb
+
+from quorate.kernel import marks
+from quorate.kernel.errors import Corrupt, DiskError, DiskFull, ForeignData, QuorateError, SyncFailed
+from quorate.storage.base import REMEDY, Usage
+
+FORMAT: Final = b"2"
+MAP_BYTES_MIN: Final = 1 << 20
+"""The size of the first map; all sizes are multiples of it."""
+STATE_FILE_DESCRIPTOR_COUNT: Final = 3
+STATE_FILE_ADDRESS_BYTES: Final = MAP_BYTES_MIN + (4 << 20)
+"""The address space of an empty file: its map, and the lists of pages that LMDB allocates."""
+# With less than this free, an I/O error is reported as a full disk.
+FULL_BYTES: Final = 16 << 20
+_GROWTH_FACTOR: Final = 4
+# Most views are short scans. Waiting for them is cheaper than a copy.
+_VIEW_WAIT_COUNT, _VIEW_WAIT_S = 50, 0.002
+_NO_ADDRESS_SPACE: Final = "this process has no address space left for the state; raise ulimit -v or LimitAS"
+
+
+def can_map(size_bytes: int) -> bool:
+    """Return whether this process has this much address space left."""
+    try:
+        mmap.mmap(-1, max(1, size_bytes), flags=mmap.MAP_PRIVATE, prot=0).close()
+    except (OSError, OverflowError):
+        return False
+    return True
+
+
+def _larger(size_bytes: int, *, extra_bytes: int = 0) -> int:
+    """Return the next size of a map; the same if it cannot grow. `extra_bytes` must also fit."""
+    count = (_GROWTH_FACTOR - 1) * size_bytes // MAP_BYTES_MIN
+    # Half of the remaining address space is left for the heap and for other files.
+    while count and not can_map(extra_bytes + 2 * count * MAP_BYTES_MIN):
+        count //= 2
+    return size_bytes + count * MAP_BYTES_MIN
+
+
+def _is_full(path: Path) -> bool:
+    """Return whether a file of `FULL_BYTES` does not fit; unlike the free space, this respects quotas."""
+    try:
+        with tempfile.TemporaryFile(dir=path) as probe:
+            os.posix_fallocate(probe.fileno(), 0, FULL_BYTES)
+    except OSError as cause:
+        return cause.errno in {errno.ENOSPC, errno.EDQUOT}
+    return False
+
+
+def translate(path: Path, cause: Exception) -> QuorateError:
+    """Return the storage error for an error of LMDB or of the operating system."""
+    number = getattr(cause, "errno", None) or (cause.args[1] if len(cause.args) > 1 else None)
+    if number in {errno.ENOSPC, errno.EDQUOT}:
+        return DiskFull(f"{path}: no space left for the state")
+    if isinstance(cause, lmdb.DiskError):
+        return DiskFull(f"{path}: no space left for the state ({cause})")
+    if isinstance(cause, lmdb.MapFullError):
+        return DiskFull(f"{path}: {_NO_ADDRESS_SPACE}")
+    if isinstance(cause, lmdb.MemoryError):
+        return DiskError(f"{path}: {_NO_ADDRESS_SPACE}")
+    if isinstance(cause, lmdb.CorruptedError | lmdb.PageNotFoundError | lmdb.InvalidError | lmdb.PanicError):
+        return Corrupt(f"{path / 'data.mdb'}: {cause}. {REMEDY}")
+    if number == errno.EIO or "Input/output error" in str(cause):
+        # LMDB also reports EIO when a full disk cuts a write short; nothing has been committed then.
+        if _is_full(path):
+            return DiskFull(f"{path}: no space left for the state")
+        return SyncFailed(f"{path}: {cause}")
+    if os.strerror(errno.EMFILE) in str(cause):
+        return DiskError(f"{path}: this process has too many open files; raise ulimit -n or LimitNOFILE")
+    return DiskError(f"{path}: {cause}")
+
+
+class LMDBFile:
+    """An open environment with the tables "a" and "b".
+
+    Only the worker thread replaces the environment. Other threads hold `guard` while they use any attribute.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.guard = threading.Lock()
+        self._path = path
+        self._copy_path = path / "copy"
+        path.mkdir(parents=True, exist_ok=True)
+        shutil.rmtree(self._copy_path, ignore_errors=True)
+        data = path / "data.mdb"
+        with self.translated():
+            self._open(_map_bytes_for(data.stat().st_size) if data.exists() else MAP_BYTES_MIN)
+
+    def _open(self, map_bytes: int) -> None:
+        self.environment = lmdb.open(str(self._path), map_size=map_bytes, max_dbs=2, max_readers=1024)
+        self._map_bytes = map_bytes
+        self._views: set[lmdb.Transaction[bytes]] = set()
+        try:
+            with self.environment.begin(write=True) as transaction:
+                found = transaction.get(b"format")
+                if found not in {None, FORMAT}:
+                    raise ForeignData(
+                        f"{self._path}: has format {found!r}, but this version reads {FORMAT!r}. Save a snapshot with "
+                        "the version that wrote it, and restore that snapshot."
+                    )
+                if found is None:
+                    transaction.put(b"format", FORMAT)
+                    transaction.put(b"active", b"a")
+                self.tables = {name: self.environment.open_db(name, txn=transaction) for name in (b"a", b"b")}
+            self._begin_read()
+        except BaseException:
+            self.environment.close()
+            raise
+
+    def close(self) -> None:
+        """Close the environment; the worker thread must be idle."""
+        self.environment.close()
+
+    @contextlib.contextmanager
+    def translated(self) -> Iterator[None]:
+        """Raise the errors of LMDB and of the operating system as storage errors."""
+        try:
+            yield
+        except (lmdb.Error, OSError) as cause:
+            raise translate(self._path, cause) from cause
+
+    # -- reading --------
+
+    def active(self, transaction: "lmdb.Transaction[bytes]") -> bytes:
+        """Return the name of the current table."""
+        name: bytes = transaction.get(b"active", b"")
+        if name not in self.tables:
+            raise Corrupt(f"{self._path / 'data.mdb'}: the active table {name!r} does not exist. {REMEDY}")
+        return name
+
+    def _begin_read(self) -> None:
+        # The shared read transaction, and its current table.
+        self.read = self.environment.begin()
+        self.table = self.tables[self.active(self.read)]
+
+    def renew(self) -> None:
+        """Renew the shared read transaction, so that it sees the last commit."""
+        with self.guard:
+            self.read.abort()
+            self._begin_read()
+
+    @contextlib.contextmanager
+    def view(self) -> Iterator[tuple["lmdb.Transaction[bytes]", Any]]:
+        """Yield a read transaction that nothing but `close` disturbs, and its current table."""
+        with self.guard:
+            views, transaction = self._views, self.environment.begin()
+            table = self.tables[self.active(transaction)]
+            views.add(transaction)
+        try:
+            yield transaction, table
+        finally:
+            # Without the guard: the garbage collector may end an abandoned scan in a thread that holds it.
+            transaction.abort()
+            views.discard(transaction)
+
+    @property
+    def usage(self) -> Usage:
+        """How much disk space the file uses."""
+        with self.guard:
+            stats = [self.read.stat(), *(self.read.stat(table) for table in self.tables.values())]
+            page_bytes, page_count = stats[0]["psize"], self.environment.info()["last_pgno"] + 1
+        used_count = 2 + sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
+        return Usage(used_count * page_bytes, (page_count - used_count) * page_bytes)
+
+    # -- in the worker thread, while no write transaction is open --------
+
+    def begin_write(self) -> "lmdb.Transaction[bytes]":
+        """Begin a write transaction, after enlarging a map that is more than half full if no view is open."""
+        if 2 * self._file_bytes() > self._map_bytes:
+            self._maybe_remap()
+        return self.environment.begin(write=True)
+
+    def write(self, change: Callable[["lmdb.Transaction[bytes]"], object]) -> None:
+        """Commit a change, which is repeated if the map was too small."""
+        with self.translated():
+            while True:
+                with contextlib.suppress(lmdb.MapFullError):
+                    with self.begin_write() as transaction:
+                        change(transaction)
+                    return
+                self.grow()
+
+    def grow(self) -> None:
+        """Enlarge the map. Raise DiskFull if there is no address space, or no disk space for a necessary copy."""
+        for _ in range(_VIEW_WAIT_COUNT):
+            if self._maybe_remap():
+                return
+            if self._views:
+                time.sleep(_VIEW_WAIT_S)
+        map_bytes = _larger(self._map_bytes, extra_bytes=self._map_bytes)
+        if map_bytes == self._map_bytes:
+            raise DiskFull(f"{self._path}: {_NO_ADDRESS_SPACE}")
+        if not self.has_space_for_copy():
+            raise DiskFull(f"{self._path}: no space left for the state until a backup or a transfer has ended")
+        self.copy()
+        self.use_copy(map_bytes)
+        marks.hit("lmdb: grown by a copy")
+
+    def _maybe_remap(self) -> bool:
+        with self.guard:
+            old_bytes = self._map_bytes
+            if self._views or (new_bytes := _larger(old_bytes)) == old_bytes:
+                return False
+            # Not `set_mapsize`: if it fails, the environment has no map at all.
+            self.environment.close()
+            try:
+                self._open(new_bytes)
+            except lmdb.MemoryError:  # another thread took the address space
+                self._open(old_bytes)
+                return False
+        marks.hit("lmdb: grown")
+        return True
+
+    def _file_bytes(self) -> int:
+        size_bytes: int = (self.environment.info()["last_pgno"] + 1) * self.environment.stat()["psize"]
+        return size_bytes
+
+    def trim(self) -> None:
+        """Truncate the pages that a failed write added to the file, so that the next write may fit."""
+        os.truncate(self._path / "data.mdb", self._file_bytes())
+        # LMDB reuses the pages freed by a commit only after another commit.
+        with self.environment.begin(write=True) as transaction:
+            transaction.put(b"format", FORMAT)
+
+    def has_space_for_copy(self) -> bool:
+        """Return whether a compacted copy leaves enough space for the log."""
+        return shutil.disk_usage(self._path).free >= 2 * self.usage.used_bytes
+
+    def copy(self) -> None:
+        """Write a compacted copy for `use_copy`. An error changes nothing."""
+        self._copy_path.mkdir(exist_ok=True)
+        try:
+            self.environment.copy(str(self._copy_path), compact=True)
+            _sync(self._copy_path / "data.mdb")
+        except BaseException:
+            shutil.rmtree(self._copy_path)
+            raise
+
+    def use_copy(self, map_bytes: int = 0) -> None:
+        """Replace the file by its copy; without a size, the map is chosen for the copy."""
+        data = self._path / "data.mdb"
+        os.replace(self._copy_path / "data.mdb", data)
+        # The old environment keeps its own lock file, and closes when its last view is released.
+        (self._path / "lock.mdb").unlink()
+        with self.guard:
+            self.read.abort()
+            if not self._views:
+                self.environment.close()
+            self._open(map_bytes or _map_bytes_for(data.stat().st_size))
+        _sync(self._path)
+
+
+def _map_bytes_for(file_bytes: int) -> int:
+    size_bytes = (file_bytes // MAP_BYTES_MIN + 1) * MAP_BYTES_MIN
+    return size_bytes if 2 * file_bytes <= size_bytes else _larger(size_bytes, extra_bytes=size_bytes)
+
+
+def _sync(path: Path) -> None:
+    """Make a file or the names in a directory durable."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    except OSError as cause:
+        raise SyncFailed(f"{path}: {cause}") from cause
+    finally:
+        os.close(descriptor)
