@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.client import Connection, Database, RemoteExecutor
 from quorate.kernel import Duration, NodeId, seconds
@@ -359,6 +360,8 @@ def test_a_keyspace_that_is_not_declared_any_more_rests_and_comes_back() -> None
 
         async def main() -> None:
             await database(world, cluster).keyspace("carts").put("k", "kept", level="ALL")
+            config = cluster.config
+            cluster.config = lambda node: replace(config(node), allow_hidden_keys=("carts",))
             db = await restarted_with({"ledger": KEYSPACES["ledger"]})
             with pytest.raises(UsageError, match="no keyspace 'carts'"):
                 await db.keyspace("carts").get("k")

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import tempfile
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -42,12 +42,15 @@ class Member(Client):
 
 
 @contextlib.asynccontextmanager
-async def open_(directory: str | Path, *, keyspaces: Mapping[str, Any] | None = None) -> AsyncIterator[Member]:
+async def open_(
+    directory: str | Path, *, keyspaces: Mapping[str, Any] | None = None, allow_hidden_keys: Sequence[str] = ()
+) -> AsyncIterator[Member]:
     """Open an embedded store: a cluster of one node inside this process, without a server.
 
     Args:
         directory: Data directory; ":memory:" for a temporary one that is removed at the end.
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration.
+        allow_hidden_keys: Names of keyspaces that may be declared, changed or removed although that hides keys.
     """
     from quorate.api.process import serve_real
     from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
@@ -64,6 +67,7 @@ async def open_(directory: str | Path, *, keyspaces: Mapping[str, Any] | None = 
             cluster="embedded",
             listen=Listen(peer="", redis="", http=""),
             keyspaces=to_keyspaces(keyspaces or {}),
+            allow_hidden_keys=_names(allow_hidden_keys),
         )
         check_keyspaces(config, name="open")
         async with Member(await serve_real(config)) as member:
@@ -84,6 +88,7 @@ async def join(
     is_new: bool = False,
     ready_timeout: float = 10.0,
     keyspaces: Mapping[str, Any] | None = None,
+    allow_hidden_keys: Sequence[str] = (),
 ) -> AsyncIterator[Member]:
     """Make the calling process a member of a cluster.
 
@@ -98,6 +103,7 @@ async def join(
         is_new: True if the cluster is already running and adds this member.
         ready_timeout: Seconds to wait for a leader before the block begins. 0 serves leaderless keyspaces at once.
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration; the same for all members.
+        allow_hidden_keys: Names of keyspaces that may be declared, changed or removed although that hides keys.
     """
     from quorate.api.process import serve_real
     from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
@@ -113,6 +119,7 @@ async def join(
         join=is_new,
         listen=Listen(peer=peers[node], redis=redis, http=http),
         keyspaces=to_keyspaces(keyspaces or {}),
+        allow_hidden_keys=_names(allow_hidden_keys),
     )
     check_keyspaces(config, name="join")
     async with Member(await serve_real(config)) as member:
@@ -158,6 +165,12 @@ async def connect(
     executor = RemoteExecutor(client_env(), addresses, user=user, password=password, timeout=seconds(timeout), tls=tls)
     async with Client(executor) as database:
         yield database
+
+
+def _names(names: Sequence[str]) -> tuple[str, ...]:
+    if not isinstance(names, list | tuple) or not all(isinstance(name, str) for name in names):
+        raise ConfigError(f"allow_hidden_keys must be a list of names of keyspaces, got {names!r}")
+    return tuple(names)
 
 
 def client_env() -> Env:

@@ -45,6 +45,8 @@ class Kind(IntEnum):
     COMPRESSED = 10
     # The trace context of a batch that follows.
     TRACE = 11
+    # The sender's keyspaces and number of groups; see `server/routing/agreement.py`.
+    ROUTES = 12
 
 
 def frame(kind: int, payload: bytes) -> bytes:

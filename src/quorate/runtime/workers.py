@@ -73,7 +73,7 @@ class _Share(Executor):
             raise RuntimeError("cannot schedule new futures after shutdown")
         return self._thread.submit(work, *args, **options)
 
-    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: ARG002, FBT001, FBT002
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002
         """Wait for all submitted work, and give the thread back."""
         if not self._is_shut_down:
             self._is_shut_down = True

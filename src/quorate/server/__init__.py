@@ -48,6 +48,7 @@ from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import SYSTEM_DB, founding_mark, initial_records, mark_of, open_state
 from quorate.server.ranges.exchange import Move
 from quorate.server.ranges.part import RangesPart
+from quorate.server.routing import RoutingRecord, routes_of, write_record
 from quorate.server.salvage import apply_tail, read_tail
 from quorate.server.server import Server
 from quorate.server.status import design_of
@@ -70,6 +71,7 @@ __all__ = [
     "RangesPart",
     "Replica",
     "Replication",
+    "RoutingRecord",
     "Server",
     "Share",
     "Signing",
@@ -106,8 +108,10 @@ __all__ = [
     "read_tail",
     "records_at_rest",
     "replayable",
+    "routes_of",
     "share_chunks",
     "to_keyspaces",
     "with_reloadable",
+    "write_record",
     "written_by",
 ]

@@ -29,7 +29,7 @@ from quorate.server.kinds import open_keyspaces, settle_undeclared
 from quorate.server.members import REPLACED, Members
 from quorate.server.part import KeyspacePart, Part, PartContext
 from quorate.server.raft_part import Replica
-from quorate.server.routing import Chooser, join_lanes, without_scripts
+from quorate.server.routing import Chooser, RouteAgreement, StoredKeys, check_routes, join_lanes, without_scripts
 from quorate.server.space import DiskSpace
 from quorate.server.status import keyspace_infos
 from quorate.storage import Base, WriteAheadLog
@@ -135,19 +135,14 @@ class Node:
         context = self._context = await self._open_log()
         self.handover = Handover(context, self.parts.values())
         self.actions |= {b"DRAIN": self.handover.drain, b"SETTLE": self.handover.settle}
+        logged = dict(context.wal.recovery.groups)  # the parts take their records away
         for number in range(1, self.config.group_count + 1):
             group = GroupId(number)
             self.parts[group] = self.replicas[group] = self._replica_class(context, group, self._make_base(group))
             self.replicas[group].state.on_publish = self._deliver
         self.formats.start()
         self.members.recover_directories()
-        for keyspace in open_keyspaces(context, self._make_base):
-            self.parts[keyspace.group_id] = self.keyspaces[keyspace.name] = keyspace
-        self._lanes = join_lanes([replica.lanes for replica in self.replicas.values()])
-        if not self.config.scripts:
-            self._lanes = without_scripts(self._lanes)
-        if self.config.keyspaces:
-            self._lanes = Chooser(self.config.keyspaces, self.keyspaces, self._lanes).lanes()
+        self._open_keyspaces(StoredKeys(context, self.replicas, logged, self._make_base))
         for stage in (self._end_turn, self.links.flush, context.wal.flush, self._flush_callers):
             self.turn.add(stage)
         self.links.on_frame(Kind.MESSAGE, self._on_message)
@@ -170,8 +165,22 @@ class Node:
             self._watch(part)
         await settle_undeclared(context, self._make_base)
         self.members.changed()
+        self.routes.start()
+        self.on_look.append(self.routes.look)
         self._watch_machine(self.env.clock.now())
         self.turn.ask()
+
+    def _open_keyspaces(self, stored: StoredKeys) -> None:
+        """Open the keyspaces and the lanes to all parts. Raise ConfigError if that would hide stored keys."""
+        record = check_routes(self.env.disk, self.config, stored)
+        for keyspace in open_keyspaces(self.context, self._make_base):
+            self.parts[keyspace.group_id] = self.keyspaces[keyspace.name] = keyspace
+        self._lanes = join_lanes([replica.lanes for replica in self.replicas.values()])
+        self.routes = RouteAgreement(self.context, record, self.replicas, self._lanes.read)
+        if not self.config.scripts:
+            self._lanes = without_scripts(self._lanes)
+        if self.routes.has_routes:
+            self._lanes = Chooser(self.config.keyspaces, self.keyspaces, self._lanes, self.routes.refusal).lanes()
 
     async def _open_log(self) -> PartContext:
         """Recover the log, and return what the parts share."""

@@ -31,13 +31,14 @@ from quorate.kernel.errors import ConfigError, Corrupt, Unreachable, UsageError
 from quorate.protocols.leaderless import Stored, rule_named
 from quorate.protocols.ordering import Design
 from quorate.protocols.transactions import EXPIRING
-from quorate.runtime import free_address, lock_directory, worker
+from quorate.runtime import RealDisk, free_address, lock_directory, worker
 from quorate.server import (
     SYSTEM_DB,
     Config,
     Joined,
     Listen,
     Replication,
+    RoutingRecord,
     Signing,
     Timing,
     exports,
@@ -47,6 +48,8 @@ from quorate.server import (
     load_share,
     open_state,
     records_at_rest,
+    routes_of,
+    write_record,
 )
 from quorate.storage import Base, LMDBBase, MemoryBase
 from quorate.store import etcd, is_lasting, prefix_end
@@ -70,10 +73,12 @@ async def restore(timeline: Timeline, point: Point, configs: Sequence[Config], r
         joined = dict(_joined(timeline, point, staged[0]))
         for config in staged:
             await found_keyspaces(config, joined)
+            _record_routes(layout, config)
         async with AsyncExitStack() as stack:
             members = [await stack.enter_async_context(Member(await serve_real(config))) for config in staged]
             member = members[staged.index(holders[0])]
             await _wait_until_founded(member)
+            await _wait_until_served(members)
             for image in backup.logged[len(groups) :]:
                 count = await _fill_ranges(member, image.part, timeline.range_pairs(point, image))
                 report(f"{image.part}: {count:,} keys as of {timeline.date_of(point, image)}")
@@ -94,6 +99,24 @@ def _check_layout(layout: exports.Layout, configs: Sequence[Config]) -> None:
     for name, saved in layout.keyspaces.items():
         if name not in configs[0].keyspaces or configs[0].keyspaces[name].kind != saved.kind:
             raise ConfigError(f"the backup has another keyspace; declare keyspaces.{name} = {_to_toml(saved)}")
+        claim = routes_of(layout.keyspaces)[name].claim
+        if (
+            claim not in (None, routes_of(configs[0].keyspaces)[name].claim)
+            and name not in configs[0].allow_hidden_keys
+        ):
+            raise ConfigError(
+                f"keyspaces.{name}: its keys were saved under {claim}, and would not be found there; "
+                f'declare keyspaces.{name} = {_to_toml(saved)}, or set allow_hidden_keys = ["{name}"]'
+            )
+
+
+def _record_routes(layout: exports.Layout, config: Config) -> None:
+    """Record the routes that a node shares with the backup, so that its start checks the others against the keys."""
+    saved, declared = routes_of(layout.keyspaces), routes_of(config.keyspaces)
+    served = {name: declared[name] for name in saved if declared[name].claim == saved[name].claim}
+    groups = sorted(declared[name].group(name) for name in saved if declared[name].has_part)
+    with closing(RealDisk(Path(config.data))) as disk:
+        write_record(disk, RoutingRecord(served, groups, hiding=sorted(served)))
 
 
 def _require_empty(directory: Path) -> None:
@@ -124,7 +147,7 @@ def _staged(configs: Sequence[Config]) -> Iterator[list[Config]]:
             Config(
                 **{
                     key: getattr(config, key)
-                    for key in ("node", "cluster", "signing", *exports.Layout.__struct_fields__)
+                    for key in ("node", "cluster", "signing", "allow_hidden_keys", *exports.Layout.__struct_fields__)
                 },
                 data=str(directory / "restore"),
                 peers=peers,
@@ -188,6 +211,12 @@ async def _wait_until_founded(member: Member) -> None:
             raise Unreachable("the restored nodes did not form a cluster on loopback; nothing was restored")
         await asyncio.sleep(0.05)
     await member.executor.read([b"DBSIZE"], "linearizable")
+
+
+async def _wait_until_served(members: list[Member]) -> None:
+    """Wait until the nodes have agreed on the keyspaces that differ from the backup."""
+    for node in (member.node for member in members):
+        await node.context.until(node.routes.is_settled, "the restored nodes did not agree on their keyspaces")
 
 
 async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair]) -> int:

@@ -214,6 +214,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Functions that merge concurrent values (conflicts = "merge:NAME"): name → module:function, the same on
     # all nodes.
     merges: dict[str, str] = {}
+    # Names of keyspaces that may be declared, changed or removed although that hides stored keys. The keys stay on the
+    # disk, and return with the earlier declaration. Needed only for the start that makes the change.
+    allow_hidden_keys: tuple[str, ...] = ()
 
     @property
     def node_id(self) -> NodeId:

@@ -8,7 +8,8 @@ A removed copy leaves a tombstone with its vote. Only a snapshot from after the 
 returns to a configuration in which it has forgotten entries.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -19,6 +20,7 @@ from quorate.protocols.ordering import CONFIGURATION, CONFIGURATIONS, EMPTY, Con
 from quorate.protocols.raft import Append, HardState
 from quorate.protocols.transactions import (
     BATCHES,
+    RESERVED,
     Absorb,
     Change,
     RangeMachine,
@@ -27,6 +29,7 @@ from quorate.protocols.transactions import (
     Split,
     Versions,
     Vote,
+    split_expiry,
 )
 from quorate.server.ranges.local_indexes import DATA, IndexedTable
 from quorate.storage import REMEDY, Base, WriteAheadLog
@@ -72,9 +75,21 @@ _TOMBSTONES: Final[Codec[tuple[int, HardState]]] = Codec(tuple[int, HardState])
 
 
 class Copies:
-    """The copies of the ranges of one keyspace on this node, by id; recovered when the object is created."""
+    """The copies of the ranges of one keyspace on this node, by id; recovered when the object is created.
 
-    def __init__(self, base: Base, wal: WriteAheadLog, group: GroupId, indexed_fields: Sequence[str] = ()) -> None:
+    Args:
+        logged: The records to recover from; None: take them from the log.
+    """
+
+    def __init__(
+        self,
+        base: Base,
+        wal: WriteAheadLog,
+        group: GroupId,
+        indexed_fields: Sequence[str] = (),
+        *,
+        logged: Sequence[tuple[int, bytes]] | None = None,
+    ) -> None:
         self.table = IndexedTable(base, indexed_fields)
         self.held: dict[int, Copy] = {}
         self.machines: dict[int, RangeMachine] = {}
@@ -91,13 +106,13 @@ class Copies:
         # Garbage: spans of the table that no copy uses.
         self._number, self._garbage = _METAS.decode(base.meta) if base.meta else (0, [])
         self._is_recovering = True
-        self._recover()
+        self._recover(wal.recovered(group) if logged is None else logged)
         self._is_recovering = False
 
-    def _recover(self) -> None:
+    def _recover(self, logged: Sequence[tuple[int, bytes]]) -> None:
         for _name, data in self.table.scan(*_all(_COPY)):
             self._hold(_COPIES.decode(data))
-        for _ordinal, data in self._wal.recovered(self._group):
+        for _ordinal, data in logged:
             number, range_id, applied_index, events = _RECORDS.decode(data)
             if number <= self._number:
                 continue
@@ -118,6 +133,29 @@ class Copies:
             copy.state, Versions(self.table, copy.prefix, self.table.entry_prefix)
         )
         self._changed[copy.state.id] = None
+
+    def possible_keys(self, now_ms: int) -> Iterator[bytes]:
+        """Yield the keys that exist if all entries and all prepared parts are committed.
+
+        This applies those entries in memory, so the object must not be used afterwards.
+        """
+        self._is_recovering = True
+        while copy := next((one for one in self.held.values() if one.applied.index + 1 in one.entries), None):
+            while copy.applied.index + 1 in copy.entries:
+                self.apply(copy)
+        for machine in self.machines.values():
+            state = machine.state
+            prepared = {
+                key: value for one in state.prepared.values() for key, value in one.part.writes.items() if value
+            }
+            start, end = machine.versions.extents(state.start, state.end)[1]
+            skip = len(start) - len(state.start)
+            rows = (
+                (name[skip:], data[8:]) for name, data in self.table.scan(start, end) if name[skip:] not in prepared
+            )
+            for key, value in chain(rows, prepared.items()):
+                if value and key < RESERVED and not 0 < split_expiry(value)[0] <= now_ms:
+                    yield key
 
     # -- the log --------
 

@@ -44,9 +44,17 @@ class Chooser:
         keyspaces: The declared keyspaces.
         parts: Those that a part holds alone, by name.
         raft: The lanes of all other data.
+        refusal: Returns the error for a command that other nodes may route differently.
     """
 
-    def __init__(self, keyspaces: Mapping[str, Keyspace], parts: Mapping[str, KeyspacePart], raft: Lanes) -> None:
+    def __init__(
+        self,
+        keyspaces: Mapping[str, Keyspace],
+        parts: Mapping[str, KeyspacePart],
+        raft: Lanes,
+        refusal: Callable[[Command], ReplyError | None] = lambda _command: None,
+    ) -> None:
+        self._refusal = refusal
         self._to_raft = {"write": raft.write, "read": raft.read, "local": raft.read_local}
         self._by_name: dict[str, Chosen] = {}
         # Database → the keyspaces in it that parts hold alone: one without a prefix, or several with.
@@ -66,7 +74,9 @@ class Chooser:
         """Send a command to its keyspace, or refuse it with the reason."""
         slot = (self._writes if lane == "write" else self._reads).slot(command, caller)
         name = command.args[0]
-        if name in leaderless.WRAPPERS:
+        if (refused := self._refusal(command)) is not None:
+            pass
+        elif name in leaderless.WRAPPERS:
             refused = self._wrapped(lane, command, slot, caller)
         elif name == COMMAND:
             refused = self._to_ranges(command.args, slot)

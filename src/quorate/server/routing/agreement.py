@@ -1,0 +1,225 @@
+"""RouteAgreement: keeps nodes with different declarations from storing one key in two places.
+
+Nodes tell each other their routes. A route that has changed since the last run is *pending*: the node refuses the
+requests that it concerns, while nodes that were not restarted yet serve them as before. When every member has started
+with the change, each has checked its own data and none accepts writes under the old route. The node then catches up
+with the log, checks the default keyspace once more, and records and serves the new route. Until then nothing is written
+under it, so every node can go back.
+
+Nodes can also differ without a change, for example from their first start. A route is then *disputed* on the nodes
+that are not in the majority, and they refuse its requests too. A node without keyspaces sends requests straight to its
+groups, so it stops instead; so does a node with another `group_count`.
+"""
+
+import logging
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.kernel import Codec, GroupId, NodeId
+from quorate.kernel.errors import ConfigError, DiskFull, StorageError
+from quorate.protocols.transactions import COMMAND
+from quorate.replication import Kind
+from quorate.server.part import PartContext, Send
+from quorate.server.raft_part import Replica
+from quorate.server.routing.routes import KeyClaim, Route, Routes, RoutingRecord, conflict, routes_of, write_record
+from quorate.server.routing.start_check import claims_to_vacate
+from quorate.server.routing.stored_keys import keys_under, parts_of
+from quorate.store import Answer, Command, Reply, ReplyError, leaderless, named_keys
+
+log = logging.getLogger("quorate.routing")
+
+
+class _Announcement(msgspec.Struct, frozen=True, array_like=True):
+    group_count: int
+    declared: Routes
+    served: Routes
+
+
+_ANNOUNCEMENTS: Final[Codec[_Announcement]] = Codec(_Announcement)
+
+
+class RouteAgreement:
+    """The routes of this node and of its peers.
+
+    Args:
+        read: Sends a linearizable read to all groups.
+    """
+
+    def __init__(
+        self, context: PartContext, record: RoutingRecord, replicas: Mapping[GroupId, Replica], read: Send
+    ) -> None:
+        self._context = context
+        self._record = record
+        self._replicas = replicas
+        self._read = read
+        self._declared = routes_of(context.config.keyspaces)
+        # Whether requests pass through `refusal`.
+        self.has_routes = bool(self._declared or record.served)
+        # The last announcement of each peer; and the peers that have ours on their current link.
+        self._peers: dict[NodeId, _Announcement] = {}
+        self._informed: dict[NodeId, None] = {}
+        # Keyspace → why its requests are refused, and the keys that it has on any node.
+        self._refused: dict[str, tuple[str, list[KeyClaim]]] = {}
+        # Keyspace → a key that was written under its old route while the nodes restarted.
+        self._late_keys: dict[str, bytes] = {}
+        self._is_catching_up = False
+        context.links.on_frame(Kind.ROUTES, self._on_announcement)
+        context.links.on_found(self._on_found)
+        context.links.on_lost(lambda peer: self._informed.pop(peer, None))
+
+    def start(self) -> None:
+        """Serve the changed routes at once if this node is alone; otherwise refuse their requests."""
+        if self._pending() and not self._others():
+            self._serve(self._pending())
+        self.look()
+
+    def is_settled(self) -> bool:
+        """Return whether no route is pending."""
+        return not self._pending()
+
+    def _others(self) -> list[NodeId]:
+        members = self._replicas[GroupId(1)].configuration.members
+        return sorted(node for node in members if node != self._context.env.node)
+
+    def _pending(self) -> list[str]:
+        served = self._record.served
+        return [name for name in sorted({*served, *self._declared}) if served.get(name) != self._declared.get(name)]
+
+    # -- peers --------
+
+    def _on_found(self, peer: NodeId) -> None:
+        if self.has_routes or self._context.config.group_count > 1:
+            self._announce(peer)
+
+    def _announce(self, peer: NodeId) -> None:
+        own = _Announcement(self._context.config.group_count, self._declared, self._record.served)
+        if self._context.links.send(peer, Kind.ROUTES, _ANNOUNCEMENTS.encode(own)):
+            self._informed[peer] = None
+
+    def _on_announcement(self, peer: NodeId, payload: bytes) -> None:
+        self._peers[peer] = _ANNOUNCEMENTS.decode(payload)
+        if peer not in self._informed:
+            self._announce(peer)
+        self.look()
+
+    def look(self) -> None:
+        """Decide which requests are refused, and continue with pending routes; called every 200 ms."""
+        if not self._peers and not self.has_routes:
+            return
+        others, links = self._others(), self._context.links
+        heard = {node: self._peers[node] for node in others if node in self._peers and links.is_up(node)}
+        counts = {node: one.group_count for node, one in heard.items()}
+        if differing := [node for node, count in counts.items() if count != self._context.config.group_count]:
+            self._maybe_stop(differing, f"group_count: is {counts[differing[0]]} on nodes {differing}")
+        refused = {name: self._why_pending(name) for name in self._pending()}
+        names = {*self._declared, *(name for one in heard.values() for name in one.served)}
+        for name in sorted(names.difference(refused)):
+            own = self._declared.get(name)
+            differing = [node for node, one in heard.items() if _disputes(one, name, own)]
+            if differing:
+                sentence = f"keyspaces.{name}: is declared differently on nodes {differing}"
+                if not self.has_routes:
+                    self._maybe_stop(differing, sentence)
+                elif 2 * len(differing) > sum(map(links.is_up, others)):
+                    refused[name] = f"{sentence}; use the same declaration on all nodes"
+        for name, reason in refused.items():
+            if name not in self._refused or self._refused[name][0] != reason:
+                log.warning("node %d refuses requests: %s", self._context.env.node, reason)
+        tables = [self._declared, self._record.served, *(one.served for one in heard.values())]
+        self._refused = {
+            name: (reason, [claim for table in tables if name in table and (claim := table[name].diverted)])
+            for name, reason in refused.items()
+        }
+        self._maybe_catch_up()
+
+    def _maybe_stop(self, differing: list[NodeId], sentence: str) -> None:
+        if 2 * len(differing) > len(self._others()):
+            self._context.fail(ConfigError(f"{sentence}, so this node would not find their keys; use their value"))
+        else:
+            self._context.links.log_rarely(f"{sentence}; use the same value on all nodes")
+
+    # -- pending routes --------
+
+    def _awaited(self, name: str) -> list[NodeId]:
+        own, peers = self._declared.get(name), self._peers
+        return [node for node in self._others() if node not in peers or peers[node].declared.get(name) != own]
+
+    def _why_pending(self, name: str) -> str:
+        if name in self._late_keys:
+            return (
+                f"keyspaces.{name}: the change would hide keys such as {repr(self._late_keys[name][:100])[1:]}, which "
+                "were written while the nodes restarted; go back to the earlier configuration on all nodes"
+            )
+        if awaited := self._awaited(name):
+            return f"keyspaces.{name}: has changed, and nodes {awaited} have not started with the change yet"
+        return f"keyspaces.{name}: has changed, and this node is catching up with the log"
+
+    def _maybe_catch_up(self) -> None:
+        ready = [name for name in self._pending() if not self._awaited(name)]
+        if ready and not self._is_catching_up:
+            self._is_catching_up = True
+            answer: Answer = Answer(lambda: self._on_caught_up(ready, answer.reply))
+            if self._replicas[GroupId(1)].is_witness:
+                self._on_caught_up(ready, 0)
+            else:
+                self._read(Command(0, [b"DBSIZE"]), answer)
+
+    def _on_caught_up(self, names: list[str], reply: Reply) -> None:
+        self._is_catching_up = False
+        if isinstance(reply, ReplyError) or self._context.failed.done():
+            return
+        states = [replica.state for replica in self._replicas.values()]
+        try:
+            self._late_keys = {
+                name: key
+                for name in names
+                if name not in self._context.config.allow_hidden_keys
+                for claim in claims_to_vacate(self._record.served.get(name), self._declared.get(name))
+                if (key := next(keys_under(states, claim), None)) is not None
+            }
+            self._serve([name for name in names if name not in self._late_keys and not self._awaited(name)])
+        except DiskFull as cause:
+            self._context.links.log_rarely(f"cannot record the changed keyspaces: {cause}")
+        except StorageError as cause:
+            self._context.fail(cause)
+
+    def _serve(self, names: list[str]) -> None:
+        if not names:
+            return
+        served = {name: route for name, route in self._record.served.items() if name not in names}
+        served |= {name: self._declared[name] for name in names if name in self._declared}
+        record = replace(self._record, served=served)
+        write_record(self._context.env.disk, record)
+        self._record = record
+        for name in names:
+            self._refused.pop(name, None)
+            log.info("node %d: the change of keyspace %s is in effect", self._context.env.node, name)
+        for peer in list(self._informed):
+            self._announce(peer)
+
+    # -- requests --------
+
+    def refusal(self, command: Command) -> ReplyError | None:
+        """Return the error for a command that concerns a pending or disputed route."""
+        if not self._refused:
+            return None
+        named = ""
+        if command.args[0] in leaderless.WRAPPERS and not isinstance(
+            inner := leaderless.unwrap(command.args), ReplyError
+        ):
+            named, command = inner[0].keyspace, Command(command.db, inner[1])
+        if command.args[0] == COMMAND:
+            named = b"".join(command.args[1:2]).decode(errors="replace")
+        parts = [] if named else [(part.db, named_keys(part)) for part in parts_of(command)]
+        for name, (reason, claims) in self._refused.items():
+            if name == named or any(claim.covers(database, keys) for claim in claims for database, keys in parts):
+                return ReplyError("UNREACHABLE", f"{reason}; nothing was done")
+        return None
+
+
+def _disputes(peer: _Announcement, name: str, own: Route | None) -> bool:
+    """Return whether a peer neither serves a keyspace as this node does, nor is about to."""
+    return conflict(own, peer.served.get(name)) and conflict(own, peer.declared.get(name))
