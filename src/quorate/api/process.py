@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from quorate import __version__
 from quorate.api.config_file import load_config, read_text
 from quorate.api.lifecycle import Lifecycle, open_certificates
-from quorate.api.resources import allow_all_clients, fit_clients, fit_process
+from quorate.api.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.api.tracing import open_tracer
 from quorate.env import Address
 from quorate.kernel import GroupId
@@ -28,7 +28,6 @@ from quorate.kernel.errors import ConfigError, StorageError
 from quorate.runtime import (
     STATE_WORKERS,
     Certificates,
-    RealDisk,
     client_context,
     free_address,
     lock_directory,
@@ -81,8 +80,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
     lock = lock_directory(directory, node=config.node_id, cluster=config.cluster, is_joining=config.join)
     held = contextlib.ExitStack()
     held.callback(lock.close)
-    assert isinstance(env.disk, RealDisk), "the environment is real"
-    held.callback(env.disk.close)
+    env = share_process(env, config, held)
     try:
         total_bytes = shutil.disk_usage(directory).total
         if config.storage.free_bytes_min >= total_bytes:

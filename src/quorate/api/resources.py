@@ -1,12 +1,22 @@
 """What a node needs of its process: open files and address space. A shortage is refused before anything is written."""
 
+import dataclasses
 import logging
+from contextlib import ExitStack, closing
 from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.env import Env
 from quorate.kernel.errors import ConfigError
-from quorate.runtime import HANDSHAKE_COUNT_MAX, fitting_connection_count, raise_file_limit, reserve_files
+from quorate.runtime import (
+    HANDSHAKE_COUNT_MAX,
+    CrowdedClock,
+    RealDisk,
+    fitting_connection_count,
+    raise_file_limit,
+    reserve_files,
+)
 from quorate.server import Config
 from quorate.storage import STATE_FILE_ADDRESS_BYTES, STATE_FILE_DESCRIPTOR_COUNT, can_map
 
@@ -23,7 +33,7 @@ def fit_process(config: Config) -> Config:
     """Return the configuration with which a node can run in this process, or raise ConfigError with the remedy."""
     count = _state_file_count(config)
     purpose = f"a node with group_count = {config.group_count} and {len(config.keyspaces)} keyspaces"
-    has_ports = any((config.listen.peer, config.listen.redis, config.listen.http, config.listen.etcd))
+    has_ports = _has_ports(config)
     reserve_files(
         _other_file_count(config) + 1 if has_ports else count * STATE_FILE_DESCRIPTOR_COUNT + _SPARE_FILE_COUNT, purpose
     )
@@ -34,6 +44,13 @@ def fit_process(config: Config) -> Config:
             "raise the limit with ulimit -v or LimitAS, or use fewer groups, keyspaces or stores"
         )
     return fit_clients(config) if has_ports else config
+
+
+def share_process(env: Env, config: Config, held: ExitStack) -> Env:
+    """Return the environment for a node among others in this process; `held` releases its thread and its clock."""
+    assert isinstance(env.disk, RealDisk), "the environment is real"
+    held.callback(env.disk.close)
+    return env if _has_ports(config) else dataclasses.replace(env, clock=held.enter_context(closing(CrowdedClock())))
 
 
 def allow_all_clients(config: Config) -> None:
@@ -58,6 +75,10 @@ def fit_clients(config: Config) -> Config:
         count,
     )
     return replace(config, limits=replace(config.limits, client_count_max=count))
+
+
+def _has_ports(config: Config) -> bool:
+    return any((config.listen.peer, config.listen.redis, config.listen.http, config.listen.etcd))
 
 
 def _state_file_count(config: Config) -> int:

@@ -2,6 +2,7 @@
 
 from quorate.runtime.certificates import Certificates, following_context
 from quorate.runtime.clock import RealClock
+from quorate.runtime.crowded_clock import CrowdedClock
 from quorate.runtime.directory import DirectoryLock, lock_directory, read_formats, read_identity, write_identity
 from quorate.runtime.disk import RealDisk
 from quorate.runtime.files import fitting_connection_count, raise_file_limit, reserve_files
@@ -17,6 +18,7 @@ __all__ = [
     "HANDSHAKE_COUNT_MAX",
     "STATE_WORKERS",
     "Certificates",
+    "CrowdedClock",
     "DirectoryLock",
     "RealClock",
     "RealDisk",
