@@ -6,7 +6,9 @@ import shutil
 import pytest
 
 import quorate
+from quorate.api import Member, backups, serve_real
 from quorate.kernel.errors import ConfigError, Corrupt
+from quorate.server import Config, Listen, to_keyspaces
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -153,3 +155,32 @@ def test_a_damaged_record_names_the_remedy(tmp_path):
         run(tmp_path, orders("ranges"))
     forget_record(tmp_path)
     assert run(tmp_path, orders("ranges"), "GET order:1") == [b"a"]
+
+
+def test_a_restore_into_other_routes_is_refused_and_leaves_nothing(tmp_path):
+    async def main():
+        repository = backups.Repository(backups.open_objects(str(tmp_path / "backups")))
+        options = {"redis": "127.0.0.1:0", "admin_password": "secret", "ready_timeout": 120}
+        peers = {1: "127.0.0.1:0"}
+        async with quorate.join(tmp_path / "old", name="c", node=1, peers=peers, keyspaces=saved, **options) as old:
+            await old.execute("SET", "order:1", "a")
+            await old.execute("SET", "cart:1", "b")
+            async with quorate.connect(f"quorate://{old.server.redis_address}", user="admin", password="secret") as db:
+                await backups.Archiver(db.executor, repository, print).create()
+        timeline = backups.Timeline(repository)
+
+        async def restore(keyspaces):
+            alone = Listen(peer="", redis="", http="")
+            config = Config(1, str(tmp_path / "new"), peers, listen=alone, keyspaces=to_keyspaces(keyspaces))
+            await backups.restore(timeline, timeline.latest(), [config], print)
+            return config
+
+        with pytest.raises(ConfigError, match="saved under prefix 'order:'"):
+            await restore(orders("ranges", prefix="o:"))
+        with pytest.raises(ConfigError, match="such as 'cart:1'"):
+            await restore(saved | orders("leaderless", "carts", prefix="cart:"))
+        async with Member(await serve_real(await restore(saved | orders("leaderless", "new", prefix="n:")))) as new:
+            assert [await new.execute("GET", key) for key in ("order:1", "cart:1")] == [b"a", b"b"]
+
+    saved = orders("ranges")
+    asyncio.run(main())
