@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from quorate import transactional
 from quorate.client import Connection, RangeKeyspace, RangeTransaction, RemoteExecutor
@@ -330,7 +331,8 @@ async def test_idle_ranges_sleep_and_elect_new_leaders_when_one_fails(bed: Bed) 
 @simulated()
 async def test_a_keyspace_that_is_not_declared_for_a_while_keeps_its_data(bed: Bed) -> None:
     await transfer(bed.shop, "a", "b")
-    declared = bed.cluster._keyspaces
+    declared, config = bed.cluster._keyspaces, bed.cluster.config
+    bed.cluster.config = lambda node: replace(config(node), allow_hidden_keys=("shop",))
     for keyspaces in ({}, declared):
         bed.cluster._keyspaces = keyspaces
         await bed.restart()
