@@ -2,6 +2,7 @@
 
 from quorate.runtime.certificates import Certificates, following_context
 from quorate.runtime.clock import RealClock
+from quorate.runtime.crowded_clock import CrowdedClock
 from quorate.runtime.directory import (
     DirectoryLock,
     is_directory_in_use,
@@ -11,7 +12,7 @@ from quorate.runtime.directory import (
     write_identity,
 )
 from quorate.runtime.disk import RealDisk
-from quorate.runtime.files import fitting_connection_count, raise_file_limit
+from quorate.runtime.files import fitting_connection_count, raise_file_limit, reserve_files
 from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
 from quorate.runtime.ports import free_address
 from quorate.runtime.real import new_loop, real_env, run, worker
@@ -19,11 +20,14 @@ from quorate.runtime.systemd import report_ready
 from quorate.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
 from quorate.runtime.tls import client_context, make_certificates, plain_pem, server_context
 from quorate.runtime.usage import process_usage
+from quorate.runtime.workers import STATE_WORKERS, no_thread
 
 __all__ = [
     "HANDSHAKE_COUNT_MAX",
     "STANDARD_INPUT",
+    "STATE_WORKERS",
     "Certificates",
+    "CrowdedClock",
     "DirectoryLock",
     "RealClock",
     "RealDisk",
@@ -38,6 +42,7 @@ __all__ = [
     "lock_directory",
     "make_certificates",
     "new_loop",
+    "no_thread",
     "plain_pem",
     "process_usage",
     "raise_file_limit",
@@ -47,6 +52,7 @@ __all__ = [
     "read_text",
     "real_env",
     "report_ready",
+    "reserve_files",
     "run",
     "server_context",
     "worker",
