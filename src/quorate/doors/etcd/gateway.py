@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Any, Final
 import h11
 import msgspec
 
-from quorate.doors.etcd.call import BATCH_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_BYTES_MAX, STREAMING, Call, too_large
+from quorate.doors.etcd.call import BATCH_COUNT_MAX, REQUEST_BYTES_MAX, STREAMING, Call, too_large
 from quorate.doors.etcd.codec import Decoder, to_json
+from quorate.doors.http import BoundedHttp
 from quorate.store import etcd
 
 if TYPE_CHECKING:
@@ -95,7 +96,7 @@ class GatewaySession:
         self.connection = connection
         # At most one, with the key 0.
         self.calls: dict[int, _Exchange] = {}
-        self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
+        self._http = BoundedHttp()
 
     def send(self, event: h11.Event) -> None:
         """Send a part of a response."""
@@ -113,8 +114,7 @@ class GatewaySession:
 
     def feed(self, data: bytes) -> None:
         """Handle received bytes."""
-        if data:
-            self._http.receive_data(data)
+        self._http.receive_data(data)
         try:
             while isinstance(event := self._http.next_event(), h11.Event):
                 self._on_event(event)

@@ -1,5 +1,6 @@
 """The HTTP port: health, readiness, status and metrics of a node, for load balancers, operators and Prometheus."""
 
+from quorate.doors.http.framing import BoundedHttp
 from quorate.doors.http.health import probe
 from quorate.doors.http.metrics import render_metrics
 from quorate.doors.http.overview import REQUEST_KINDS, GroupRow, LogEvent, Overview, RangeRow, Sample
@@ -8,6 +9,7 @@ from quorate.doors.http.server import HttpConfig, HttpServer
 
 __all__ = [
     "REQUEST_KINDS",
+    "BoundedHttp",
     "GroupRow",
     "HttpConfig",
     "HttpRequest",

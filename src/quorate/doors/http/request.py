@@ -1,21 +1,22 @@
-"""A strict parser for one HTTP/1.x request with limits: GET and HEAD without a body, and the POST of Envoy.
-
-Source: RFC 9112 (message syntax), sections 2.2, 3 and 5; stricter where the RFC allows it.
-"""
+"""Reads one HTTP/1 request with limits: GET and HEAD without a body, and the POST of Envoy. h11 parses it."""
 
 import re
 from dataclasses import dataclass, replace
 from typing import Final
 
+import h11
+
+from quorate.doors.http.framing import HEAD_BYTES_MAX, BoundedHttp
 from quorate.env import TraceContext
 
-HEAD_BYTES_MAX: Final = 8 * 1024
 # Envoy lists all its extensions in every request.
 BODY_BYTES_MAX: Final = 256 * 1024
 ENVOY_PATH: Final = "/v3/discovery:endpoints"
 DRILLS_PATH: Final = "/drills/"
-_REQUEST_LINE: Final = re.compile(rb"([A-Z]{1,16}) (/[\x21-\x7e]{0,1023}) HTTP/1\.([01])")
-_HEADER: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]{1,128}):[ \t]*([\x20-\x7e\t\x80-\xff]*?)[ \t]*")
+_TARGET_BYTES_MAX: Final = 1_024
+_TRACE_HEADERS: Final = (b"traceparent", b"tracestate")
+# h11 tolerates most of these; RFC 9110, section 5.5, does not.
+_CONTROL: Final = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,61 +51,72 @@ class RequestReader:
     """Collects bytes until a request is complete or invalid. One request per connection."""
 
     def __init__(self) -> None:
-        self._buffer = bytearray()
-        self._head: HttpRequest | Refusal | None = None
+        self._http = BoundedHttp()
+        # The request line as far as it has arrived; None when it has been checked.
+        self._line: bytearray | None = bytearray()
+        self._head: HttpRequest | None = None
+        self._body = bytearray()
 
     def feed(self, data: bytes) -> HttpRequest | Refusal | None:
         """Add received bytes; return the request, a refusal, or None if more bytes are needed.
 
-        Complexity: O(HEAD_BYTES_MAX) per call.
+        Complexity: O(len(data) + HEAD_BYTES_MAX) per call.
         """
-        self._buffer += data
-        end = self._buffer.find(b"\r\n\r\n")
-        if end > HEAD_BYTES_MAX or (end < 0 and len(self._buffer) > HEAD_BYTES_MAX):
-            return Refusal(431, f"the request head exceeds {HEAD_BYTES_MAX} bytes")
-        if end >= 0:
-            head = self._head = self._head or _read_head(bytes(self._buffer[:end]))
-            if isinstance(head, Refusal):
-                return head
-            stop = end + 4 + head.body_bytes
-            return replace(head, body=bytes(self._buffer[end + 4 : stop])) if len(self._buffer) >= stop else None
-        # Refuse garbage as soon as its first line is complete or cannot be a request line.
-        line, newline, _ = bytes(self._buffer).partition(b"\n")
-        if newline and _REQUEST_LINE.fullmatch(line.removesuffix(b"\r")) is None:
-            return Refusal(400, "invalid HTTP/1.1 request line")
-        if line and not (line[:1].isalpha() and line[:1].isupper()):
+        if not self._may_be_http(data):
             return Refusal(400, "not an HTTP/1.1 request")
+        self._http.receive_data(data)
+        try:
+            while isinstance(event := self._http.next_event(), h11.Event):
+                if isinstance(event, h11.Request):
+                    head = _read_head(event)
+                    if isinstance(head, Refusal):
+                        return head
+                    self._head = head
+                elif isinstance(event, h11.Data):
+                    self._body += event.data
+                else:
+                    assert self._head is not None, "a message ends after its head"
+                    return replace(self._head, body=bytes(self._body))
+        except h11.RemoteProtocolError as cause:
+            if cause.error_status_hint == 431:
+                return Refusal(431, f"the request head exceeds {HEAD_BYTES_MAX} bytes")
+            # Without the part after the colon, which quotes the line and may hold a password.
+            return Refusal(400, f"invalid HTTP/1.1 request: {str(cause).partition(':')[0]}")
         return None
 
+    def _may_be_http(self, data: bytes) -> bool:
+        """Check the first line. h11 waits for an empty line, which a client of another protocol never sends."""
+        line = self._line
+        if line is None or not data:
+            return True
+        more, newline, _ = data.partition(b"\n")
+        line += more
+        if newline and len(line) <= HEAD_BYTES_MAX:
+            self._line = None
+            return line[:1].isupper() and line.removesuffix(b"\r").endswith((b" HTTP/1.0", b" HTTP/1.1"))
+        return line[:1].isupper()
 
-def _read_head(head: bytes) -> HttpRequest | Refusal:
-    first, *lines = head.split(b"\r\n")
-    found = _REQUEST_LINE.fullmatch(first)
-    if found is None:
-        return Refusal(400, "invalid HTTP/1.1 request line")
-    headers: dict[bytes, bytes] = {}
-    for line in lines:
-        header = _HEADER.fullmatch(line)
-        if header is None:
-            return Refusal(400, "invalid header line")
-        name = header[1].lower()
-        is_list = name in headers and name in (b"traceparent", b"tracestate")
-        headers[name] = headers[name] + b"," + header[2] if is_list else header[2]
-    trace = TraceContext.parse(headers.get(b"traceparent", b""), headers.get(b"tracestate", b""))
-    if found[3] == b"1" and b"host" not in headers:
-        return Refusal(400, "HTTP/1.1 requires a Host header")
+
+def _read_head(request: h11.Request) -> HttpRequest | Refusal:
+    method, target = request.method.decode(), request.target.decode()
+    if not target.startswith("/") or len(target) > _TARGET_BYTES_MAX:
+        return Refusal(400, f"the path must begin with / and have at most {_TARGET_BYTES_MAX} bytes")
+    if any(_CONTROL.search(value) for _, value in request.headers):
+        return Refusal(400, "a header contains a control character")
+    headers = dict(request.headers)
+    parent, state = (b",".join(value for name, value in request.headers if name == one) for one in _TRACE_HEADERS)
+    trace = TraceContext.parse(parent, state)
     host, authorization = headers.get(b"host", b""), headers.get(b"authorization", b"")
-    if found[1] == b"POST" and found[2].decode() == ENVOY_PATH:
-        length = headers.get(b"content-length", b"")
-        if b"transfer-encoding" in headers or not re.fullmatch(rb"\d{1,9}", length) or int(length) > BODY_BYTES_MAX:
+    is_chunked, body_bytes = b"transfer-encoding" in headers, int(headers.get(b"content-length", b"0"))
+    if method == "POST" and target == ENVOY_PATH:
+        if is_chunked or b"content-length" not in headers or body_bytes > BODY_BYTES_MAX:
             return Refusal(400, f"a Content-Length of at most {BODY_BYTES_MAX} is required")
         # Envoy sends the name of a cluster as the host. Browsers add an origin to every POST.
         return HttpRequest(
-            "POST", ENVOY_PATH, b"", int(length), authorization, host if b"origin" in headers else b"", trace=trace
+            "POST", ENVOY_PATH, b"", body_bytes, authorization, host if b"origin" in headers else b"", trace=trace
         )
-    if found[1] not in (b"GET", b"HEAD") and not (found[1] == b"POST" and found[2].decode().startswith(DRILLS_PATH)):
+    if method not in ("GET", "HEAD") and not (method == "POST" and target.startswith(DRILLS_PATH)):
         return Refusal(405, "only GET and HEAD are supported")
-    if b"transfer-encoding" in headers or headers.get(b"content-length", b"0") != b"0":
+    if is_chunked or body_bytes:
         return Refusal(400, "requests with a body are not supported")
-    path = found[2].decode("ascii").partition("?")[0]
-    return HttpRequest(found[1].decode(), path, authorization=authorization, host=host, trace=trace)
+    return HttpRequest(method, target.partition("?")[0], authorization=authorization, host=host, trace=trace)
