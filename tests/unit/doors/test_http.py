@@ -141,10 +141,25 @@ def test_head_has_no_body(http):
         (b"\x16\x03\x01", 400),
         (b"hello\r\n", 400),
         (b"GET /" + b"a" * 9000, 431),
+        (b"GET /live HTTP/1.0\r\nA: " + b"a" * 9000 + b"\r\n\r\n", 431),
+        (b"GET /live HTTP/1.0\r\nA: " + b" " * 9000 + b"\r\n\r\n", 431),
+        (b"GET /live HTTP/1.0\r\nA: \x01\r\n\r\n", 400),
+        (b"GET /live HTTP/1.1\r\nHost: x\r\nHost: y\r\n\r\n", 400),
+        (b"GET /live HTTP/1.0\r\nContent-Length: " + b"1" * 5000 + b"\r\n\r\n", 400),
+        (b"POST /drills/pause/" + b"1" * 5000 + b" HTTP/1.0\r\n\r\n", 400),
     ],
 )
 def test_invalid_requests_are_refused_with_the_right_status(http, data, status):
     assert http(data).startswith(f"HTTP/1.1 {status} ".encode())
+
+
+@pytest.mark.parametrize("size", [1, 100, 100_000])
+def test_long_runs_of_blanks_are_accepted_in_a_head_and_kept_in_a_body(size):
+    blanks, body = b" \t" * 1_500, b"{" + b" " * 20_000 + b"}"
+    head = b"POST /v3/discovery:endpoints HTTP/1.0\r\nAuthorization:%bBearer a%b\r\n" % (blanks, blanks)
+    data, reader = head + b"Content-Length: %d\r\n\r\n%b" % (len(body), body), RequestReader()
+    *_, found = (reader.feed(data[start : start + size]) for start in range(0, len(data), size))
+    assert (found.authorization, found.body) == (b"Bearer a", body)
 
 
 def test_a_slow_client_is_disconnected(http, desk):
