@@ -11,7 +11,7 @@ from quorate.kernel import BadText
 from quorate.kernel.errors import ConfigError
 from quorate.server import Config, check, naming_lines, parse
 
-_REFERENCE: Final = re.compile(r"\$\{(?:env:(?P<env>[^}]+)|file:(?P<file>[^}]+)|dir)\}")
+_REFERENCE: Final = re.compile(r"\$\{(?:env:(?P<env>[^}]{1,1024})|file:(?P<file>[^}]{1,1024})|dir)\}")
 
 
 def read_text(path: Path) -> str:

@@ -21,7 +21,7 @@ from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 
 _TIMEOUT_S: Final = 3.0
 _LINE_COUNT_MAX: Final = 10_000
-_TEXT_LINE: Final = re.compile(r"(?P<time>\d{4}-\S+\+00:00) (?P<level>[A-Z]+) \S+: (?P<message>.*)")
+_TEXT_LINE: Final = re.compile(r"(?P<time>\d{4}-\S{1,30}\+00:00) (?P<level>[A-Z]+) \S+: (?P<message>.*)")
 _REVIEW: Final = """## Review
 
 - **Impact.** Which requests failed or were slow, and for how long? Was data lost?

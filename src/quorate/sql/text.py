@@ -10,7 +10,7 @@ from quorate.sql.errors import ProgrammingError, unsupported
 
 # SQLite takes a byte order mark for white space; `cat` leaves one between two scripts.
 _TOKEN: Final = re.compile(
-    r"""\ufeff|--[^\n]*|/\*.*?(?:\*/|\Z)|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)+|\[[^]]*]|[:@]?[\w$]+|\S)""", re.DOTALL
+    r"""\ufeff|--[^\n]*|/\*.*?(?:\*/|\Z)|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)+|\[[^]]*]?|[:@]?[\w$]+|\S)""", re.DOTALL
 )
 # Virtual tables would ignore these, or give them another meaning.
 _REFUSED: Final = re.compile(r"\b(RETURNING|(?:INSERT|UPDATE) OR (?:FAIL|ROLLBACK)|UPDATE OR REPLACE|ON CONFLICT)\b")

@@ -435,7 +435,7 @@ def _brief(message: object, limit: int = 60) -> str:
     text = repr(message)
     if len(text) > limit:
         text = re.sub(r"""(?<==)b(['"])(?:\\.|[^\\])*?\1""", abridge, text)
-        text = re.sub(r"\w+=(?=[A-Z]\w*\()", "", text)
+        text = re.sub(r"\b\w+=(?=[A-Z]\w*\()", "", text)
     return text if len(text) <= limit else text[:limit].rsplit(" ", 1)[0] + "…"
 
 

@@ -27,7 +27,7 @@ class Entrant(msgspec.Struct, frozen=True):
         for name, *arguments in self.version_commands:
             command = [program(name, package=name, more=debian_places()), *arguments]
             output = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120).stdout
-            found = re.search(r"\d+(\.\d+)+", output)
+            found = re.search(r"(?<!\d)\d+(\.\d+)+", output)
             versions.append(found[0] if found else "unknown version")
         return " with ".join(versions)
 

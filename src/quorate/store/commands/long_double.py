@@ -11,7 +11,7 @@ from typing import Final
 from quorate.store.reply import CommandError
 
 _MANTISSA_BITS: Final = 64
-_NUMBER: Final = re.compile(rb"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,4})?\Z")
+_NUMBER: Final = re.compile(rb"[+-]?(\d++\.?\d*+|\.\d+)([eE][+-]?\d{1,4})?\Z")
 # As in Redis. The result of an addition has up to 4,951 characters.
 _TEXT_BYTES_MAX: Final = 5_119
 _INFINITE: Final = (b"inf", b"infinity")

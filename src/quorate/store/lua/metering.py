@@ -21,8 +21,8 @@ from quorate.store.reply import CommandError
 
 _METER: Final = "__quorate"
 _TOKEN: Final = re.compile(
-    r"""(?P<comment> --\[(?P<a>=*)\[ .*? \](?P=a)\] | --[^\r\n]* )
-      | \[(?P<b>=*)\[ .*? \](?P=b)\] | "[^"\\]*(?:\\.[^"\\]*)*" | '[^'\\]*(?:\\.[^'\\]*)*'
+    r"""(?P<comment> --\[(?P<a>=*)\[ .*? (?:\](?P=a)\]|\Z) | --[^\r\n]* )
+      | \[(?P<b>=*)\[ .*? (?:\](?P=b)\]|\Z) | "[^"\\]*(?:\\.[^"\\]*)*"? | '[^'\\]*(?:\\.[^'\\]*)*'?
       | \.?\d[\d.]*(?:[eE][+-]?)?\w* | \w+ | \.{1,3} | [<>=~]= | \S""",
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
