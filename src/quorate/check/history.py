@@ -29,6 +29,9 @@ Outcome = Literal["ok", "fail", "info"]
 
 # Greater than every position in a history: the completion of an operation that never completed.
 NEVER: Final = 1 << 62
+# Lists and maps within each other, including the event itself. Checkers compare and print values recursively.
+DEPTH_MAX: Final = 100
+TOO_DEEP: Final = f"values are nested deeper than {DEPTH_MAX} levels"
 
 
 class BadHistory(errors.UsageError):
@@ -214,24 +217,43 @@ def fill_event(event: Event, before: Event | None, *, line: int | None = None) -
     return msgspec.structs.replace(event, index=index, time=time, f=f)
 
 
+def check_depth(values: list[Value], *, line: int | None = None) -> None:
+    """Raise BadHistory if the fields of an event exceed `DEPTH_MAX`. Complexity: O(size of the values)."""
+    for _ in range(DEPTH_MAX - 1):
+        lists = (one.values() if type(one) is dict else one for one in values if type(one) in (list, dict))
+        values = [item for one in lists for item in one if type(item) not in _SCALARS]
+        if not values:
+            return
+    if any(type(one) in (list, dict) for one in values):
+        raise BadHistory(TOO_DEEP, line=line)
+
+
 def parse_event(text: str | bytes, *, line: int | None = None, before: Event | None = None) -> Event:
     """Return the event on one line. Missing fields are filled in from `before`, the previous event.
 
     Raises:
-        BadHistory: the line is not JSON, a field is missing or unknown, or a type is wrong.
+        BadHistory: the line is not JSON, a field is missing or unknown, a type is wrong, or it is nested too deeply.
     """
     try:
         event = _DECODER.decode(text)
+        if len(text) > 2 * DEPTH_MAX and _opening_count(text) > DEPTH_MAX:
+            check_depth([event.key, event.value, event.error])
         # Bytes are written as objects, and most lines have no object inside.
         if (text.rfind(b"{") if isinstance(text, bytes) else text.rfind("{")) > 0:
             event = msgspec.structs.replace(
                 event, key=_from_json(event.key), value=_from_json(event.value), error=_from_json(event.error)
             )
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as cause:
+    except RecursionError as cause:
+        raise BadHistory(TOO_DEEP, line=line) from cause
+    except (msgspec.DecodeError, UnicodeDecodeError) as cause:
         raise BadHistory(str(cause), line=line) from cause
     except BadHistory as cause:
         raise BadHistory(str(cause), line=line) from cause
     return fill_event(event, before, line=line) if event.index < 0 or event.time < 0 or not event.f else event
+
+
+def _opening_count(text: str | bytes) -> int:
+    return text.count(b"[") + text.count(b"{") if isinstance(text, bytes) else text.count("[") + text.count("{")
 
 
 def format_event(event: Event) -> str:

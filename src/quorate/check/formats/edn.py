@@ -10,10 +10,12 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from quorate.check.history import BadHistory, Value
+from quorate.check.history import DEPTH_MAX, TOO_DEEP, BadHistory, Value
 
-DEPTH_MAX: Final = 200
-
+# Python converts no longer integers, because that takes quadratic time.
+_DIGIT_COUNT_MAX: Final = 4_300
+# Keys within keys. A key that is a collection becomes its text, and each such level doubles the escapes in it.
+_KEY_DEPTH_MAX: Final = 4
 # Characters to read at once.
 _CHUNK: Final = 1 << 16
 
@@ -23,14 +25,14 @@ _TOKEN: Final = re.compile(
     |(?P<close>[\])}])
     |(?P<discard>\#_)
     |(?P<tag>\#[^\s,\[\](){}"]+)
-    |(?P<text>"(?:[^"\\]|\\.)*")
+    |(?P<text>"(?:[^"\\]++|\\.)*+")
     |(?P<character>\\(?:newline|return|space|tab|u[0-9a-fA-F]{4}|.))
     |(?P<atom>[^\s,\[\](){}"\\]+)""",
     re.VERBOSE | re.DOTALL,
 )
 # A map of names and plain values on one line, as most events are. Matching it whole is four times as fast.
-_PLAIN: Final = r"""[ ,]*:([A-Za-z][\w-]*)[ ,]+(:?[\w.+-]+|"[^"\\\n]*")(?=[ ,}])"""
-_FLAT: Final = re.compile(r"\{(?:" + _PLAIN + r")*[ ,]*\}")
+_PLAIN: Final = r""":([A-Za-z][\w-]*)[ ,]+(:?[\w.+-]+|"[^"\\\n]*")(?=[ ,}])"""
+_FLAT: Final = re.compile(r"\{(?:[ ,]*+" + _PLAIN + r")*+[ ,]*\}")
 _PAIR: Final = re.compile(_PLAIN)
 _CLOSING: Final = {"[": "]", "(": ")", "{": "}", "#{": "}"}
 _CONSTANTS: Final[dict[str, Value]] = {"nil": None, "true": True, "false": False}
@@ -54,15 +56,15 @@ def parse_edn(text: str | Iterable[str], *, is_opened: bool = False) -> Iterator
     Complexity: O(length of the text).
     """
     reader = _Reader(iter((text,) if isinstance(text, str) else text))
-    while reader.has_more():
+    while reader.has_more(0):
         line = reader.line
         if not is_opened or reader.text[reader.place] not in "[(":
             yield line, reader.value(0)
             continue
         opening = reader.take()
-        while reader.has_item(opening, line):
+        while reader.has_item(opening, line, 0):
             at = reader.line
-            yield at, reader.value(1)
+            yield at, reader.value(0)
 
 
 class _Reader:
@@ -71,6 +73,7 @@ class _Reader:
         self.text = ""
         self.place = 0
         self.line = 1
+        self.key_depth = 0
         # The token that `has_more` found and `take` has not consumed.
         self.found: re.Match[str] | None = None
 
@@ -87,7 +90,7 @@ class _Reader:
         self.text, self.place = rest + "".join(more), 0
         return bool(more)
 
-    def has_more(self) -> bool:
+    def has_more(self, depth: int) -> bool:
         while self.place < len(self.text) or self._refill():
             match = _TOKEN.match(self.text, self.place)
             if match is None:
@@ -98,7 +101,7 @@ class _Reader:
                     raise self.fault("the file ends within the string that begins here")
             elif match.lastgroup == "discard":
                 self.place = match.end()
-                self.value(0)
+                self.value(depth + 1)
             elif match.lastgroup == "space":
                 self._take(match)
             else:
@@ -122,9 +125,9 @@ class _Reader:
         self._take(match)
         return match.group()
 
-    def has_item(self, opening: str, line: int) -> bool:
+    def has_item(self, opening: str, line: int, depth: int) -> bool:
         """Return whether a collection has another item. Consume its closing bracket if not."""
-        if not self.has_more():
+        if not self.has_more(depth):
             raise BadHistory(f"{opening} is never closed", line=line)
         closing = self.text[self.place]
         if closing not in "])}":
@@ -135,44 +138,70 @@ class _Reader:
         return False
 
     def value(self, depth: int) -> Value:
+        """Consume a value that is within `depth` collections, tags and discards."""
         if depth > DEPTH_MAX:
-            raise self.fault(f"values are nested deeper than {DEPTH_MAX}")
-        if not self.has_more():
+            raise self.fault(TOO_DEEP)
+        if not self.has_more(depth):
             raise self.fault("the text ends within a value")
         match = self.found
         assert match is not None, "has_more looked"
         self._take(match)
         word = match.group()
         match match.lastgroup:
+            case "open" if depth == DEPTH_MAX:
+                raise self.fault(TOO_DEEP)
             case "open":
                 flat = _FLAT.match(self.text, match.start()) if word == "{" else None
                 if flat is None:
                     return self._collection(word, depth)
                 self.place = flat.end()
                 pairs = _PAIR.findall(self.text, flat.start() + 1, flat.end())
-                return {key: value[1:-1] if value[0] == '"' else _atom(value) for key, value in pairs}
+                return {key: value[1:-1] if value[0] == '"' else self._atom(value) for key, value in pairs}
             case "close":
                 raise self.fault(f"{word} closes nothing")
             case "tag":
                 return self.value(depth + 1)
             case "text":
-                return _ESCAPE.sub(_unescape, word[1:-1])
+                return self._paired(_ESCAPE.sub(_unescape, word[1:-1])) if "\\" in word else word[1:-1]
             case "character":
                 name = word[1:]
-                return chr(int(name[1:], 16)) if len(name) == 5 and name[0] == "u" else _CHARACTERS.get(name, name)
+                return _CHARACTERS.get(name) or self._paired(chr(int(name[1:], 16)) if len(name) == 5 else name)
             case _:
-                return _atom(word)
+                return self._atom(word)
 
     def _collection(self, opening: str, depth: int) -> Value:
         items: list[Value] = []
         line = self.line
-        while self.has_item(opening, line):
+        while self.has_item(opening, line, depth + 1):
+            is_key = opening == "{" and not len(items) % 2
+            self.key_depth += is_key
+            if self.key_depth > _KEY_DEPTH_MAX:
+                raise self.fault(f"keys of maps are nested deeper than {_KEY_DEPTH_MAX} levels")
             items.append(self.value(depth + 1))
+            self.key_depth -= is_key
         if opening != "{":
             return items
         if len(items) % 2:
             raise self.fault("a map has a key without a value")
         return {_name(key): value for key, value in zip(items[::2], items[1::2], strict=True)}
+
+    def _paired(self, text: str) -> str:
+        """Join the two escapes with which Java writes a character above U+FFFF."""
+        try:
+            return text.encode("utf-16", "surrogatepass").decode("utf-16")
+        except UnicodeDecodeError as cause:
+            raise self.fault("an escape is half of a surrogate pair") from cause
+
+    def _atom(self, word: str) -> Value:
+        if word in _CONSTANTS:
+            return _CONSTANTS[word]
+        if _INTEGER.fullmatch(word):
+            if len(word) > _DIGIT_COUNT_MAX:
+                raise self.fault(f"an integer has more than {_DIGIT_COUNT_MAX} digits")
+            return int(word.rstrip("N"))
+        if _FLOAT.fullmatch(word):
+            return float(word.rstrip("M"))
+        return word.removeprefix(":")
 
 
 def _name(key: Value) -> str:
@@ -182,16 +211,6 @@ def _name(key: Value) -> str:
 def _unescape(match: re.Match[str]) -> str:
     name = match.group(1)
     return chr(int(name[1:], 16)) if len(name) == 5 else _ESCAPES.get(name, name)
-
-
-def _atom(word: str) -> Value:
-    if word in _CONSTANTS:
-        return _CONSTANTS[word]
-    if _INTEGER.fullmatch(word):
-        return int(word.rstrip("N"))
-    if _FLOAT.fullmatch(word):
-        return float(word.rstrip("M"))
-    return word.removeprefix(":")
 
 
 def format_edn(value: Value) -> str:

@@ -8,12 +8,12 @@ from typing import Final, cast
 import msgspec
 
 from quorate.check.formats.edn import format_edn, keyword, parse_edn
-from quorate.check.history import BadHistory, Event, EventType, History, Value, fill_event
+from quorate.check.history import TOO_DEEP, BadHistory, Event, EventType, History, Value, check_depth, fill_event
 
 _TYPES: Final = ("invoke", "ok", "fail", "info")
 _BEFORE_ITEM: Final = re.compile(r"\s*[\[,]?\s*")
 # A process, alone or followed by a keyword; a log that was cut off may end within it.
-_ETCD_OPERATION: Final = re.compile(r"jepsen\.util\s+-\s+(\d+(?:\s+:.*)?)\s*$")
+_ETCD_OPERATION: Final = re.compile(r"jepsen\.util\s+-\s+(\d+(?:\s+:.*)?)\Z", re.DOTALL)
 
 
 def read_jepsen(text: str | Iterable[str], *, keyed: bool | None = False) -> History:
@@ -49,11 +49,16 @@ def _items(text: str) -> Iterator[tuple[int, Value]]:
         start = cast("re.Match[str]", _BEFORE_ITEM.match(text, place)).end()
         line += text.count("\n", place, start)
         if text.startswith("]", start):
+            if text[start + 1 :].strip():
+                raise BadHistory("the array ends here, but the file continues", line=line)
             return
         try:
             value, place = decoder.raw_decode(text, start)
-        except (json.JSONDecodeError, RecursionError) as cause:
+        except RecursionError as cause:
+            raise BadHistory(TOO_DEEP, line=line) from cause
+        except ValueError as cause:
             raise BadHistory(f"not JSON: {cause}", line=line) from cause
+        check_depth(list(value.values()) if isinstance(value, dict) else [value], line=line)
         yield line, value
         line += text.count("\n", start, place)
 
@@ -101,7 +106,7 @@ def _with_key(event: Event, line: int) -> Event:
 
 def _event(row: Value, before: Event | None, line: int) -> Event:
     if not isinstance(row, dict):
-        raise BadHistory(f"an operation must be a map, got {row!r}", line=line)
+        raise BadHistory(f"an operation must be a map, got {row!r:.100}", line=line)
     kind, f, process = row.get("type"), row.get("f") or "", row.get("process", 0)
     if kind not in _TYPES or not isinstance(f, str) or not isinstance(process, int | str):
         raise BadHistory("an operation needs :type (invoke, ok, fail, info), :f and :process", line=line)
@@ -143,7 +148,7 @@ def read_etcd_log(lines: Iterable[str]) -> History:
     events: list[Event] = []
     numbers: list[int] = []
     for number, text in enumerate(lines, start=1):
-        found = _ETCD_OPERATION.search(text)
+        found = _ETCD_OPERATION.search(text.rstrip())
         if found is not None:
             events.append(_etcd_event(found.group(1), len(events), number))
             numbers.append(number)
@@ -157,10 +162,13 @@ def _etcd_event(text: str, place: int, line: int) -> Event:
     process, kind, f = words[0], words[1].removeprefix(":"), words[2].removeprefix(":")
     if kind not in _TYPES:
         raise BadHistory(f"the type of an event is invoke, ok, fail or info, got {kind!r}", line=line)
+    if len(process) > 18:
+        raise BadHistory(f"the number of a process has at most 18 digits, got {len(process)}", line=line)
     try:
         values = [value for _, value in parse_edn(words[3])]
     except BadHistory as cause:
-        raise BadHistory(f"the value {words[3]!r} is not EDN", line=line) from cause
+        reason = str(cause).partition(": ")[2]
+        raise BadHistory(f"the value {words[3]!r:.100} is not EDN: {reason}", line=line) from cause
     if len(values) != 1 or (kind == "ok" and isinstance(values[0], str)):
         raise BadHistory(f"the value must be nil, a number or a vector, got {words[3]!r}", line=line)
     value = values[0]
