@@ -14,6 +14,7 @@ from rich.table import Table
 
 from quorate.cli.access import Access, for_clients
 from quorate.cli.envoy import LOGIN_VARIABLE, Bootstrap
+from quorate.cli.programs import Envoy, Program
 from quorate.env import Address
 from quorate.kernel.errors import UsageError
 
@@ -23,6 +24,7 @@ _Check = Annotated[str, typer.Option(help="tcp, or an HTTP path that must answer
 _Zone = Annotated[str, typer.Option(help="Zone of the instance.")]
 _Meta = Annotated[list[str] | None, typer.Option(help="KEY=VALUE, such as version=8; may be repeated.")]
 _Drain = Annotated[float, typer.Option(help="Seconds between leaving the registry and stopping.")]
+_Grace = Annotated[float, typer.Option(help="Seconds that open requests get to finish when Envoy stops.", min=0)]
 _Nodes = Annotated[str, typer.Option(help="HTTP addresses of the nodes, host:port, separated by commas.")]
 _Print = Annotated[bool, typer.Option("--print", help="Print Envoy's configuration and exit.")]
 _TLS = Annotated[
@@ -69,7 +71,8 @@ def register(
 ) -> None:
     """Keep any program in the registry, until it ends or until SIGINT or SIGTERM."""
     record = {"host": host, "port": port, "zone": zone, "weight": weight, "meta": _pairs(meta or [], "KEY=VALUE")}
-    work = _run_registered(access, name, command, check=check, deep_check=deep_check, drain=drain, **record)
+    child = Program(command) if command else None
+    work = _run_registered(access, name, child, check=check, deep_check=deep_check, drain=drain, **record)
     raise typer.Exit(asyncio.run(work))
 
 
@@ -81,13 +84,23 @@ def gateway(
     nodes: _Nodes = "127.0.0.1:7180",
     mtls: _TLS = None,
     only_print: _Print = False,
+    proxies: Annotated[
+        int, typer.Option(help="Number of load balancers before the gateway, whose X-Forwarded-Proto is kept.", min=0)
+    ] = 0,
+    grace: _Grace = 25.0,
 ) -> None:
     """Run Envoy as a gateway that routes requests to services by their path."""
     by_prefix = _pairs(routes, "/PREFIX=SERVICE", start="/")
     bootstrap = _bootstrap(access, nodes, mtls, list(by_prefix.values()))
-    bootstrap.route_by_path(_address(listen, "--listen"), by_prefix)
-    command = _envoy(bootstrap, only_print)
-    os.execv(command[0], command)
+    bootstrap.route_by_path(_address(listen, "--listen"), by_prefix, proxies)
+    envoy = _envoy(bootstrap, only_print, grace)
+
+    async def run() -> int:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        await envoy.run_until(_set_by(signal.SIGINT, signal.SIGTERM))
+        return await envoy.stop()
+
+    raise typer.Exit(asyncio.run(run()))
 
 
 @for_clients
@@ -105,6 +118,7 @@ def sidecar(
     nodes: _Nodes = "127.0.0.1:7180",
     mtls: _TLS = None,
     only_print: _Print = False,
+    grace: _Grace = 25.0,
 ) -> None:
     """Run Envoy next to a local program: register it, pass requests to it, and balance the requests that it sends."""
     from quorate.runtime import RealStreams
@@ -121,33 +135,31 @@ def sidecar(
         for one in checks:
             await one()
 
-    command = _envoy(bootstrap, only_print)
+    envoy = _envoy(bootstrap, only_print, grace)
     record = {"zone": zone, "meta": _pairs(meta or [], "KEY=VALUE"), **public._asdict()}
-    work = _run_registered(access, name, command, check=check_both, drain=drain, **record)
+    work = _run_registered(access, name, envoy, check=check_both, drain=drain, **record)
     raise typer.Exit(asyncio.run(work))
 
 
-async def _run_registered(access: Access, name: str, command: list[str] | None, **options: Any) -> int:
+async def _run_registered(access: Access, name: str, child: Program | None, **options: Any) -> int:
     """Return the exit status of the program. After a signal, drain first and then stop the program."""
     from quorate.api import connect
 
-    stop = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    stop = _set_by(signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     async with connect(f"quorate://{access.at}", **access.login) as db:
         async with db.serve(name, sigterm=False, **options):
-            if not command:
+            if child is None:
                 await stop.wait()
                 return 0
-            # In a session of its own, so that Ctrl-C does not stop it before it has drained.
-            child = await asyncio.create_subprocess_exec(*command, start_new_session=True)
-            db.spawn(child.wait(), "wait for the program").add_done_callback(lambda _: stop.set())
-            await stop.wait()
-        if child.returncode is None:
-            child.terminate()
-            asyncio.get_running_loop().add_signal_handler(signal.SIGINT, child.kill)
-        status = await child.wait()
-    return status if status >= 0 else 128 - status
+            await child.run_until(stop)
+        return await child.stop()
+
+
+def _set_by(*signals: int) -> asyncio.Event:
+    event = asyncio.Event()
+    for number in signals:
+        asyncio.get_running_loop().add_signal_handler(number, event.set)
+    return event
 
 
 def _pairs(texts: list[str], form: str, start: str = "") -> dict[str, str]:
@@ -182,12 +194,12 @@ def _bootstrap(access: Access, nodes: str, tls: tuple[str, str, str] | None, nam
     return bootstrap
 
 
-def _envoy(bootstrap: Bootstrap, only_print: bool) -> list[str]:
-    """Return the command that runs Envoy, or print its configuration and exit."""
+def _envoy(bootstrap: Bootstrap, only_print: bool, grace_s: float) -> Envoy:
+    """Return an Envoy that is ready to run, or print its configuration and exit."""
     from quorate.lab.processes import program
 
     if only_print:
         typer.echo(json.dumps(bootstrap.to_json(), indent=2))
         raise typer.Exit
     path = program("envoy", package="quorate-db[envoy]", more=[Path(sys.executable).parent])
-    return [path, "--disable-hot-restart", "--log-level", "warning", "--config-yaml", json.dumps(bootstrap.to_json())]
+    return Envoy(path, bootstrap, grace_s)

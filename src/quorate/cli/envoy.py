@@ -1,4 +1,7 @@
-"""Builds Envoy's start-up configuration. Envoy polls the nodes for instances; no request passes through Quorate."""
+"""Builds Envoy's start-up configuration. Envoy polls the nodes for instances; no request passes through Quorate.
+
+docs/services/discovery.md states what these settings, and the defaults that remain, mean for a service.
+"""
 
 import os
 from collections.abc import Sequence
@@ -18,6 +21,13 @@ _LOCAL: Final = "local_program"
 _RETRY_ON: Final = "connect-failure,refused-stream,reset-before-request"
 # Envoy reads the login from this variable, so that it is neither on its command line nor in its configuration.
 LOGIN_VARIABLE: Final = "QUORATE_ENVOY_LOGIN"
+INBOUND: Final = "inbound"
+"""In Envoy's statistics, the name of the listener for other machines."""
+# Envoy's default is 100.
+_HEADER_COUNT_MAX: Final = 1_000
+# Envoy's default is 1,024. Every WebSocket and every stream counts.
+_CAPACITY: Final = dict.fromkeys(("max_connections", "max_pending_requests", "max_requests"), 1_000_000)
+_HTTP_1: Final = {"enable_trailers": True}
 
 
 def _extension(kind: str, **fields: object) -> Json:
@@ -44,6 +54,13 @@ def _pem_source(path: str) -> Json:
             os.environ[variable] = plain.decode()
             return {"environment_variable": variable}
     return {"filename": path}
+
+
+def _protocol(**fields: object) -> Json:
+    kind = "upstreams.http.v3.HttpProtocolOptions"
+    return {
+        "typed_extension_protocol_options": {f"envoy.extensions.{kind}": _extension(kind, **fields)["typed_config"]}
+    }
 
 
 def _security(side: str, files: tuple[str, str, str] | None, names: Sequence[str], **fields: object) -> Json:
@@ -94,56 +111,81 @@ class Bootstrap:
             _extension("filters.http.header_mutation.v3.HeaderMutation", mutations=mutations),
             _extension("filters.http.upstream_codec.v3.UpstreamCodec"),
         ]
-        kind = "upstreams.http.v3.HttpProtocolOptions"
-        options = _extension(kind, explicit_http_config={"http_protocol_options": {}}, http_filters=filters)
-        by_name = {f"envoy.extensions.{kind}": options["typed_config"]}
-        self._clusters[_NODES]["typed_extension_protocol_options"] = by_name
+        self._clusters[_NODES] |= _protocol(explicit_http_config={"http_protocol_options": {}}, http_filters=filters)
 
-    def route_by_path(self, address: Address, services: dict[str, str]) -> None:
-        """Listen, and send each request to the service with the longest matching prefix of its path."""
-        routes = [self._route(prefix, services[prefix]) for prefix in sorted(services, key=len, reverse=True)]
-        self._listen(address, {"*": routes})
+    def route_by_path(self, address: Address, services: dict[str, str], proxy_count: int = 0) -> None:
+        """Listen, and send each request to the service with the longest matching prefix of its path.
+
+        `proxy_count` proxies stand before this Envoy. If there are any, their X-Forwarded-Proto is believed.
+        """
+        prefixes = sorted(services, key=len, reverse=True)
+        routes = [route for prefix in prefixes for route in self._to_service(prefix, services[prefix])]
+        # Without `normalize_path`, /public/../private would reach the service of /public.
+        self._listen(address, INBOUND, {"*": routes}, {}, xff_num_trusted_hops=proxy_count, normalize_path=True)
 
     def route_by_host(self, address: Address, services: Sequence[str]) -> None:
         """Listen, and send each request to the service that its Host header names."""
-        self._listen(address, {name: [self._route("/", name)] for name in services})
+        hosts = {name: self._to_service("/", name) for name in services}
+        for routes in hosts.values():
+            # Clients of gRPC and WebSockets ask a proxy for a tunnel.
+            tunnel = routes[-1]["route"] | {"upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}]}
+            routes.append({"match": {"connect_matcher": {}}, "route": tunnel})
+        self._listen(address, "outbound", hosts, {}, skip_xff_append=True)
 
     def forward(self, address: Address, program: Address) -> None:
-        """Listen for other Envoys, and send all requests to the local program."""
-        self._clusters[_LOCAL] = _fixed_cluster(_LOCAL, [program])
-        routes = [{"match": {"prefix": "/"}, "route": {"cluster": _LOCAL}}]
-        self._listen(address, {"*": routes}, **_security("Downstream", self._tls, [], require_client_certificate=True))
+        """Listen for other Envoys, and send all requests to the local program, as if it had been called directly."""
+        routes = self._routes({"prefix": "/"}, _fixed_cluster(_LOCAL, [program]), {})
+        security = _security("Downstream", self._tls, [], require_client_certificate=True)
+        self._listen(address, INBOUND, {"*": routes}, security, xff_num_trusted_hops=1, skip_xff_append=True)
 
     def to_json(self) -> Json:
         """Return the configuration."""
         resources = {"listeners": self._listeners, "clusters": list(self._clusters.values())}
         return {"node": {"id": "quorate", "cluster": "quorate"}, "static_resources": resources}
 
-    def _listen(self, address: Address, routes: dict[str, list[Json]], **chain: object) -> None:
+    def _listen(self, address: Address, side: str, routes: dict[str, list[Json]], chain: Json, **more: object) -> None:
         hosts = [{"name": host, "domains": [host], "routes": found} for host, found in routes.items()]
+        http_1 = {
+            "accept_http_10": True,
+            "default_host_for_http_10": "localhost",
+            # Apache's HttpClient offers an upgrade to TLS with ordinary requests, which Envoy would refuse.
+            "ignore_http_11_upgrade": [{"prefix": "TLS/", "ignore_case": True}],
+        }
         manager = _extension(
             "filters.network.http_connection_manager.v3.HttpConnectionManager",
-            stat_prefix=f"port_{address.port}",
+            stat_prefix=side,
             route_config={"virtual_hosts": hosts, "ignore_port_in_host_matching": True},
-            http_filters=[_extension("filters.http.router.v3.Router")],
+            http_filters=[_extension("filters.http.router.v3.Router", suppress_envoy_headers=True)],
             use_remote_address=True,
-            normalize_path=True,
             request_headers_timeout="10s",
+            stream_idle_timeout="3600s",
+            upgrade_configs=[{"upgrade_type": "websocket"}],
+            http_protocol_options=_HTTP_1 | http_1,
+            common_http_protocol_options={"max_headers_count": _HEADER_COUNT_MAX},
+            server_header_transformation="PASS_THROUGH",
+            **more,
         )
-        chains = [{"filters": [manager], **chain}]
-        # With port reuse, a second Envoy on the same address would silently get half of the connections.
-        self._listeners.append({"address": _socket(address), "enable_reuse_port": False, "filter_chains": chains})
+        listener = {
+            "address": _socket(address),
+            "traffic_direction": side.upper(),
+            # With port reuse, a second Envoy on the same address would silently get half of the connections.
+            "enable_reuse_port": False,
+            "filter_chains": [{"filters": [manager], **chain}],
+        }
+        self._listeners.append(listener)
 
-    def _route(self, prefix: str, service: str) -> Json:
+    def _to_service(self, prefix: str, service: str) -> list[Json]:
         source = {"api_type": "REST", "transport_api_version": "V3", "cluster_names": [_NODES], "refresh_delay": "0.5s"}
-        self._clusters[service] = {
+        discovery = {"service_name": service, "eds_config": {"resource_api_version": "V3", "api_config_source": source}}
+        ejection = {"interval": "1s", "base_ejection_time": "1s", "max_ejection_time": "30s"}
+        cluster = {
             "name": service,
             "type": "EDS",
-            "eds_cluster_config": {"eds_config": {"resource_api_version": "V3", "api_config_source": source}},
+            "eds_cluster_config": discovery,
             "connect_timeout": "2s",
             "lb_policy": "LEAST_REQUEST",
-            "outlier_detection": {"interval": "1s", "base_ejection_time": "1s", "max_ejection_percent": 50},
-            "circuit_breakers": {"thresholds": [{"retry_budget": {"min_retry_concurrency": 10}}]},
+            # With more than half of the instances ejected, Envoy would panic and ignore all ejections.
+            "outlier_detection": {**ejection, "max_ejection_percent": 50},
             **_security("Upstream", self._tls, [service], sni=service),
         }
         retries = {
@@ -153,4 +195,24 @@ class Bootstrap:
             "host_selection_retry_max_attempts": 10,
         }
         match = {"path_separated_prefix": prefix.rstrip("/")} if prefix.rstrip("/") else {"prefix": "/"}
-        return {"match": match, "route": {"cluster": service, "retry_policy": retries}}
+        return self._routes(match, cluster, {"retry_policy": retries})
+
+    def _routes(self, match: Json, cluster: Json, action: Json) -> list[Json]:
+        """Add a cluster twice, and return the routes to it: gRPC needs HTTP/2, which most other servers lack."""
+        # A request fails if the server closes an idle connection just then, as gunicorn does after 2 s. Sidecars wait.
+        common = {"idle_timeout": "60s" if "transport_socket" in cluster else "1s"}
+        limits = {"thresholds": [{**_CAPACITY, "retry_budget": {"min_retry_concurrency": 1_000}}]}
+        kinds: list[tuple[str, Json, Json]] = [
+            (f"{cluster['name']}_grpc", {"grpc": {}}, {"http2_protocol_options": {}}),
+            (cluster["name"], {}, {"http_protocol_options": _HTTP_1}),
+        ]
+        routes = []
+        for name, condition, version in kinds:
+            protocol = _protocol(
+                explicit_http_config=version,
+                common_http_protocol_options={**common, "max_headers_count": _HEADER_COUNT_MAX},
+            )
+            self._clusters[name] = cluster | protocol | {"name": name, "circuit_breakers": limits}
+            # Envoy's default timeout of 15 s includes the whole response, so it would cut downloads and streams.
+            routes.append({"match": match | condition, "route": {"cluster": name, "timeout": "0s", **action}})
+        return routes
