@@ -1,11 +1,12 @@
 """Examines the data directory of a stopped node: its owner, its contents, and whether they are damaged."""
 
 import contextlib
+import signal
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
-from multiprocessing import get_context
+from multiprocessing import active_children, get_context
 from pathlib import Path
 
 from rich.console import Console
@@ -30,6 +31,9 @@ from quorate.server import (
     written_by,
 )
 from quorate.storage import REMEDY, LMDBBase, inspect_lmdb
+
+# How a process ends by its own fault. The kernel and operators end it with other signals.
+_CRASH_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
 
 
 def groups_of(directory: Path) -> list[tuple[GroupId, Path]]:
@@ -124,11 +128,16 @@ def _require_sound(path: Path) -> None:
 
     This runs in a separate process, because LMDB aborts a process that reads certain damaged pages.
     """
-    with ProcessPoolExecutor(1, mp_context=get_context("spawn")) as pool:
-        try:
-            problem = pool.submit(inspect_lmdb, path).result()
-        except BrokenProcessPool:
-            problem = f"{path / 'data.mdb'}: the file is so damaged that LMDB crashes. {REMEDY}"
+    others = set(active_children())
+    try:
+        with ProcessPoolExecutor(1, mp_context=get_context("spawn")) as pool:
+            inspection = pool.submit(inspect_lmdb, path)
+            workers = set(active_children()) - others
+            problem = inspection.result()
+    except BrokenProcessPool as cause:
+        if not any(-(one.exitcode or 0) in _CRASH_SIGNALS for one in workers):
+            raise ChildProcessError(f"the process that examined {path} was ended; it may lack memory") from cause
+        problem = f"{path / 'data.mdb'}: the file is so damaged that LMDB crashes. {REMEDY}"
     if problem is not None:
         raise Corrupt(problem)
 

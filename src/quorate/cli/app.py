@@ -3,6 +3,7 @@
 import pkgutil
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import nullcontext
 from functools import cache
 from typing import Annotated, Any, Final
 
@@ -10,6 +11,7 @@ import typer
 from typer.core import TyperGroup
 
 from quorate import __version__
+from quorate.cli.verdicts import judging, statuses_of, write_last
 from quorate.deprecated import old_code
 
 _SECTIONS: Final = {
@@ -87,8 +89,7 @@ def _load(name: str) -> Any:
     if isinstance(target, typer.Typer):
         parent.add_typer(target, name=name, rich_help_panel=section)
     else:
-        kind = pkgutil.resolve_name("quorate.cli.check:Judging") if name in ("check", "explore", "prove") else None
-        parent.command(name, cls=kind, rich_help_panel=section)(target)
+        parent.command(name, rich_help_panel=section)(target)
     return typer.main.get_group(parent).commands[name]
 
 
@@ -112,6 +113,15 @@ class _Root(TyperGroup):
 
     def list_commands(self, ctx: Any) -> list[str]:
         return list(self.commands)
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        ctx.meta["quorate.statuses"] = statuses_of(args)
+        return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: Any) -> Any:
+        # This includes the import of the command and the parsing of its options.
+        with judging(statuses) if (statuses := ctx.meta["quorate.statuses"]) else nullcontext():
+            return super().invoke(ctx)
 
 
 app = typer.Typer(name="quorate", cls=_Root, no_args_is_help=True, pretty_exceptions_enable=False)
@@ -150,5 +160,8 @@ def _fail(word: str, cause: Exception, status: int) -> None:
     from rich.console import Console
     from rich.text import Text
 
-    Console(stderr=True).print(Text.assemble((word, "bold red"), f": {cause}"), soft_wrap=True)
+    console = Console(stderr=True)
+    with console.capture() as line:
+        console.print(Text.assemble((word, "bold red"), f": {cause}"), soft_wrap=True)
+    write_last(sys.stderr, line.get())
     sys.exit(status)

@@ -1,12 +1,13 @@
 """Commands that check histories and explore state machines."""
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Literal
 
 import typer
 from rich.console import Console
-from typer.core import TyperCommand
 
 from quorate.cli.arguments import check_paths
 
@@ -19,32 +20,6 @@ On = Annotated[
 ResultsFile = Annotated[
     Path | None, typer.Option("--results", help="With --on: save results here, and resume from them.")
 ]
-
-
-# Exit status if nothing was checked: an unreadable file or a wrong option.
-_NOT_JUDGED: Final = 3
-
-
-class Judging(TyperCommand):
-    """A command whose exit statuses 0, 1 and 2 are verdicts, so errors exit with 3."""
-
-    def make_context(self, *args: Any, **extra: Any) -> Any:
-        """Parse the command line."""
-        try:
-            return super().make_context(*args, **extra)
-        except typer.TyperException as cause:
-            cause.exit_code = _NOT_JUDGED
-            raise
-
-    def invoke(self, ctx: Any) -> Any:
-        """Run the command."""
-        from quorate.kernel.errors import QuorateError
-
-        try:
-            return super().invoke(ctx)
-        except QuorateError as cause:
-            cause.exit_status = _NOT_JUDGED
-            raise
 
 
 def check(
@@ -94,24 +69,41 @@ def check(
     if (level or anomalies or keys) and stream:
         raise UsageError("--stream checks linearizability: omit --level, --anomalies and --keys")
     if to is not None:
-        return _convert(history, notation, to, output)
+        with _naming(history):
+            return _convert(history, notation, to, output)
     page = html or (Path(f"{history.name}.html") if show else None)
     check_paths(page)
+    with _naming(order):
+        stated = None if order is None else histories.read_order(order)
     options = histories.JudgeOptions(
         initial=histories.read_value(initial), level=level or histories.LEVEL_DEFAULT, keys=keys, total=total,
         anomalies=tuple(filter(None, anomalies.split(","))), across_keys=across_keys, versions_by_time=by_time,
         version_count_max=versions, age_ns_max=None if age_ms is None else round(age_ms * 1e6),
-        order=None if order is None else histories.read_order(order),
+        order=stated,
     )  # fmt: skip
-    if stream:
-        status = histories.judge_stream(history, model or "kv", budget, initial=options.initial, page=page)
-    else:
-        status = histories.judge_file(history, model, budget, notation=notation, options=options, page=page)
+    with _naming(history):
+        if stream:
+            status = histories.judge_stream(history, model or "kv", budget, initial=options.initial, page=page)
+        else:
+            status = histories.judge_file(history, model, budget, notation=notation, options=options, page=page)
     if page is not None:
         typer.echo(f"page: {page}")
         if show:
             typer.launch(page.absolute().as_uri())
     raise typer.Exit(status)
+
+
+@contextmanager
+def _naming(path: Path | None) -> Iterator[None]:
+    """Add the file to errors that name only a line."""
+    from quorate.check import BadHistory
+
+    try:
+        yield
+    except BadHistory as cause:
+        if str(cause).startswith(f"line {cause.line}: "):
+            cause.args = (f"{path}: {cause}",)
+        raise
 
 
 def _list_models() -> None:

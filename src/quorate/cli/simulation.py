@@ -67,7 +67,7 @@ def sim(
 ) -> None:
     """Run the production node in the simulator with many seeds, and check every run.
 
-    Exit status 0: all runs passed; 1: some failed; 3: none failed, but a required coverage mark was missed.
+    Exit status 0: all runs passed; 1: some failed; 3: a required coverage mark was missed; 4: error.
     """
     from quorate.kernel import seconds
     from quorate.lab.campaigns import UNORDERED_DESIGNS, CampaignOptions, SimOptions, check_design

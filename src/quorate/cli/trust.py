@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from quorate.cli.check import Judging
 from quorate.kernel.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -14,7 +13,7 @@ if TYPE_CHECKING:
 app = typer.Typer(help="Check networks in which each node chooses whom it trusts.", no_args_is_help=True)
 
 
-@app.command(cls=Judging)
+@app.command()
 def check(
     file: Annotated[Path, typer.Argument(help='TOML with one line per node: a = "2 of (b c 2 of (d e f))".')],
     steps: Annotated[int, typer.Option(help="Limit of the search.", min=1)] = 200_000,

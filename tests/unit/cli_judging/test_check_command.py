@@ -208,7 +208,7 @@ def test_a_stated_order_that_is_none_is_told_with_its_line(run, tmp_path, text):
     order.write_text(text, "utf-8")
     result = run(SKEW, "--model", "list-append-stated", "--order", str(order))
     assert result.exception is not None
-    assert str(result.exception).startswith("line ")
+    assert str(result.exception).startswith(f"{order}: line ")
 
 
 @pytest.mark.parametrize(("text", "status"), [(LOST_WRITE, 1), (CALM, 0)])

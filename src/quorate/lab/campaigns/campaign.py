@@ -122,9 +122,11 @@ class CampaignResult(Shard, kw_only=True):
 
     @property
     def exit_status(self) -> int:
-        """0: passed; 1: a run failed or has no result; 3: no failure, but marks were not reached; 130: interrupted."""
-        if self.failures or self.troubles or self.broken:
+        """0: passed; 1: a run failed; 3: marks were not reached; 4: a run has no result; 130: interrupted."""
+        if self.failures:
             return 1
+        if self.troubles or self.broken:
+            return 4
         if self.is_interrupted:
             return 130
         return 3 if self.has_enough_seeds and self.missing_marks() else 0

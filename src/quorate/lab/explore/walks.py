@@ -11,7 +11,7 @@ from quorate.check import explore as x
 from quorate.kernel import Seeds, marks
 from quorate.lab.explore.catalogue import make_explorable
 from quorate.lab.explore.options import Explorable, ExploreOptions
-from quorate.lab.jobs import Drive, Found, Job, make_job, open_engine, open_results
+from quorate.lab.jobs import Drive, EngineFailed, Found, Job, make_job, open_engine, open_results
 
 # Walks per job; guided walks of one job build on each other.
 WALKS_PER_JOB: Final = 200
@@ -105,6 +105,8 @@ def walk_elsewhere(
         report = Drive(engine, kept, take, is_over=is_refuted).run(_jobs(plain, options.walk_count))
     for trouble in report.troubles:
         console.print(f"NO RESULT  {trouble}", highlight=False, markup=False, soft_wrap=True)
+    if report.troubles and not is_refuted():
+        raise EngineFailed(f"{len(report.troubles)} jobs have no result, so the walks are incomplete")
     if report.is_interrupted:
         console.print("interrupted", highlight=False)
     first = min((part.number for part in parts if part.refuted), default=None)

@@ -102,7 +102,7 @@ class _Measuring:
                 + (f"; run the same command again to continue from {options.results}" if options.results else "")
             )
             return 130
-        return 1 if unfinished or any(one.caught_count == 0 for one in self.rows) else 0
+        return 1 if any(one.caught_count == 0 for one in self.rows) else 3 if unfinished else 0
 
     def _jobs(self) -> list[Job]:
         return [
