@@ -182,7 +182,8 @@ def _frames(name: str, offset: int, content: bytes, *, first_ordinal: int, last_
         frames = list(frames_of(content))
     except ValueError as cause:
         raise Corrupt(f"{name}: the block at offset {offset} has invalid frames: {cause}. {ADVICE}") from cause
-    if [frame.ordinal for frame in frames] != list(range(first_ordinal, last_ordinal + 1)):
+    ordinals = range(first_ordinal, first_ordinal + len(frames))
+    if [frame.ordinal for frame in frames] != list(ordinals) or ordinals.stop != last_ordinal + 1:
         raise Corrupt(f"{name}: the frames of the block at offset {offset} are out of order. {ADVICE}")
     return frames
 

@@ -131,6 +131,8 @@ class Decoder:
             wire, field = tag & 7, fields.get(tag >> 3)
             if field is None and wire in (_FIXED_64, _FIXED_32):
                 offset += 8 if wire == _FIXED_64 else 4
+                if offset > len(data):
+                    raise ValueError(f"field {tag >> 3} is cut off")
                 continue
             number, offset = _read_varint(data, offset)
             if wire == _BYTES:

@@ -41,9 +41,10 @@ _SINGLE_BYTES_MAX: Final = 4096
 _HEADERS: Final = [b"$%d" % length for length in range(_SINGLE_BYTES_MAX + 1)]
 # Array header → number of pieces after splitting at line breaks, if no argument contains one.
 _PIECE_COUNTS: Final = {b"*%d" % count: 2 * count + 2 for count in range(1, 64)}
-# Input that hiredis must not parse: lines that begin with another type, a null, an array of 10,000 elements or more.
+# Input that hiredis must not parse: lines that begin with another type, a null, an array of 1,000 elements or more
+# (it would allocate each of a thousand such arrays within each other).
 # Arguments may match too; the exact reader then parses them, only slower.
-_NOT_FOR_HIREDIS: Final = re.compile(rb"\r\n(?:[-+=:_#,(!|~>%]|\$-|\*\d{5})").search
+_NOT_FOR_HIREDIS: Final = re.compile(rb"\r\n(?:[-+=:_#,(!|~>%]|\$-|\*\d{4})").search
 _FIRST_HEADER_BYTES_MAX: Final = 6
 
 

@@ -205,7 +205,10 @@ def read_checkpoint(store: "KeyValueStore") -> None:
     store.time_ms = store.horizon_ms = meta.time_ms
     store.host_bytes = meta.host_bytes
     store.removals.update(meta.removals)
-    store.sessions.load([(client, sequence, unpack_reply(reply)) for client, sequence, reply in meta.sessions])
+    try:
+        store.sessions.load([(client, sequence, unpack_reply(reply)) for client, sequence, reply in meta.sessions])
+    except (TypeError, ValueError, RecursionError) as cause:
+        raise errors.Corrupt(f"cannot decode the sessions of the checkpoint: {cause}") from cause
     if len(meta.key_counts) > len(store.spaces):
         raise errors.ForeignData(
             f"the checkpoint has {len(meta.key_counts)} databases, but this store is configured for {len(store.spaces)}"

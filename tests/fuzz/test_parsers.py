@@ -1,0 +1,71 @@
+"""No input makes one of our parsers raise an unexpected error, or take more than linear time."""
+
+import os
+import random
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.fuzz.targets import EDN, SNAPSHOT, TARGETS, Target, check, stretched
+
+BLANKS = b" \t" * 3_500
+POST = b"POST /v3/kv/put HTTP/1.1\r\nHost: a\r\n"
+CHUNKED = POST + b"Transfer-Encoding: chunked\r\n\r\n"
+# Each of these once raised an exception or took too long.
+FOUND = {
+    "spaces in a header": ("http", b"GET / HTTP/1.0\r\nA: " + BLANKS + b"\1\r\n\r\n"),
+    "spaces before a zero byte": ("http", b"GET / HTTP/1.0\r\nA: " + BLANKS + b"\0\r\n\r\n"),
+    "a long head in one read": ("json-gateway", POST + b"A:" + 4 * BLANKS + b"\0\r\n\r\n"),
+    "spaces in a trailer": ("json-gateway", CHUNKED + b"0\r\nA:" + BLANKS + b"\0\r\n\r\n"),
+    "spaces after the size of a chunk": ("json-gateway", CHUNKED + b"1;" + BLANKS + b"\n\r\n"),
+    "discards": ("edn", b"#_" * 5_000),
+    "maps as keys": ("edn", b"{" * 24 + b'"a"' + b" 1}" * 24),
+    "a long integer": ("edn", b"9" * 5_000),
+    "half a character": ("edn", EDN.replace(b"u00e9", b"ud83d")),
+    "a long integer in JSON": ("histories", b"[" + b"9" * 5_000 + b"]"),
+    "a long process": ("histories", b"jepsen.util - " + b"9" * 5_000 + b" :invoke :read nil"),
+    "ordinals without frames": ("log", b"\1" + bytes(7) + b"\x7f" * 8),
+    "a reply without a tag": ("snapshot", SNAPSHOT.replace(b"\x92\x04\xa2OK", b"\x90")),
+    "spaces in a log line": ("histories", b"jepsen.util - 1 :" + 4 * BLANKS + b"x"),
+}
+
+
+def mutated(target, rng):
+    data = bytearray(rng.choice(target.seeds))
+    for _ in range(rng.randint(1, 3)):
+        start, other = rng.randrange(len(data) + 1), rng.randrange(len(data) + 1)
+        new = rng.choice([rng.randbytes(1), bytes([rng.randrange(9)]), rng.choice(target.words), data[other:][:9], b""])
+        data[start : start + rng.choice([0, len(new), len(new), 1])] = new
+    return bytes(data)
+
+
+@pytest.mark.parametrize("name", TARGETS)
+def test_valid_input_is_read_and_mutations_of_it_are_harmless(name):
+    target, rng = TARGETS[name], random.Random(name)
+    assert all(map(target.run, target.seeds))
+    for number in range(150):
+        data = mutated(target, rng)
+        check(target, stretched(data) if number % 50 == 0 else data)
+
+
+@pytest.mark.parametrize("case", FOUND)
+def test_what_once_failed_is_harmless(case):
+    name, data = FOUND[case]
+    check(TARGETS[name], data)
+
+
+def test_the_bound_finds_a_quadratic_parser():
+    with pytest.raises(AssertionError, match="for 2000 bytes"):
+        check(Target(lambda data: [sum(data[start:]) for start in range(len(data))], [], []), bytes(2_000), 0.02)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("name", TARGETS)
+def test_a_guided_search_finds_nothing(name, tmp_path):
+    """The output names the file with the failing input; `python -m tests.fuzz.search NAME FILE` repeats it."""
+    options = [f"-max_total_time={os.environ.get('FUZZ_SECONDS', '120')}", f"-artifact_prefix={tmp_path}/"]
+    command = [sys.executable, "-m", "tests.fuzz.search", name, *options]
+    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, check=False)
+    assert done.returncode == 0, (done.stdout[-3_000:] + done.stderr[-3_000:]).decode(errors="replace")
