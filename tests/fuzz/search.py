@@ -1,21 +1,39 @@
 """Runs one target with atheris. The arguments are its name and options of libFuzzer, or a file to repeat."""
 
+import gc
 import resource
 import sys
 import zlib
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import FunctionType
 
 import atheris
 
+from tests.fuzz.targets import TARGETS, check, stretched
+
+MODULES = {
+    "resp": ("doors.resp.parser", "doors.resp.inline"),
+    "http": ("doors.http.request", "doors.http.framing", "env.trace_context", "h11"),
+    "dns": ("doors.dns", "env.trace_context"),
+    "protobuf": ("doors.etcd.codec",),
+    "http2": ("doors.etcd.grpc", "doors.etcd.call", "hpack.hpack"),
+    "json-gateway": ("doors.etcd.gateway", "doors.etcd.codec", "doors.http.framing", "h11"),
+    "edn": ("check.formats",),
+    "histories": ("check.formats", "check.history"),
+    "log": ("storage.blocks", "storage.scan"),
+    "snapshot": ("api.backup", "storage.chunks", "store.state.checkpoint", "server.leaderless.layout"),
+}
 # Instrumented code is slower.
 SLOWDOWN = 10
 
 
 def main(name, *options):
-    with atheris.instrument_imports(include=["quorate", "h11", "hpack"]):
-        from tests.fuzz.targets import TARGETS, check, stretched
     target = TARGETS[name]
+    # Only the parser: it would take most of a minute to instrument all that is imported.
+    for function in [one for one in gc.get_objects() if type(one) is FunctionType]:
+        if (function.__module__ or "").removeprefix("quorate.").startswith(MODULES[name]):
+            atheris.instrument_func(function)
 
     def run(data):
         check(target, data, SLOWDOWN)

@@ -349,7 +349,8 @@ TARGETS = {
     "resp": Target(
         resp,
         [b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*1\r\n$4\r\nPING\r\n", b"set 'a b' \"\\x41\"\r\n"],
-        [*BLANKS, b"*999\r\n", b"*9999\r\n", b"*0\r\n", b"*-1\r\n", b"$0\r\n\r\n", b"$-1\r\n", b":1\r\n", b"'", b'"'],
+        [*BLANKS, b"*999\r\n", b"*9999\r\n", b"*0\r\n", b"*-1\r\n", b"$0\r\n\r\n", b"$-1\r\n", b"'", b'"']
+        + [b"%c1\r\n" % kind for kind in b":+-%~>|(,=!"],
     ),
     "http": Target(
         http,

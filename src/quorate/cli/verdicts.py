@@ -110,7 +110,7 @@ def _describe(cause: BaseException) -> str:
     # rich turns a broken pipe into SystemExit.
     if isinstance(cause, SystemExit) and isinstance(cause.__context__, BrokenPipeError):
         cause = cause.__context__
-    text = " ".join(str(cause).split())[:300]
+    text = " ".join(str(cause).split())
     if isinstance(cause, MemoryError):
         return "out of memory"
     if isinstance(cause, BrokenExecutor):
@@ -119,4 +119,4 @@ def _describe(cause: BaseException) -> str:
         return text or type(cause).__name__
     frames = traceback.extract_tb(cause.__traceback__, limit=-1)
     place = "".join(f" at {Path(frame.filename).name}:{frame.lineno}" for frame in frames)
-    return f"unexpected {type(cause).__name__}{place}: {text}; set {TRACEBACK_VARIABLE}=1 to see the traceback"
+    return f"unexpected {type(cause).__name__}{place}: {text:.300}; set {TRACEBACK_VARIABLE}=1 to see the traceback"

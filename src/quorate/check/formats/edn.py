@@ -88,7 +88,7 @@ class _Reader:
             if wanted <= 0:
                 break
         self.text, self.place = rest + "".join(more), 0
-        return bool(more)
+        return any(more)
 
     def has_more(self, depth: int) -> bool:
         while self.place < len(self.text) or self._refill():

@@ -6,8 +6,8 @@ Redis uses, and the parser ignores all further input.
 There are three readers. All give the same result for the same bytes, regardless of how the input is split into chunks:
 
 1. *a chunk with exactly one request*: splits it at line breaks and compares each header with the actual length;
-2. *a chunk with several complete requests*: uses hiredis, unless the chunk may contain input that hiredis accepts but a
-   server must not (it accepts every type of reply, and allocates memory for the claimed length of an array);
+2. *a chunk with several complete requests*: uses hiredis, if the chunk claims no long array, and keeps the result if
+   it encodes to the same bytes;
 3. everything else: the exact reader below.
 
 Deviations  1. The length limit of an inline command applies even if the line is already complete, so that the result
@@ -41,10 +41,12 @@ _SINGLE_BYTES_MAX: Final = 4096
 _HEADERS: Final = [b"$%d" % length for length in range(_SINGLE_BYTES_MAX + 1)]
 # Array header → number of pieces after splitting at line breaks, if no argument contains one.
 _PIECE_COUNTS: Final = {b"*%d" % count: 2 * count + 2 for count in range(1, 64)}
-# Input that hiredis must not parse: lines that begin with another type, a null, an array of 1,000 elements or more
-# (it would allocate each of a thousand such arrays within each other).
-# Arguments may match too; the exact reader then parses them, only slower.
-_NOT_FOR_HIREDIS: Final = re.compile(rb"\r\n(?:[-+=:_#,(!|~>%]|\$-|\*\d{4})").search
+# hiredis allocates the claimed length of each of a thousand arrays within each other, so it gets no long ones. It does
+# not check the line break after an argument, so a header may begin anywhere. Arguments may match too; the exact reader
+# then parses them, only slower.
+_LONG_ARRAYS: Final = [
+    (kind, re.compile(re.escape(kind) + rb"\d{4}").search) for kind in (b"*", b"~", b">", b"|", b"%")
+]
 _FIRST_HEADER_BYTES_MAX: Final = 6
 
 
@@ -180,8 +182,9 @@ class RequestParser:
             return None
         if data[0] != _STAR or data[-2:] != b"\r\n" or data.find(b"\r", 2, _FIRST_HEADER_BYTES_MAX) < 0:
             return None
-        if _NOT_FOR_HIREDIS(data) is not None:
-            return None
+        for kind, search in _LONG_ARRAYS:
+            if kind in data and search(data, 1):
+                return None
         return self._feed_hiredis(data)
 
     @staticmethod
@@ -197,15 +200,11 @@ class RequestParser:
             while request is not False:
                 requests.append(request)
                 request = get()
+            # hiredis accepts every type of reply. Requests are right if they give the same bytes when they are encoded.
+            is_exact = b"".join(map(hiredis.pack_command, map(tuple, requests))) == data
         except Exception:  # noqa: BLE001 - the exact reader produces the error message
             return None
-        # Every request except the first follows a line break. More stars after line breaks mean a nested array, an
-        # incomplete request, or an argument that looks like one. Fewer mean that another type was parsed as a request.
-        if reader.has_data() or data.count(b"\r\n*") != len(requests) - 1:
-            return None
-        if set(map(type, requests)) != {list} or not all(requests):
-            return None
-        return requests
+        return requests if is_exact and all(requests) else None
 
     def _next_request(self) -> Request | None:
         """Return the next complete request, or None if more bytes are needed or the input is invalid."""
