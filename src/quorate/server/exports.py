@@ -125,10 +125,10 @@ class Exports:
         match args:
             case [b"DESCRIBE"]:
                 return encode(await self._describe())
-            case [b"OPEN", history, part, *since] if len(since) < 2 and all(map(bytes.isdigit, since)):
+            case [b"OPEN", history, part, *since] if len(since) < 2 and all(map(_is_number, since)):
                 await self._require(history)
                 return encode(await self._open(part.decode(errors="replace"), *map(int, since)))
-            case [b"READ", handle] if handle.isdigit():
+            case [b"READ", handle] if _is_number(handle):
                 return await self._read(int(handle))
             case [b"DONE", history, *times] if all(name in BACKUP_TIMES for name in times[::2]):
                 await self._require(history)
@@ -152,7 +152,7 @@ class Exports:
         node, (kind, _, name) = self._node, part.partition(".")
         opened = Opened(node.env.rng.getrandbits(62), node.env.node, self._clock.wall_ns() // 1_000)
         stack = ExitStack()
-        if kind == "group" and name.isdecimal() and (replica := node.replicas.get(GroupId(int(name)))):
+        if kind == "group" and name.isdecimal() and (replica := node.replicas.get(GroupId(int(name[:20])))):
             await _barrier(replica)
             recent = self._recent[replica.group_id] = self._recent.get(replica.group_id) or _Recent(replica)
             if since is None:
@@ -194,6 +194,10 @@ class Exports:
         while self._recent and self._used_at < limit:
             self._node.replicas[self._recent.popitem()[0]].on_committed = None
         self._clock.call_after(seconds(10), self._expire)
+
+
+def _is_number(text: bytes) -> bool:
+    return text.isdigit() and len(text) <= 20
 
 
 async def _barrier(replica: Replica) -> bytes | None:

@@ -108,7 +108,7 @@ class Router:
     def _scan(self, command: Command, slot: Slot) -> None:
         """Scan one group after another. The cursor encodes the group."""
         text = command.args[1]
-        cursor = int(text) if text.isdigit() else 0
+        cursor = int(text) if text.isdigit() and len(text) < 4_000 else 0  # int() raises for more digits
         inner, place = divmod(cursor, self.group_count)
         args = [command.args[0], str(inner).encode(), *command.args[2:]]
         gather = _Gather(slot, 1, lambda replies: self._next_cursor(replies[0], place))
