@@ -247,9 +247,13 @@ async def test_a_request_that_has_arrived_is_not_repeated_even_if_the_client_ask
 async def test_more_than_1024_requests_can_be_open(mesh):
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     requests = []
+
+    def has_ended():
+        return any(one.done() for one in requests)
+
     for count in range(50, 1_100, 50):
         requests += [asyncio.create_task(exchange(mesh.front, b"GET /wait HTTP/1.0\r\n\r\n")) for _ in range(50)]
-        await until(lambda count=count: mesh.service.waiting_count == count or any(one.done() for one in requests))
+        await until(lambda count=count: mesh.service.waiting_count == count or has_ended())
     mesh.service.release.set()
     assert {response[9:12] for response in await asyncio.gather(*requests)} == {b"200"}
 

@@ -287,6 +287,7 @@ def usable(read, content):
             return [str(operation) for operation in history]
         return None
     assert line is not None
+    return None
 
 
 EVENTS = [

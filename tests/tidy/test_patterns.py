@@ -24,6 +24,7 @@ METHODS = {"match", "fullmatch", "search", "findall", "finditer", "split", "sub"
 # Patterns that are built while the program runs, with the reason why they are linear.
 BUILT = {
     "quorate.store.glob": "tested below",
+    "quorate.doors.resp.parser": "one byte and four digits",
     "quorate.replication.traced_group": "a literal and eight more bytes",
 }
 LENGTH = 2_000

@@ -48,6 +48,7 @@ _LONG_ARRAYS: Final = [
     (kind, re.compile(re.escape(kind) + rb"\d{4}").search) for kind in (b"*", b"~", b">", b"|", b"%")
 ]
 _FIRST_HEADER_BYTES_MAX: Final = 6
+_pack: Final[Callable[[Any], bytes]] = hiredis.pack_command
 
 
 def size_bytes(request: Request) -> int:
@@ -201,7 +202,7 @@ class RequestParser:
                 requests.append(request)
                 request = get()
             # hiredis accepts every type of reply. Requests are right if they give the same bytes when they are encoded.
-            is_exact = b"".join(map(hiredis.pack_command, map(tuple, requests))) == data
+            is_exact = b"".join(map(_pack, map(tuple, requests))) == data
         except Exception:  # noqa: BLE001 - the exact reader produces the error message
             return None
         return requests if is_exact and all(requests) else None
