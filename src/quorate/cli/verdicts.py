@@ -79,7 +79,7 @@ def judging(statuses: Statuses) -> Iterator[None]:
         if isinstance(cause, errors.QuorateError):
             # A file that cannot be read says nothing about its content.
             is_kept = any(kind.__name__ in statuses.kept for kind in type(cause).__mro__)
-            if not is_kept or (isinstance(cause, errors.UsageError) and isinstance(cause.__cause__, OSError)):
+            if not is_kept or (isinstance(cause, errors.UsageError) and _is_from_system(cause)):
                 cause.exit_status = statuses.error
             raise
         if isinstance(cause, SystemExit) and isinstance(cause.code, int) and cause.code > 128:
@@ -100,6 +100,10 @@ def write_last(stream: TextIO | None, text: str) -> None:
     except OSError:
         with suppress(OSError):
             os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+
+
+def _is_from_system(cause: BaseException | None) -> bool:
+    return cause is not None and (isinstance(cause, OSError) or _is_from_system(cause.__cause__))
 
 
 def _describe(cause: BaseException) -> str:
