@@ -6,8 +6,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import apsw
 import pytest
 
+from quorate.sql.text import split_statements
 from tests.fuzz.targets import EDN, SNAPSHOT, TARGETS, Target, check, stretched
 
 BLANKS = b" \t" * 3_500
@@ -58,6 +60,20 @@ def test_valid_input_is_read_and_mutations_of_it_are_harmless(name):
 def test_what_once_failed_is_harmless(case):
     name, data = FOUND[case]
     check(TARGETS[name], data)
+
+
+def test_sql_is_split_where_sqlite_ends_a_statement_and_in_linear_time():
+    rng, words = random.Random(1), [*"'\"`[];;\n-/*a", "--", "/*", "*/"]
+    for _ in range(2_000):
+        text, expected = "".join(rng.choices(words, k=12)), [""]
+        for character in text:
+            expected[-1] += character
+            if character == ";" and apsw.complete(expected[-1]):
+                expected.append("")
+        assert list(split_statements(text.splitlines(keepends=True))) == [one for one in expected if one.strip()]
+    check(
+        Target(lambda data: list(split_statements([data.decode()])), [], []), b"SELECT '%b';" % (b"&lt;" * 40_000), 0.1
+    )
 
 
 def test_the_bound_finds_a_quadratic_parser():

@@ -12,6 +12,8 @@ from quorate.sql.errors import ProgrammingError, unsupported
 _TOKEN: Final = re.compile(
     r"""\ufeff|--[^\n]*|/\*.*?(?:\*/|\Z)|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)+|\[[^]]*]?|[:@]?[\w$]+|\S)""", re.DOTALL
 )
+_OPENING: Final = re.compile(r"""['"`\[]|--|/\*""")
+_CLOSING: Final = {"[": "]", "--": "\n", "/*": "*/"}
 # Virtual tables would ignore these, or give them another meaning.
 _REFUSED: Final = re.compile(r"\b(RETURNING|(?:INSERT|UPDATE) OR (?:FAIL|ROLLBACK)|UPDATE OR REPLACE|ON CONFLICT)\b")
 _REFUSED_IN_SCHEMA: Final = re.compile(
@@ -50,15 +52,27 @@ def words_of(statement: str) -> list[str]:
 
 def split_statements(lines: Iterable[str]) -> Iterator[str]:
     """Yield each statement of a script as soon as it is complete. The lines include their line ends."""
-    pending = ""
+    pending = closing = ""
     for line in lines:
         for part in re.split("(?<=;)", line):
             pending += part
-            if part.endswith(";") and _is_complete(pending):
+            closing = _closing_after(part, closing)
+            # SQLite reads the statement from its start, so it is not asked at every semicolon in a long text.
+            if part.endswith(";") and not closing and _is_complete(pending):
                 yield pending
                 pending = ""
     if pending.strip():
         yield pending
+
+
+def _closing_after(part: str, closing: str) -> str:
+    """Return what ends the quote or comment that is open after a part, given that for its start; "" if none is open."""
+    place = 0
+    while (end := part.find(closing, place)) >= 0:
+        if (opening := _OPENING.search(part, end + len(closing))) is None:
+            return ""
+        closing, place = _CLOSING.get(opening[0], opening[0]), opening.end()
+    return closing
 
 
 def quoted(name: str) -> str:
