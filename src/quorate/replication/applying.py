@@ -126,9 +126,9 @@ class Applying:
         return work if self.unfinished is None else None
 
     def _read(self, entry: Entry) -> tuple[int, int, list[Any]]:
-        """Return the time, the token and the commands of an entry."""
+        """Return the time, the token and the commands of an entry. The time is 0 if it has no stamp."""
         if entry.kind != COMMAND or len(entry.payload) < STAMP.size:
-            return self._state.time_ms, 0, []
+            return 0, 0, []
         time_ms, origin, token = STAMP.unpack_from(entry.payload)
         # A Byzantine node can copy the stamp of another node, but not its signature.
         is_own = origin == self._origin and (not isinstance(entry, AuthoredEntry) or entry.author == self._node)

@@ -59,6 +59,7 @@ from quorate.store.reply import (
     wrong_arity,
 )
 from quorate.store.slots import SLOT_COUNT, place_of, slot_of
+from quorate.store.state.log_time import PROVISIONAL, SET_BACK, STAMP_MS_MASK, STEP_MS_MIN
 from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
 from quorate.store.state.ordered_keys import Cursors, keys_in_order, prefix_end
 from quorate.store.state.space import Change
@@ -78,10 +79,14 @@ __all__ = [
     "NIL_ARRAY",
     "OK",
     "PONG",
+    "PROVISIONAL",
     "QUEUED",
     "RAISE_FORMAT",
+    "SET_BACK",
     "SHARD_MARK",
     "SLOT_COUNT",
+    "STAMP_MS_MASK",
+    "STEP_MS_MIN",
     "Answer",
     "Backend",
     "Batch",

@@ -96,11 +96,15 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes) -> Call | ReplyE
 
 
 def run_calls(
-    calls: Sequence[Call], read: Rows, prefix: bytes, *, seed: int, now_ms: int
+    calls: Sequence[Call], read: Rows, prefix: bytes, *, seed: int, now_ms: int, ahead_ms: int = 0
 ) -> tuple[list[Reply], dict[bytes, bytes | None]]:
-    """Return the replies to calls and their writes, given the rows of all their keys. `seed` is positive."""
+    """Return the replies to calls and their writes, given the rows of all their keys.
+
+    `seed` is positive. `now_ms` is the time of the ranges, which is `ahead_ms` ahead of the calendar.
+    """
     store = KeyValueStore(MemoryBase(), _LIMITS)
     store.apply(LogIndex(seed), now_ms, [])
+    store.log_time.offset_ms = ahead_ms
     space, times = store.spaces[0], {prefix + key: time for key, time, _value in read.rows}
     space.table = {prefix + key: _decode(value) for key, _time, value in read.rows if value is not None}
     space.due = {key: entry.expires_ms for key, entry in space.table.items() if entry and entry.expires_ms}

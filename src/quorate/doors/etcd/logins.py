@@ -52,7 +52,8 @@ class Logins:
         """Set `call.user`. Raise EtcdError if the token or the check fails, even after this node has caught up."""
 
         def attempt() -> None:
-            rights = self.current_rights(call, now_ms=self._replica.wall_ms)
+            now_ms = self._replica.wall_ms + self._replica.store.log_time.offset_ms
+            rights = self.current_rights(call, now_ms=now_ms)
             call.user, call.is_authorized = rights.user, True
             check(rights)
 

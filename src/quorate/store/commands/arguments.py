@@ -159,7 +159,7 @@ def due_ms(space: Space, word: bytes, text: bytes, name: str) -> int:
         name: the command name for the error message.
 
     Returns:
-        The expiry in ms since 1970, above 0; may be in the past.
+        The expiry in log time, above 0; may be in the past.
     """
     number = integer(text)
     invalid = CommandError("ERR", f"invalid expire time in '{name}' command")
@@ -171,7 +171,7 @@ def due_ms(space: Space, word: bytes, text: bytes, name: str) -> int:
         number += space.store.horizon_ms
     if number > INT_MAX:
         raise invalid
-    return number
+    return number if word in (b"EX", b"PX") else space.store.log_time.to_expiry(number, space.store.time_ms)
 
 
 def draw_count(args: list[bytes], option: bytes) -> int | None:

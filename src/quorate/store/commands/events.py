@@ -88,7 +88,7 @@ def _append(space: Space, args: list[bytes]) -> Reply:
         raise CommandError("CONFLICT", f"the key is at position {lasts[-1]}, not {int(expected)}; nothing was appended")
     end = max(_end(space, prefix, partition), *lasts)
     last = integer(b"%d" % (end + len(payloads)))
-    about = [b"time", b"%d" % store.time_ms, b"key", key, b"id", name, b"trace", trace]
+    about = [b"time", b"%d" % store.date_ms, b"key", key, b"id", name, b"trace", trace]
     events = [encode_fields([*about, b"payload", payload]) for payload in payloads]
     for log in logs:
         _extend(space, log, end + 1, events, 0 if is_forever else keep_ms)

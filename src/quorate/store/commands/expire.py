@@ -18,7 +18,7 @@ def _expire(space: Space, args: list[bytes], *, unit_ms: int, is_absolute: bool 
     if not INT_MIN <= number <= INT_MAX - base_ms:
         name = args[0].decode("ascii").lower()
         raise CommandError("ERR", f"invalid expire time in '{name}' command")
-    number += base_ms
+    number = space.store.log_time.to_expiry(number, space.store.time_ms) if is_absolute else number + base_ms
     entry = space.find(args[1])
     if entry is None:
         return 0
@@ -61,7 +61,8 @@ def _ttl(space: Space, args: list[bytes], *, in_seconds: bool = False, is_absolu
         return -2
     if not entry.expires_ms:
         return -1
-    span_ms = entry.expires_ms - (0 if is_absolute else space.store.horizon_ms)
+    store = space.store
+    span_ms = store.log_time.to_date(entry.expires_ms) if is_absolute else entry.expires_ms - store.horizon_ms
     return (span_ms + 500) // 1000 if in_seconds else span_ms
 
 

@@ -212,7 +212,7 @@ class _Claim:
         self._space, self._key, self._consumer = space, args[1], args[3]
         self.stream, self.group = group_of(space, args[1], args[2])
         self._idle_ms = _min_idle_ms(args)
-        self.time_ms = space.store.time_ms
+        self.time_ms, self._offset_ms = space.store.time_ms, space.store.log_time.offset_ms
         self.attempt_count = -1
         self.last_id: EntryId = ID_MIN
         self.is_forced = self.is_ids_only = False
@@ -238,7 +238,8 @@ class _Claim:
             elif word == b"RETRYCOUNT":
                 self.attempt_count = integer(text, invalid)
             else:
-                time_ms = integer(text, invalid) if word == b"TIME" else now_ms - integer(text, invalid)
+                given_ms = integer(text, invalid)
+                time_ms = given_ms + self._offset_ms if word == b"TIME" else now_ms - given_ms
                 self.time_ms = time_ms if 0 <= time_ms <= now_ms else now_ms
 
     def consider(self, entry_id: EntryId) -> None:

@@ -109,7 +109,7 @@ def _xadd(space: Space, args: list[bytes]) -> Reply:
     text, *fields = trim.rest or [b"*"]
     # The new ID is the lowest unused one in this range.
     if text == b"*":
-        low, high = (space.store.time_ms, 0), ID_MAX
+        low, high = (space.store.date_ms, 0), ID_MAX
     elif text.endswith(b"-*"):
         low = parse_id(text[:-1] + b"0")
         high = (low[0], PART_MAX)

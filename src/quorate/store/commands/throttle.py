@@ -1,7 +1,7 @@
 """Token buckets for rate limits.
 
 A bucket stores how long it needs to be full again. It is refilled by the differences between the leader's timestamps.
-Log time would stand still after a clock that was ahead is corrected, and all calls would be refused for that long.
+Before format 3, log time stands still after a clock is set back, and all calls would be refused for that long.
 """
 
 from typing import Final

@@ -106,6 +106,7 @@ def rights_of(space: Space, credentials: Credentials, now_ms: int, *, renews: bo
     login = decode(data, type=m.Login) if data else m.Login()
     user = accounts.users.get(login.name, _User(""))
     is_current = login.is_administrator or login.password_hash == user.password_hash
+    now_ms += space.store.log_time.skipped_ms  # no sweep reaches tokens
     is_valid = is_current and login.digest == credentials.digest and now_ms < login.expires_ms
     _expect(is_valid, "invalid auth token", Code.UNAUTHENTICATED)
     if renews and login.expires_ms < now_ms + TOKEN_LIFETIME_MS // 2:
@@ -117,7 +118,7 @@ def rights_of(space: Space, credentials: Credentials, now_ms: int, *, renews: bo
 
 
 def _save_token(space: Space, slot: int, login: m.Login) -> None:
-    login.expires_ms = space.store.time_ms + TOKEN_LIFETIME_MS
+    login.expires_ms = space.store.time_ms + space.store.log_time.skipped_ms + TOKEN_LIFETIME_MS
     space.put(_TOKEN % slot, encode(login))
 
 

@@ -81,7 +81,8 @@ class Calls:
         store = self._store
         match args:
             case [b"TIME"]:
-                return [b"%d" % (store.horizon_ms // 1000), b"%d" % (store.horizon_ms % 1000 * 1000)]
+                date_ms = store.log_time.to_date(store.horizon_ms)
+                return [b"%d" % (date_ms // 1000), b"%d" % (date_ms % 1000 * 1000)]
             case [b"PING"]:
                 return PONG
             case [b"PING" | b"ECHO", message]:

@@ -50,7 +50,8 @@ class Dispatch(Jobs):
         seat.free_count, seat.alarm_ms = step.free_count - len(deliveries), 0
         if seat.free_count and (due_ms := self._unattended_due_ms()):
             seat.alarm_ms = due_ms
-        return Taken(deliveries, max(0, seat.alarm_ms - header.now_ms) if seat.alarm_ms else None, header.wall_ms)
+        wait_ms = max(0, seat.alarm_ms - header.now_ms) if seat.alarm_ms else None
+        return Taken(deliveries, wait_ms, self.space.store.stamp_ms)
 
     def _seat_for(self, step: Step) -> Seat:
         """Return the seat of a worker, or a new one. Raise CommandError if the step must not be applied."""

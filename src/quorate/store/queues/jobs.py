@@ -90,7 +90,7 @@ class Header(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     done_count: int = 0
     last_id: int = 0
     last_rank: int = 0
-    # The queue's clock, and the leader's wall clock when it was last advanced.
+    # The queue's clock, and the store's `elapsed_ms` when it was last advanced.
     now_ms: int = 0
     wall_ms: int = 0
     policy: Policy = Policy()
@@ -145,14 +145,33 @@ class Jobs:
 
     def advance(self, job_count_max: int) -> None:
         """Advance the clock, admit due jobs, and remove failed jobs after their retention."""
-        header, wall_ms = self.header, self.space.store.stamp_ms
-        # Log time stands still after the wall clock was set back. This clock continues from where it was.
+        header, wall_ms = self.header, self.space.store.elapsed_ms
+        since, before_ms, after_ms = self.space.store.log_time.confirmed
+        if header.wall_ms <= before_ms < after_ms:
+            self._spare_provisional(since, after_ms - before_ms)
         header.now_ms += max(0, wall_ms - header.wall_ms)
         header.wall_ms = wall_ms
         for item in self._due("delayed", job_count_max):
             self.admit(self.detach(self.at(item)))
         for item in self._due("failed", job_count_max):
             self.remove(self.detach(self.at(item)))
+
+    def _note_provisional(self, job_id: int) -> None:
+        """Record the first delayed job that is put while the stamps are provisional."""
+        since, key = self.space.store.log_time.provisional_since, self.prefix + b"provisional"
+        if since is not None and not self.space.value(key, bytes).startswith(since.to_bytes(8)):
+            self.space.put(key, _PAIR.pack(since, job_id))
+
+    def _spare_provisional(self, since: int, step_ms: int) -> None:
+        """Postpone the jobs that were put after the clock had jumped: they have not waited for the time of the jump."""
+        key = self.prefix + b"provisional"
+        noted = self.space.value(key, bytes)
+        if noted.startswith(since.to_bytes(8)):
+            for job_id in range(int.from_bytes(noted[8:16]), self.header.last_id + 1):
+                if (job := self.find(job_id)) is not None and job.state == "delayed":
+                    self.detach(job).due_ms += step_ms
+                    self.attach(job, "delayed")
+        self.space.delete(key)
 
     def _due(self, state: State, count_max: int) -> list[bytes]:
         if not self.header.counts[state]:
@@ -218,6 +237,7 @@ class Jobs:
             given.payload = b""
         # A job must not overtake a job of its turn that is due but not admitted yet.
         if given.delay_ms or (given.turn and self._due("delayed", 1)):
+            self._note_provisional(job.id)
             self.attach(job, "delayed")
         else:
             self.admit(job)

@@ -10,6 +10,7 @@ byte) + key, with an empty value. A failed checkpoint leaves the base unchanged,
 """
 
 import asyncio
+from copy import deepcopy
 from typing import TYPE_CHECKING, Final
 
 from quorate.kernel import LogIndex, errors
@@ -50,6 +51,7 @@ def _freeze(store: "KeyValueStore") -> Meta:
         store.sessions.dump(),
         store.host_bytes,
         dict(store.removals),
+        deepcopy(store.log_time),
     )
 
 
@@ -203,6 +205,7 @@ def read_checkpoint(store: "KeyValueStore") -> None:
     store.applied_term = meta.applied_term
     store.revision = meta.revision
     store.time_ms = store.horizon_ms = meta.time_ms
+    store.log_time = meta.log_time
     store.host_bytes = meta.host_bytes
     store.removals.update(meta.removals)
     store.sessions.load([(client, sequence, unpack_reply(reply)) for client, sequence, reply in meta.sessions])

@@ -1,4 +1,4 @@
-"""The metadata of a checkpoint: index, term, revision, time, key counts, sessions, bytes of the host, removals.
+"""The metadata of a checkpoint: index, term, revision, time, key counts, sessions, bytes of the host, and more.
 
 Encoded as one flat MessagePack list that starts with the format of the cluster. Session replies are plain values
 if MessagePack supports their type, otherwise a list that starts with a type tag.
@@ -11,6 +11,7 @@ import msgspec
 
 from quorate.kernel import FORMAT, Codec, Malformed, errors
 from quorate.store.reply import NIL_ARRAY, KeyedRows, NilArray, Pairs, Reply, ReplyError, ReplySet, SimpleString
+from quorate.store.state.log_time import LogTime
 
 _LIST, _MAP, _SET, _PAIRS, _SIMPLE, _ERROR, _NIL_ARRAY, _KEYED_ROWS = range(8)
 
@@ -22,7 +23,7 @@ class Meta(msgspec.Struct, array_like=True):
     applied_index: int
     applied_term: int
     revision: int
-    # Log time, ms since 1970.
+    # Log time in ms.
     time_ms: int
     # Number of keys per database.
     key_counts: list[int]
@@ -32,6 +33,8 @@ class Meta(msgspec.Struct, array_like=True):
     host_bytes: bytes
     # See `Removals`. Left out if it is empty, as in checkpoints of older versions.
     removals: dict[int, int] = {}
+    # Left out before format 3.
+    log_time: LogTime = msgspec.field(default_factory=LogTime)
 
 
 _METAS: Codec[Meta] = Codec(Meta)
@@ -40,7 +43,9 @@ _METAS: Codec[Meta] = Codec(Meta)
 def encode_meta(meta: Meta) -> bytes:
     """Encode the metadata of a checkpoint."""
     fields = msgspec.structs.astuple(meta)
-    return _METAS.encode(fields if meta.removals else fields[:-1])
+    if meta.format < 3:
+        fields = fields[: 9 if meta.removals else 8]
+    return _METAS.encode(fields)
 
 
 def decode_meta(data: bytes) -> Meta:

@@ -21,6 +21,7 @@ from quorate.store.state.cache import Cache
 from quorate.store.state.checkpoint import read_checkpoint, write_checkpoint
 from quorate.store.state.evicted_sessions import may_begin, note_evicted
 from quorate.store.state.expiry_index import Expiries
+from quorate.store.state.log_time import STAMP_MS_MASK, LogTime, continue_sweep
 from quorate.store.state.ordered_keys import Cursors
 from quorate.store.state.removals import Removals
 from quorate.store.state.sessions import Sessions
@@ -91,8 +92,9 @@ class KeyValueStore:
         self.applied_term = 0
         # Incremented by each command that changes something.
         self.revision = 0
-        # Log time in ms since 1970: the highest timestamp of all batches so far.
+        # Log time in ms. It counts from 1970 until a clock is corrected; `log_time` converts it.
         self.time_ms = 0
+        self.log_time = LogTime()
         # The leader's wall clock in the entry being applied. It may decrease. Not valid in queries.
         self.stamp_ms = 0
         # Keys that expire by this time are invisible: log time, or in a query the later of log time and wall clock.
@@ -139,7 +141,7 @@ class KeyValueStore:
 
         Args:
             index: index of the entry; above `applied_index`.
-            time_ms: timestamp of the leader, ms since 1970; log time never decreases.
+            time_ms: stamp of the leader, ms since 1970, with the flags of `log_time.py`; 0 if the entry has none.
             commands: any commands; an invalid one results in a ReplyError.
 
         Returns:
@@ -154,9 +156,14 @@ class KeyValueStore:
         assert index > self.applied_index, "an entry is applied once"
         self.applied_index = index
         self._draw_count = self._entry_element_count = 0
-        self.stamp_ms = time_ms
-        self.time_ms = max(self.time_ms, time_ms)
+        self.stamp_ms = time_ms & STAMP_MS_MASK
+        if self.format >= 3 and time_ms:
+            self.time_ms = self.log_time.advance(time_ms, self.time_ms, self.revision)
+        else:
+            self.time_ms = max(self.time_ms, self.stamp_ms)
         self.horizon_ms = self.time_ms
+        if self.log_time.sweeps:
+            continue_sweep(self)
         if self.expiries.heap:
             self._remove_due()
         return self.proceed(commands)
@@ -193,7 +200,7 @@ class KeyValueStore:
 
         Args:
             command: a command with the flag `readonly`; others are refused.
-            wall_ms: wall clock of this node, ms since 1970.
+            wall_ms: wall clock of this node, ms since 1970; 0: only log time counts.
 
         Returns:
             The reply; or NEEDS_LOG if it accesses a key that has expired by the wall clock but not yet by log time.
@@ -204,7 +211,8 @@ class KeyValueStore:
         self.is_querying = True
         self._command_element_count = 0
         self.element_count += LOOKED_UP
-        self.horizon_ms = max(self.horizon_ms, wall_ms)
+        if wall_ms:
+            self.horizon_ms = max(self.horizon_ms, wall_ms + self.log_time.offset_ms)
         try:
             return self.run(command)
         except NeedsLogError:
@@ -357,7 +365,22 @@ class KeyValueStore:
 
     def next_expiry_ms(self) -> int | None:
         """Return when the next key expires, ms since 1970, to propose a TICK then; None if no key expires."""
-        return self.expiries.next_ms()
+        due_ms = self.time_ms if self.log_time.sweeps else self.expiries.next_ms()  # a sweep may expire any key
+        return None if due_ms is None else self.log_time.to_date(due_ms)
+
+    def needs_entry(self, stamp: int) -> bool:
+        """Return whether log time needs a TICK with this stamp, although no key is due."""
+        return self.format >= 3 and self.log_time.needs_entry(stamp, self.time_ms)
+
+    @property
+    def date_ms(self) -> int:
+        """Log time as ms since 1970. It decreases when a clock that was ahead is corrected."""
+        return self.log_time.to_date(self.time_ms)
+
+    @property
+    def elapsed_ms(self) -> int:
+        """A time for measuring delays, which includes downtime. Before format 3 it may decrease. Not for queries."""
+        return self.stamp_ms if self.log_time.inherited_ms is None else self.log_time.to_elapsed(self.time_ms)
 
     @property
     def system_space(self) -> Space:
