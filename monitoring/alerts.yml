@@ -73,6 +73,13 @@ groups:
         annotations:
           summary: A disk is short of space, or will be full within a day.
           runbook: docs/runbook.md#quoratediskshort
+      - alert: QuorateClockWrong
+        expr: quorate_clock_error_seconds != 0 or quorate_log_time_ahead_seconds > 2 or increase(quorate_clock_jumps_total[15m]) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: The wall clock of a node is wrong or has jumped, or log time is ahead of it.
+          runbook: docs/runbook.md#quorateclockwrong
       - alert: QuorateLeaderFlapping
         expr: max by (job) (increase(quorate_leader_changes_total[15m]) / quorate_groups) > 4
         for: 5m

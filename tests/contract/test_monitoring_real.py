@@ -48,6 +48,12 @@ CASES = {
     ),
     "TrailIncomplete": ("quorate_trail_lost_total{}", "0x30 1x30", "1x60", {}),
     "Drill": ("quorate_drill_remaining_seconds{}", "9x60", "9x58 0x2", {}),
+    "ClockWrong": (
+        "quorate_clock_error_seconds{}",
+        "-5x60",
+        "-5x50 0x10",
+        {"quorate_log_time_ahead_seconds{}": "2x60"},
+    ),
     "LeaderFlapping": ("quorate_groups{}", "1x60", "4x60", {"quorate_leader_changes_total{}": "0+1x60"}),
     "ApplyLag": ("quorate_group_unapplied_entries{}", "10001x60", "10000x60", {}),
     "DeadLetters": ('quorate_queue_jobs{state="failed",}', "1x60", "0x60", {}),

@@ -51,8 +51,8 @@ def test_redis_expires_keys_when_its_clock_jumps_ahead(run_system: Any) -> None:
     asyncio.run(play())
 
 
-def test_quorate_expires_keys_by_the_clock_of_its_leader_only(run_system: Any) -> None:
-    """Expiry uses the log's time, which the leader sets. A follower asks the leader before it expires a key."""
+def test_quorate_expires_no_key_because_of_one_wrong_clock(run_system: Any) -> None:
+    """A node whose clock has jumped continues with the time that it trusts, whether or not it leads."""
 
     async def play() -> None:
         system = QuorateSystem()
@@ -63,11 +63,11 @@ def test_quorate_expires_keys_by_the_clock_of_its_leader_only(run_system: Any) -
             system.skew(NodeId(follower), HOUR_S)
             assert await asked(system, follower, "GET", "k") == "v"
             assert await asked(system, leader, "GET", "k") == "v"
+            system.skew(NodeId(follower), 0.0)
             system.skew(NodeId(leader), HOUR_S)
-            assert await asked(system, leader, "GET", "k") is None
-            # Log time never goes back: an expired key does not reappear.
+            assert await asked(system, leader, "GET", "k") == "v"
             system.skew(NodeId(leader), -HOUR_S)
-            assert await asked(system, follower, "GET", "k") is None
+            assert await asked(system, follower, "GET", "k") == "v"
             assert await asked(system, leader, "SET", "k", "w", "EX", 100)
             assert await asked(system, follower, "GET", "k") == "w"
 

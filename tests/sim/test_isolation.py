@@ -95,9 +95,13 @@ def test_clocks_beyond_their_bound_cause_stale_reads_and_clear_errors_but_no_wri
     async def main() -> None:
         assert not await cluster.prevents(ANOMALIES["stale snapshot"][1], "serializable")
         assert await cluster.prevents(ANOMALIES["G2-item write skew"][1].replace("2", "9"), "serializable")
-        cluster.leaders[0].jump_wall(seconds(24))
+        for host in cluster.cluster.hosts:
+            host.jump_wall(seconds(24))
+        await asyncio.sleep(12)  # until the clocks are trusted
         await cluster.near.now()
-        cluster.leaders[0].jump_wall(seconds(-24))
+        for host in cluster.cluster.hosts:
+            host.jump_wall(seconds(-24))
+        await asyncio.sleep(0.3)
         with pytest.raises(TimedOut):
             await cluster.near.put("a", 1)
         with pytest.raises(Unreachable, match="clock_error_ms"):

@@ -266,6 +266,7 @@ async def test_a_transaction_can_last_an_hour_within_history_s(bed: Bed) -> None
         await add(tx, "a", 1)
         for host in bed.cluster.hosts:
             host.jump_wall(seconds(3_700))
+        await asyncio.sleep(12)  # until the clocks are trusted
         assert await bed.shop.now() > tx.read_time + 3_600_000_000
         await bed.fill(["a2", "b"], "2")
         await asyncio.sleep(1)

@@ -62,6 +62,9 @@ def status(access: Access) -> None:
     if table.row_count:
         console.print(table)
         console.print(_versions(infos), highlight=False, soft_wrap=True)
+    for info in infos:
+        for problem in info.get("clock_problems", ()):
+            console.print(f"node {info['node']}: {problem}", highlight=False, soft_wrap=True)
     _show_keyspaces(console, infos)
     for line in silent:
         Console(stderr=True).print(line, highlight=False, soft_wrap=True)

@@ -13,11 +13,12 @@ from quorate.replication.leaderless_node import (
     shared_ranges,
 )
 from quorate.replication.links import Links, LinksConfig, Versions
-from quorate.replication.requests import STAMP, Caller, Gathering, GroupConfig, StateMachine, Vocabulary
+from quorate.replication.requests import STAMP, Caller, Gathering, GroupConfig, Stamps, StateMachine, Vocabulary
 from quorate.replication.snapshots import PIECES, Sink, Snapshots, Source
 from quorate.replication.tentative import TentativeEntries
 from quorate.replication.timings import BUCKETS_NS, Histogram, SlowBatch, Timings
 from quorate.replication.traced_group import TracedGroup
+from quorate.replication.trusted_clock import TrustedClock
 from quorate.replication.turn import Turn
 
 __all__ = [
@@ -47,10 +48,12 @@ __all__ = [
     "SlowBatch",
     "Snapshots",
     "Source",
+    "Stamps",
     "StateMachine",
     "TentativeEntries",
     "Timings",
     "TracedGroup",
+    "TrustedClock",
     "Turn",
     "Versions",
     "Vocabulary",

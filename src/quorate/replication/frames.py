@@ -47,6 +47,9 @@ class Kind(IntEnum):
     TRACE = 11
     # The sender's keyspaces and number of groups; see `server/routing/agreement.py`.
     ROUTES = 12
+    # Nodes compare their clocks; see `trusted_clock.py`.
+    CLOCK_QUESTION = 13
+    CLOCK_ANSWER = 14
 
 
 def frame(kind: int, payload: bytes) -> bytes:

@@ -55,6 +55,7 @@ from quorate.replication.requests import (
     Lane,
     MachineHost,
     Peers,
+    Stamps,
     StateMachine,
     Surroundings,
     Ticker,
@@ -99,6 +100,7 @@ class Group:
         self.write_refusal: tuple[str, str] | None = None
         self.is_exempt: Callable[[Any], bool] = lambda _command: False
         self.are_clean: Callable[[list[Any]], bool] = lambda _reads: False
+        self.stamps = Stamps(lambda: max(env.clock.wall_ns() // 1_000_000, 0))
         # Called for outputs that the node handles: snapshot requests, new configurations, results of admin calls.
         self.on_send_snapshot: Callable[[SendSnapshot], None] = lambda _output: None
         self.on_reconfigured: Callable[[Configuration], None] = lambda _configuration: None
@@ -291,14 +293,11 @@ class Group:
 
     def _submit(self, leader: NodeId, token: int, payload: bytes) -> None:
         if self.is_leader:
-            self.host.call(Propose((STAMP.pack(self._stamp_ms(), self._origin, token) + payload,), token))
+            self.host.call(Propose((STAMP.pack(self.stamps.next(), self._origin, token) + payload,), token))
         else:
             head = FORWARD.pack(self.group, self.epoch, self._origin, token)
             if not self._links.send(leader, Kind.FORWARD, head + payload):
                 self._take_back(token)
-
-    def _stamp_ms(self) -> int:
-        return max(self.env.clock.wall_ns() // 1_000_000, 0)
 
     def _take_back(self, token: int) -> None:
         """Return a batch that was definitely not proposed to the front of the queue, for the next tick."""
@@ -360,7 +359,7 @@ class Group:
             return
         self._token += 1
         self._for_others[self._token] = (sender, token)
-        stamped = STAMP.pack(self._stamp_ms(), origin, token) + batch
+        stamped = STAMP.pack(self.stamps.next(), origin, token) + batch
         self.host.call(Propose((stamped,), self._token, sender))
 
     def on_forward_result(self, _sender: NodeId, payload: bytes) -> None:
@@ -554,7 +553,8 @@ class Group:
         self._ticker.recover()
         if self.is_leader:
             due_ms = self.state.next_expiry_ms()
-            if due_ms is not None and due_ms <= self.env.clock.wall_ns() // 1_000_000:
+            is_due = due_ms is not None and due_ms <= self.env.clock.wall_ns() // 1_000_000
+            if is_due or (not self.write_refusal and self.stamps.needs_entry(self.stamps.next())):
                 self._ticker.tick()
         self.env.clock.call_after(self.config.tick_interval, self._tick)
 

@@ -84,6 +84,15 @@ class StateMachine(Protocol):
         """Return the time at which the next key expires; None if no key does."""
 
 
+@dataclass(frozen=True, slots=True)
+class Stamps:
+    """Where a leader gets the time for its entries."""
+
+    next: Callable[[], int]
+    # Whether the state needs an entry with a stamp although there are no commands.
+    needs_entry: Callable[[int], bool] = lambda _stamp: False
+
+
 @dataclass(kw_only=True)
 class GroupConfig:
     """Bounds of one group on one node."""

@@ -26,7 +26,7 @@ async def open_etcd_port(node: Node, users: Users, tls: ssl.SSLContext | None) -
     if tls is None and users.is_secured and config.tls.certificate:
         log.warning("the etcd port receives passwords and tokens without TLS; set tls.etcd = true")
     replica = Replica(
-        env=node.env,
+        env=node.context.env,
         node=node,
         group=node.first.group,
         store=node.first.state,

@@ -110,6 +110,8 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
         yield "QuorateDiskFull", "page", "This node cannot append to its log."
     elif info.counters["disk_is_short"]:
         yield "QuorateDiskShort", "ticket", "The disk of this node is short of space."
+    for problem in info.clock_problems:
+        yield "QuorateClockWrong", "ticket", f"On this node, {problem}."
     for peer in info.peers:
         if not peer.reachable:
             yield "QuoratePeerUnreachable", "ticket", f"Node {peer.node} does not respond."

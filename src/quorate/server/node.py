@@ -32,6 +32,7 @@ from quorate.server.raft_part import Replica
 from quorate.server.routing import Chooser, RouteAgreement, StoredKeys, check_routes, join_lanes, without_scripts
 from quorate.server.space import DiskSpace
 from quorate.server.status import keyspace_infos
+from quorate.server.timekeeping import Timekeeping
 from quorate.storage import Base, WriteAheadLog
 from quorate.store import Caller, Change, Command, NodeInfo, key_counters
 
@@ -98,6 +99,7 @@ class Node:
         self.audit: AuditPart | None = None
         self.members = Members(env, config, self.links, self.replicas, self.parts)
         self.formats = Formats(self.links, self.replicas)
+        self.time = Timekeeping(env, self.links, self.replicas)
         # The release, for the status.
         self.version = ""
         self._context: PartContext | None = None
@@ -141,6 +143,7 @@ class Node:
             self.parts[group] = self.replicas[group] = self._replica_class(context, group, self._make_base(group))
             self.replicas[group].state.on_publish = self._deliver
         self.formats.start()
+        self.time.start(is_server=bool(self.config.listen.redis or self.config.listen.etcd))
         self.members.recover_directories()
         self._open_keyspaces(StoredKeys(context, self.replicas, logged, self._make_base))
         for stage in (self._end_turn, self.links.flush, context.wal.flush, self._flush_callers):
@@ -202,7 +205,8 @@ class Node:
         wal.on_synced = partial(self.timings.record, "sync")
         wal.on_full = lambda _cause: self._look_at_space()
         return PartContext(
-            env=self.env,
+            env=replace(self.env, clock=self.time.clock),
+            clock=self.time.clock,
             config=self.config,
             turn=self.turn,
             timings=self.timings,
@@ -271,6 +275,7 @@ class Node:
         """Do what is due for a part, now and every 200 ms."""
         if not self.is_stopped and not self.failed.done():
             if part is self.first:
+                self.time.look()
                 self.members.look()
                 for listener in self.on_look:
                     listener()
@@ -415,6 +420,7 @@ class Node:
         info.counters["format_version"] = info.format_max
         if info.role not in ("witness", "edge"):  # they apply no entries
             info.counters["cluster_format_version"] = info.format
+        self.time.describe(info)
         info.keyspaces = keyspace_infos(self.config, self.keyspaces)
         if self.audit is not None:
             self.audit.describe(info)

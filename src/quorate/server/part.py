@@ -15,7 +15,7 @@ from quorate.env import Env, Tracer
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import QuorateError, TimedOut
 from quorate.protocols.raft import Raft
-from quorate.replication import Host, Kind, Links, Timings, Turn
+from quorate.replication import Host, Kind, Links, Timings, TrustedClock, Turn
 from quorate.server.config import Config, Keyspace, group_of
 from quorate.server.space import DiskSpace
 from quorate.storage import Base, WriteAheadLog
@@ -71,7 +71,9 @@ class Seat(NamedTuple):
 class PartContext:
     """What a part may use of its node."""
 
+    # Its clock is `clock`, not that of the machine.
     env: Env
+    clock: TrustedClock
     # Replaced by a reload.
     config: Config
     turn: Turn

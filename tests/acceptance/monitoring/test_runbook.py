@@ -185,7 +185,21 @@ def other_version(site):
     file.unlink()
 
 
+def wrong_clock(site):
+    node, file = site.nodes[1], site.cluster.directory / "clock" / "sitecustomize.py"
+    file.parent.mkdir()
+    file.write_text(
+        f"import os, time; t = time.time_ns; time.time_ns = lambda: t() + 10**12 * os.path.exists('{file}')"
+    )
+    node.end()
+    node.prefix = ["env", f"PYTHONPATH={file.parent}:{ROOT / 'src'}"]
+    node.start()
+    yield "node 1: the wall clock is 1,000 s ahead.*clock_error_seconds"
+    file.unlink()
+
+
 INCIDENTS = {
+    "ClockWrong": wrong_clock,
     "MixedVersions": other_version,
     "ReloadFailed": misconfigured,
     "CertificateExpiring": partial(commanded, "quorate certs node-1 --renew --days 3", "3 certificates"),

@@ -60,8 +60,10 @@ async def test_a_secured_cluster_admits_only_administrators_and_their_users(clus
     await admin.log_in("admin", "changed")
     for _ in range(3):  # writes extend the token
         cluster.hosts[0].jump_wall(seconds(2_000))
+        await asyncio.sleep(11)  # until the clock is trusted
         await admin.Put(b"a")
     cluster.hosts[0].jump_wall(seconds(3_601))
+    await asyncio.sleep(11)
     assert await refusal(admin.Range(b"a")) == "invalid auth token"
 
 

@@ -61,10 +61,10 @@ def test_costs_waits_clock_jumps_and_outages() -> None:
             await limit.acquire()
         await asyncio.sleep(refusal.value.retry_after)
         assert await count_grants(limit) == 1
-        for jump_s, at_once in ((3600, 4), (-3600, 0)):
+        for jump_s in (3600, -3600):
             for node in fleet.cluster.hosts:
                 node.jump_wall(Duration(jump_s * SECOND))
-            assert await count_grants(limit) == at_once
+            assert await count_grants(limit) == 0
             await asyncio.sleep(2.1)
             assert await count_grants(limit) == 2
         assert await db.execute("KEYS", "quorate:rate:api*ann") == []

@@ -33,6 +33,7 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
 def _risks(info: NodeInfo) -> Iterator[str]:
     if info.counters.get("disk_is_short"):
         yield "the disk is short of space"
+    yield from info.clock_problems
     yield from (f"node {peer.node} is not reachable" for peer in info.peers if not peer.reachable)
     yield from (f"node {node} is not in sync, so it cannot take over" for node in info.behind)
 
