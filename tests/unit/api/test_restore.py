@@ -1,6 +1,7 @@
 """A restore to real directories has every kind of keyspace, and a failed one leaves nothing."""
 
 import asyncio
+import time
 from pathlib import Path
 
 import pytest
@@ -70,3 +71,28 @@ def test_the_digest_has_the_etcd_keys_that_cannot_expire() -> None:
         asyncio.run(state.checkpoint())
         digests.append(bytes(_group_digest(state.base)))
     assert digests[0] == digests[1] != digests[2]
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_a_backup_from_a_clock_that_was_ahead_restores_keys_with_their_remaining_time(tmp_path, monkeypatch):
+    async def main():
+        repository = backups.Repository(backups.open_objects(str(tmp_path / "backups")))
+        keyspaces = {"shop": {"placement": {"by": "range"}, "prefix": "s:"}}
+        options = {"redis": "127.0.0.1:0", "admin_password": "secret", "keyspaces": keyspaces, "ready_timeout": 120}
+        monkeypatch.setattr(time, "time_ns", lambda real=time.time_ns: real() + 365 * 86_400 * 10**9)
+        async with quorate.join(tmp_path / "old", name="old", node=1, peers={1: "127.0.0.1:0"}, **options) as old:
+            for key in (b"lock", b"s:lock"):
+                await old.executor.write([b"SET", key, b"v", b"EX", b"3600"])
+            async with quorate.connect(f"quorate://{old.server.redis_address}", user="admin", password="secret") as db:
+                backup = await backups.Archiver(db.executor, repository, print).create()
+        monkeypatch.undo()
+        timeline = backups.Timeline(repository)
+        with backups.local_configs(backup.cluster, tmp_path / "new", 0) as configs:
+            await backups.restore(timeline, timeline.latest(), configs, print)
+        async with Member(await serve_real(configs[0])) as new:
+            await new.wait_until_ready(120)
+            for key in (b"lock", b"s:lock"):
+                assert 1_800 < await new.executor.write([b"EXPIRETIME", key]) - time.time() < 3_602
+
+    asyncio.run(main())

@@ -31,7 +31,7 @@ from quorate.kernel import NodeId
 from quorate.kernel.errors import ConfigError, Corrupt, Unreachable, UsageError
 from quorate.protocols.leaderless import Stored, rule_named
 from quorate.protocols.ordering import Design
-from quorate.protocols.transactions import EXPIRING
+from quorate.protocols.transactions import EXPIRING, split_expiry
 from quorate.runtime import RealDisk, free_address, lock_directory, worker
 from quorate.server import (
     SYSTEM_DB,
@@ -53,7 +53,7 @@ from quorate.server import (
     write_record,
 )
 from quorate.storage import Base, LMDBBase, MemoryBase
-from quorate.store import etcd, is_lasting, prefix_end
+from quorate.store import STEP_MS_MIN, etcd, is_lasting, prefix_end
 
 Report = Callable[[str], None]
 
@@ -81,7 +81,10 @@ async def restore(timeline: Timeline, point: Point, configs: Sequence[Config], r
             await _wait_until_founded(member)
             await _wait_until_served(members)
             for image in backup.logged[len(groups) :]:
-                count = await _fill_ranges(member, image.part, timeline.range_pairs(point, image))
+                pairs = timeline.range_pairs(point, image)
+                if image.time_us > floor + 1_000 * STEP_MS_MIN:  # a wrong clock had moved the time of the ranges ahead
+                    pairs = _expiring_earlier(pairs, (image.time_us - min(backup.cluster.time_us, floor)) // 1_000)
+                count = await _fill_ranges(member, image.part, pairs)
                 report(f"{image.part}: {count:,} keys as of {timeline.date_of(point, image)}")
             for replica, digest in zip(member.node.replicas.values(), digests, strict=True):
                 await replica.checkpoint()
@@ -218,6 +221,12 @@ async def _wait_until_served(members: list[Member]) -> None:
     """Wait until the nodes have agreed on the keyspaces that differ from the backup."""
     for node in (member.node for member in members):
         await node.context.until(node.routes.is_settled, "the restored nodes did not agree on their keyspaces")
+
+
+def _expiring_earlier(pairs: Iterable[Pair], span_ms: int) -> Iterator[Pair]:
+    for key, stored in pairs:
+        expires_ms, value = split_expiry(stored)
+        yield key, EXPIRING + max(1, expires_ms - span_ms).to_bytes(8) + value if expires_ms else stored
 
 
 async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair]) -> int:

@@ -54,6 +54,8 @@ class Tick(Call, frozen=True, gc=False, tag=True):
     """Report the wall clock, about once a second: hints and tombstones expire by it."""
 
     wall_ns: int
+    # Whether it was compared with the clocks of the cluster. If so, stamps that are far ahead return to it.
+    is_checked: bool = False
 
 
 class PeerUp(Call, frozen=True, gc=False, tag=True):

@@ -223,8 +223,10 @@ class Leaderless(Machine):
                 self._on_wall_clock(wall_ns)
                 for request in requests:
                     self._on_request(request)
-            case calls.Tick(wall_ns):
+            case calls.Tick(wall_ns, is_checked):
                 self._on_wall_clock(wall_ns)
+                if is_checked and self.stamper.return_to(wall_ns):
+                    self.hints.guests.clear()  # their dots also begin at the time of a stamp
                 self._cells.purge()
                 self.hints.maybe_expire()
             case calls.PeerUp(node):

@@ -15,12 +15,14 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.clocks import ACTOR_MAX, LOGICAL_COUNT, HybridClock, HybridStamp
-from quorate.kernel import NodeId, marks, milliseconds
+from quorate.kernel import NodeId, marks, milliseconds, seconds
 from quorate.protocols.leaderless.records import Born
 from quorate.protocols.leaderless.rules import ChangeRefused
 from quorate.protocols.leaderless.step import Step
 
 _AHEAD: Final = milliseconds(500)
+# A ceiling that is further ahead of a checked clock comes from a wrong one.
+_AHEAD_MAX: Final = seconds(10)
 # An actor has 63 bits: the node id, then random bits of this size.
 _EPOCH_BITS: Final = 32
 _NODE_MAX: Final = (1 << 31) - 1
@@ -65,6 +67,19 @@ class Stamper:
         born = Born(self.new_actor(), self._clock.ceiling_ns or 0)
         self._step.persist(born)
         self._clock = HybridClock(actor=born.actor, ceiling_ns=born.ceiling_ns)
+
+    def return_to(self, wall_ns: int) -> bool:
+        """Continue at the wall clock if the stamps are far ahead of it; return whether they were.
+
+        Otherwise this node's writes would win over later ones. A new actor keeps the lower stamps unique.
+        """
+        if (self._clock.ceiling_ns or 0) - wall_ns <= _AHEAD_MAX:
+            return False
+        self._clock = HybridClock(actor=self.new_actor(), ceiling_ns=0)
+        self._firm_ns = 0
+        self._rising.clear()
+        self.begin()
+        return True
 
     def on_persisted(self, count: int) -> None:
         """Handle that all Persists up to `count` are durable."""

@@ -156,7 +156,7 @@ class LeaderlessReplica(KeyspacePart):
 
     def _tick(self) -> None:
         if not self._is_stopped and not self.context.failed.done():
-            self._call(Tick(self.context.env.clock.wall_ns()))
+            self._call(Tick(self.context.clock.wall_ns(), self.context.clock.is_checked))
             self.context.env.clock.call_after(_TICK_INTERVAL, self._tick)
 
     def look(self) -> None:

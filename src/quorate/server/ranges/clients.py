@@ -22,6 +22,7 @@ from quorate.kernel.errors import (
     StorageError,
     TimedOut,
     TooLarge,
+    Unreachable,
 )
 from quorate.protocols.transactions import (
     CATALOG,
@@ -44,11 +45,22 @@ from quorate.protocols.transactions import (
     Scan,
     Span,
     born_at,
+    split_expiry,
 )
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.key_listing import KeyListing
-from quorate.store import ARGUMENT_BYTES_MAX, DEFECT, Caller, CommandError, Reply, ReplyError, known_name, range_calls
+from quorate.store import (
+    ARGUMENT_BYTES_MAX,
+    DEFECT,
+    STEP_MS_MIN,
+    Caller,
+    CommandError,
+    Reply,
+    ReplyError,
+    known_name,
+    range_calls,
+)
 
 log = logging.getLogger("quorate.ranges")
 
@@ -127,6 +139,7 @@ class Clients:
         clock, began_at = self._gateway.clock, self._shared.now()
         try:
             seen, request = REQUESTS.decode(body)
+            await self._wait_for_clock()
             await self._reach(seen, _validate(request))
             for one in request.commits if isinstance(request, Commits) else [request]:
                 if isinstance(one, Commit):  # so that different commits cannot share an id, and with it their votes
@@ -137,6 +150,15 @@ class Clients:
         else:
             self._answer(caller, RESPONSES.encode((clock.now(), response)))
         self._record(began_at, 1, [COMMAND])
+
+    async def _wait_for_clock(self) -> None:
+        """Wait until a peer has checked the clock of this node after its start. Raise Unreachable."""
+        context = self._shared.context
+        if not context.clock.is_checked:
+            try:
+                await context.until(lambda: context.clock.is_checked, "no other node is reachable; nothing was done")
+            except TimedOut as cause:
+                raise Unreachable(str(cause)) from None
 
     async def _reach(self, seen: int, time: int) -> None:
         """Advance the clock to what a client has seen and to the time of its request, or wait for that."""
@@ -178,6 +200,7 @@ class Clients:
 
     async def _replies(self, calls: Sequence[range_calls.Call]) -> list[Reply]:
         try:
+            await self._wait_for_clock()
             if calls[0].is_listing:
                 return [await self._listing.run(calls[0].commands[0])]
             return await self._transact(calls)
@@ -195,8 +218,7 @@ class Clients:
         for attempt in count():
             if not attempt or await gateway.claim(Claim(owner, keys)) == DONE:
                 read = await gateway.get(Get(keys, is_latest=True)) if keys else Rows(0, [])
-                seed, now_ms = 1 + rng.getrandbits(60), gateway.clock.now() // 1_000
-                replies, writes = range_calls.run_calls(calls, read, self._prefix, seed=seed, now_ms=now_ms)
+                replies, writes = self._run_calls(calls, read)
                 if not writes and attempt:
                     await gateway.claim(Claim(owner, keys, is_release=True))
                 if not writes or await self._maybe_commit(Keys(keys), read.at, writes, owner):
@@ -205,6 +227,23 @@ class Clients:
                 break
             await asyncio.sleep(rng.random() * min(1 + attempt, 16) / 1_000)
         raise Conflict("other clients kept changing the keys of this request; it was not executed")
+
+    def _run_calls(
+        self, calls: Sequence[range_calls.Call], read: Rows
+    ) -> tuple[list[Reply], dict[bytes, bytes | None]]:
+        """Return the replies to calls and their writes. Raise Unreachable for an expiry that would come too early."""
+        clock, context = self._gateway.clock, self._shared.context
+        seed, now_ms = 1 + context.env.rng.getrandbits(60), clock.now() // 1_000
+        # The time of the ranges never goes back. If a wrong clock has moved it ahead, dates are converted.
+        ahead_ms = now_ms - clock.wall() // 1_000
+        replies, writes = range_calls.run_calls(
+            calls, read, self._prefix, seed=seed, now_ms=now_ms, ahead_ms=ahead_ms if ahead_ms > STEP_MS_MIN else 0
+        )
+        if context.clock.is_provisional:
+            known = {0, *(split_expiry(value or b"")[0] for _key, _time, value in read.rows)}
+            if any(split_expiry(value or b"")[0] not in known for value in writes.values()):
+                raise Unreachable("the clocks have jumped, so no expiry can be set for some seconds; nothing was done")
+        return replies, writes
 
     async def _maybe_commit(self, keys: Keys, since: int, writes: dict[bytes, bytes | None], owner: bytes) -> bool:
         size_bytes = sum(len(value or b"") for value in writes.values())

@@ -11,7 +11,7 @@ from quorate.kernel import Codec, GroupId, Instant, NodeId
 from quorate.protocols.ordering import SnapshotMarker
 from quorate.protocols.raft import RaftMessage
 from quorate.protocols.transactions import Change, Check, Claim, Get, Rows, Scan, Tagged, Vote, Votes
-from quorate.replication import Kind
+from quorate.replication import Kind, TrustedClock
 from quorate.server.part import PartContext
 from quorate.server.ranges.directory import Report
 
@@ -91,7 +91,7 @@ class RangeClock:
     stands still while it is ahead, because commits wait for the difference.
     """
 
-    def __init__(self, clock: Clock, error_us: int = 0) -> None:
+    def __init__(self, clock: TrustedClock, error_us: int = 0) -> None:
         self.error_us = error_us
         self._clock = clock
         self._latest = 0
@@ -110,7 +110,8 @@ class RangeClock:
 
     def now(self) -> int:
         """Return the time; it never decreases."""
-        self.observe(self.wall())
+        if self._clock.is_checked:  # all nodes follow this time, so a wrong clock must not get into it
+            self.observe(self.wall())
         self._latest = self._offset + self._elapsed()
         return self._latest
 
@@ -159,7 +160,7 @@ class Exchange:
         deliver: Callable[[NodeId, int, Note], None],
         clock_error_us: int = 0,
     ) -> None:
-        self.clock = RangeClock(context.env.clock, clock_error_us)
+        self.clock = RangeClock(context.clock, clock_error_us)
         self.pace = Pace(context.env.clock)
         self._context = context
         self._node = context.env.node

@@ -30,6 +30,8 @@ TickHandler: TypeAlias = Callable[[], Awaitable[object]] | Callable[[Job[datetim
 _ALARM: Final = "alarm"
 # The clocks are read again after this time, because they may have been set.
 _ALARM_MS_MAX: Final = 60_000
+# After clocks were set back by less, a schedule waits for them.
+_WAIT_MS_MAX: Final = 60_000
 
 
 @dataclasses.dataclass
@@ -39,7 +41,7 @@ class Plan:
     # A cron expression, or an interval in ms.
     rule: str | int
     timezone: str
-    # All ticks up to this time have run or were skipped. It never decreases.
+    # All ticks up to this time have run or were skipped. It decreases only in `correct`.
     after_ms: int = dataclasses.field(default=0, compare=False)
     # No alarm has seen this rule yet. Its ticks before that moment were not missed.
     is_new: bool = dataclasses.field(default=True, compare=False)
@@ -67,6 +69,16 @@ class Plan:
         ticks = cronsim.CronSim(self.rule, datetime.fromtimestamp(self.after_ms / 1000, zone))
         # In the hour that repeats in autumn, a later local time may be an earlier instant.
         return next(tick for tick in ticks if _to_ms(tick) > self.after_ms)
+
+    def correct(self, now_ms: int) -> bool:
+        """Go back to the present if clocks that were ahead have used up several future ticks; return whether it did."""
+        if self.after_ms - now_ms <= _WAIT_MS_MAX:
+            return False
+        first_ms = _to_ms(dataclasses.replace(self, after_ms=now_ms).next_tick())
+        if _to_ms(dataclasses.replace(self, after_ms=first_ms).next_tick()) > self.after_ms:
+            return False  # the only one has run early, and must not run twice
+        self.after_ms = now_ms
+        return True
 
 
 def _to_ms(time: datetime) -> int:
@@ -132,9 +144,12 @@ class Schedule(Worker):
         clock = self.queue.db.executor.env.clock
         started_at = clock.now()
 
+        def clocks_ms() -> tuple[int, int]:
+            return clock.wall_ns() // 1_000_000, round(job.taken_at * 1000) + (clock.now() - started_at) // 1_000_000
+
         def now_ms() -> int:
             # The earlier of two clocks, so that one clock that jumps forward cannot use up future ticks.
-            return min(clock.wall_ns(), round(job.taken_at * 1000) * 1_000_000 + clock.now() - started_at) // 1_000_000
+            return min(clocks_ms())
 
         plan, ran_ms = await _read_plan(self.queue.db, self.queue), 0
         if plan and not plan.is_new and _to_ms(tick := plan.next_tick()) <= now_ms():
@@ -142,6 +157,9 @@ class Schedule(Worker):
             await self._run_tick(job)
         # Read only now, so that a change of the plan during a long run does not undo that run.
         if plan := await _read_plan(job.tx, self.queue):
+            if not ran_ms and plan.correct(max(clocks_ms())):
+                log.warning("%r was ahead of the clocks, and continues from the present", self.queue.name)
+                job.tx.put(_plan_key(self.queue), encode(plan, "the schedule"))
             if ran_ms or plan.is_new:
                 plan.after_ms, plan.is_new = max(plan.after_ms, ran_ms, now_ms()), False
                 job.tx.put(_plan_key(self.queue), encode(plan, "the schedule"))
