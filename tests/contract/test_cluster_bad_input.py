@@ -287,7 +287,7 @@ def test_the_doctor_tells_sound_torn_and_damaged(make_cluster: Any, quorate_comm
 
     asyncio.run(fill())
     busy = quorate_command("doctor", node.data)
-    assert busy.returncode == 3
+    assert busy.returncode == 1
     assert "in use by another process" in busy.stderr
     node.end(9)
     before = {path: path.read_bytes() for path in (node.data / "log").iterdir()}

@@ -143,8 +143,6 @@ def test(
             asyncio.run(backups.rehearse(_timeline(location), typer.echo))
             typer.echo("the restore test passed")
         except (QuorateError, OSError) as cause:
-            if next_test is None and isinstance(cause, OSError):
-                raise  # a fault of this machine or its network says nothing about the backup
             typer.echo(f"the restore test failed: {cause}", err=True)
             if next_test is None:
                 raise typer.Exit(1) from cause

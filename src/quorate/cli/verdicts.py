@@ -22,32 +22,33 @@ class Statuses(NamedTuple):
     error: int = 3
     # For a wrong command line. The usual 2 does not do where it means "unknown".
     usage: int = 2
-    # Classes in `kernel.errors` that keep their own status: findings of the command, and "may have happened".
-    kept: tuple[str, ...] = ()
+    # Classes in `kernel.errors` that keep their own status: mistakes of the user, and findings of the command.
+    kept: tuple[str, ...] = ("UsageError",)
 
 
-_WITH_UNKNOWN: Final = Statuses(usage=3)
+_CHECKER: Final = Statuses(usage=3, kept=())
+_RELEASE: Final = Statuses(kept=("UsageError", "IndefiniteError"))
 COMMANDS: Final = {
-    "check": _WITH_UNKNOWN,
-    "explore": _WITH_UNKNOWN,
-    "prove": _WITH_UNKNOWN,
-    "trust check": _WITH_UNKNOWN,
-    "trial": _WITH_UNKNOWN,
-    "league": _WITH_UNKNOWN,
-    "maelstrom-run": _WITH_UNKNOWN,
+    "check": _CHECKER,
+    "explore": _CHECKER,
+    "prove": _CHECKER,
+    "trust check": _CHECKER,
+    "trial": Statuses(),
+    "league": Statuses(),
+    "maelstrom-run": Statuses(),
     "sim": Statuses(error=4),  # 3: a coverage mark was missed
     "museum run": Statuses(),
     "museum measure": Statuses(),
     "health": Statuses(),
     "status": Statuses(),
-    "doctor": Statuses(kept=("Corrupt", "ForeignData")),
-    "keyspaces check": Statuses(kept=("ConfigError",)),
-    "audit verify": Statuses(kept=("Refused",)),
+    "doctor": Statuses(kept=("UsageError", "Corrupt", "ForeignData")),
+    "keyspaces check": Statuses(),
+    "audit verify": Statuses(kept=("UsageError", "Refused")),
     "backup search": Statuses(),
-    "backup verify": Statuses(kept=("Corrupt",)),
+    "backup verify": Statuses(kept=("UsageError", "Corrupt")),
     "backup test": Statuses(),
-    "release start": Statuses(kept=("IndefiniteError",)),
-    "release run": Statuses(kept=("IndefiniteError",)),
+    "release start": _RELEASE,
+    "release run": _RELEASE,
 }
 
 
@@ -77,9 +78,7 @@ def judging(statuses: Statuses) -> Iterator[None]:
         from quorate.kernel import errors
 
         if isinstance(cause, errors.QuorateError):
-            # A file that cannot be read says nothing about its content.
-            is_kept = any(kind.__name__ in statuses.kept for kind in type(cause).__mro__)
-            if not is_kept or (isinstance(cause, errors.UsageError) and _is_from_system(cause)):
+            if not any(kind.__name__ in statuses.kept for kind in type(cause).__mro__):
                 cause.exit_status = statuses.error
             raise
         if isinstance(cause, SystemExit) and isinstance(cause.code, int) and cause.code > 128:
@@ -100,10 +99,6 @@ def write_last(stream: TextIO | None, text: str) -> None:
     except OSError:
         with suppress(OSError):
             os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
-
-
-def _is_from_system(cause: BaseException | None) -> bool:
-    return cause is not None and (isinstance(cause, OSError) or _is_from_system(cause.__cause__))
 
 
 def _describe(cause: BaseException) -> str:

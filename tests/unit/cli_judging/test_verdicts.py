@@ -17,7 +17,7 @@ from quorate.api import maintenance
 from quorate.check.history import DEPTH_MAX
 from quorate.cli import app, main
 from quorate.cli.verdicts import COMMANDS, TRACEBACK_VARIABLE
-from quorate.kernel.errors import Corrupt, UsageError
+from quorate.kernel.errors import Corrupt, DiskError, UsageError
 from quorate.lab.campaigns.campaign import CampaignResult
 
 FAILURES = [
@@ -33,8 +33,9 @@ FAILURES = [
     ExceptionGroup("tasks", [ValueError("inner")]),
     SystemExit(0),
     SystemExit(1),
-    UsageError("wrong"),
+    DiskError("broken"),
 ]
+CHECKERS = ["check", "explore", "prove", "trust check"]
 
 
 @pytest.fixture
@@ -84,18 +85,27 @@ def test_every_command_that_documents_a_verdict_is_guarded(tree):
     assert [name for name in documented if name not in COMMANDS and not name.startswith(others)] == []
 
 
-@pytest.mark.parametrize("name", ["check", "explore", "prove", "trust check", "trial", "league", "maelstrom-run"])
+@pytest.mark.parametrize("name", CHECKERS)
 def test_a_wrong_option_does_not_look_like_the_verdict_unknown(name, quorate):
     assert quorate(*name.split(), "--absent")[0] == 3
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_a_mistake_of_the_user_keeps_its_released_status(name, tree, quorate, monkeypatch):
+    def fail():
+        raise UsageError("wrong")
+
+    monkeypatch.setattr(tree[name], "params", [])
+    monkeypatch.setattr(tree[name], "callback", fail)
+    assert quorate(*name.split()) == (3 if name in CHECKERS else 1, "usage: wrong\n")
 
 
 def test_a_missing_file_is_an_error_and_a_bad_one_is_a_finding(quorate, tmp_path):
     absent, bad, members = tmp_path / "absent", tmp_path / "bad", tmp_path / "members"
     bad.write_text("node = 'one'")
     members.write_text(f'public.1 = "{"a" * 64}"')
-    for command in (["check"], ["trust", "check"], ["doctor"], ["keyspaces", "check"]):
+    for command in (["check"], ["trust", "check"]):
         assert quorate(*command, absent)[0] == 3, command
-    assert quorate("audit", "verify", absent, "--members", members)[0] == 3
     assert quorate("audit", "verify", bad, "--members", members)[0] == 1
     assert quorate("keyspaces", "check", bad)[0] == 1
 
