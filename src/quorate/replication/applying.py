@@ -2,14 +2,14 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, Protocol, TypeAlias
 
 from quorate.kernel import LogIndex, Malformed, NodeId, milliseconds
 from quorate.kernel.errors import Stopped
 from quorate.protocols.ordering import COMMAND, AuthoredEntry, Entry
-from quorate.replication.requests import STAMP, StateMachine, Vocabulary
+from quorate.replication.requests import LATER_VERSION, STAMP, StateMachine, Vocabulary
 
 TURN_TIME: Final = milliseconds(5)
 """Applying entries yields to the event loop after this time, so that a node that catches up still responds."""
@@ -51,6 +51,20 @@ class Applied:
     replies: list[Any]
 
 
+class EarlierMeaning(Protocol):
+    """Applies the entries that the first release left in a log."""
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the state has applied no entry of a later version."""
+
+    def apply(self, index: LogIndex, time_ms: int, commands: Sequence[Any]) -> None:
+        """Apply a whole entry."""
+
+    def end(self) -> None:
+        """Prepare the state for the first entry of a later version."""
+
+
 class Applying:
     """The committed entries that are not applied yet.
 
@@ -77,6 +91,8 @@ class Applying:
         self.applied_bytes = 0
         # Returns whether the next entry must wait.
         self.is_held: Callable[[], bool] = lambda: False
+        # Set if the first release has created the log.
+        self.earlier: EarlierMeaning | None = None
         self._state = state
         self._vocabulary = vocabulary
         self._node = node
@@ -121,6 +137,11 @@ class Applying:
                 return None
             self.applied_bytes += len(entry.payload)
             time_ms, token, commands = self._read(entry)
+            if self.earlier is not None and self.earlier.is_current:
+                if not _is_of_later_version(entry):
+                    self.earlier.apply(LogIndex(entry.index), time_ms, commands)
+                    return Applied(entry, 0, [], [])
+                self.earlier.end()
             work = Applied(entry, token, commands, self._state.apply(LogIndex(entry.index), time_ms, commands))
         self.unfinished = work if len(work.replies) < len(work.commands) else None
         return work if self.unfinished is None else None
@@ -139,3 +160,8 @@ class Applying:
             return time_ms, 0, self._vocabulary.decode(memoryview(entry.payload)[STAMP.size :])
         except Malformed:  # every replica ignores the entry
             return time_ms, 0, []
+
+
+def _is_of_later_version(entry: Entry) -> bool:
+    is_batch = entry.kind == COMMAND and len(entry.payload) >= STAMP.size
+    return is_batch and bool(STAMP.unpack_from(entry.payload)[1] & LATER_VERSION)

@@ -45,6 +45,7 @@ from quorate.replication.reads import Reads
 from quorate.replication.requests import (
     FORWARD,
     FORWARD_RESULT,
+    LATER_VERSION,
     STAMP,
     TURN_ELEMENT_COUNT,
     Caller,
@@ -106,7 +107,7 @@ class Group:
         self._turn, self._links, self._vocabulary = turn, links, vocabulary
         self._timings = timings or Timings(env.clock)
         self._host: MachineHost | None = None
-        self._origin = env.rng.getrandbits(63)
+        self._origin = LATER_VERSION | env.rng.getrandbits(63)
         self._token = 0
         self._commands: list[Any] = []
         self._callers: list[Caller] = []

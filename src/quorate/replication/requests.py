@@ -13,6 +13,8 @@ from quorate.replication.frames import Kind
 
 # leader time in ms · origin (one run of one node) · token of that origin
 STAMP: Final = struct.Struct(">QQQ")
+LATER_VERSION: Final = 1 << 63
+"""This bit is set in every origin. The first release never set it, so a migrated log shows where its entries end."""
 # header of a forwarded batch: group · epoch of the intended leader · origin · token
 FORWARD: Final = struct.Struct(">IQQQ")
 # group · token · reason for the refusal

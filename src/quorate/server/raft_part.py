@@ -52,9 +52,11 @@ from quorate.storage import Base
 from quorate.store import (
     BATCHES,
     NEEDS_LOG,
+    Answer,
     Batch,
     Caller,
     Command,
+    FirstRelease,
     KeyValueStore,
     Reply,
     ReplyError,
@@ -92,6 +94,7 @@ class Replica(Part):
         # The last leader written to the program's log, and its term.
         self._seen_leadership: tuple[NodeId, int] | None = None
         self.leader_change_count = 0
+        self._first_entry: Answer | None = None
         # Set while a backup program follows the log.
         self.on_committed: Callable[[Sequence[Entry]], None] | None = None
         # What `Applying.applied_bytes` was at the last checkpoint.
@@ -310,6 +313,14 @@ class Replica(Part):
             self._tentative.undo()
         self._leases.look()
         self._throttle.look()
+        if self.state.format == FirstRelease.FORMAT and self.group.is_leader:
+            self._end_first_release()
+
+    def _end_first_release(self) -> None:
+        """Propose an entry, because the first one of this version raises the format; see `FirstRelease`."""
+        if self._first_entry is None or self._first_entry.reply is not None:
+            self._first_entry = Answer()
+            self.group.write(VOCABULARY.tick(), self._first_entry)
 
     # -- checkpoints --------
 

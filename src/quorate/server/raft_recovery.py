@@ -11,7 +11,17 @@ from quorate.protocols.ordering import Configuration, Entry, SnapshotMarker
 from quorate.protocols.raft import Append, HardState, RaftRecord
 from quorate.server.config import DATABASE_COUNT
 from quorate.storage import REMEDY, Base
-from quorate.store import ETCD_STATE, LAST_EPOCH, Command, KeyValueStore, Limits, all_tenures, keys_in_order, prefix_end
+from quorate.store import (
+    ETCD_STATE,
+    LAST_EPOCH,
+    Command,
+    FirstRelease,
+    KeyValueStore,
+    Limits,
+    all_tenures,
+    keys_in_order,
+    prefix_end,
+)
 
 SYSTEM_DB: Final = DATABASE_COUNT
 """The database with the cluster's own settings, such as its members; clients cannot select it."""
@@ -98,6 +108,8 @@ async def founding_mark(
     def raised(old: int) -> int:
         return max(old, floor or old + _JUMP)
 
+    if (first := FirstRelease(state, None)).is_current:
+        first.end()
     state.revision = raised(state.revision)
     state.removals.note_all(state.revision)
     state.apply(LogIndex(state.applied_index + 1), 0, [])

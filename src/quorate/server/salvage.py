@@ -15,7 +15,7 @@ from quorate.replication import Applying
 from quorate.server.journals import Logged, parse_label, replayable, written_by
 from quorate.server.raft_part import VOCABULARY
 from quorate.server.raft_recovery import mark_of
-from quorate.store import KeyValueStore
+from quorate.store import FirstRelease, KeyValueStore
 
 if TYPE_CHECKING:
     from quorate.protocols.multipaxos import MultiPaxos
@@ -82,9 +82,10 @@ def _unbroken_votes(machine: "MultiPaxos") -> list[Entry]:
     return entries
 
 
-async def apply_tail(state: KeyValueStore, entries: Sequence[Entry]) -> None:
-    """Apply at least one entry, and write a checkpoint."""
+async def apply_tail(state: KeyValueStore, entries: Sequence[Entry], first_value_bytes_max: int | None = None) -> None:
+    """Apply at least one entry, and write a checkpoint. See `FirstRelease` for the limit."""
     applying = Applying(state, VOCABULARY, NodeId(0), 0, lambda _token: None)
+    applying.earlier = FirstRelease(state, first_value_bytes_max)
     applying.entries.extend(entries)
     while applying:
         state.element_count = 0

@@ -35,6 +35,7 @@ from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
 from quorate.store.commands.tenures import GRANTED_PREFIX, LAST_EPOCH, all_tenures, tenure_counts
 from quorate.store.commands.transactions import Hold, Watch, named_keys, needs_space, transaction, transaction_parts
+from quorate.store.first_release.replay import FirstRelease
 from quorate.store.glob import Glob
 from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
 from quorate.store.lua.calls import SHARD_MARK
@@ -91,6 +92,7 @@ __all__ = [
     "CommandError",
     "CommandSpec",
     "Cursors",
+    "FirstRelease",
     "Glob",
     "Hold",
     "KeyValueStore",

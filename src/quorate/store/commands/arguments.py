@@ -279,7 +279,10 @@ def scan_collection(space: Space, args: list[bytes], kind: type[Hash | Set | Sor
     if not value:
         return b"0", []
     options = ScanOptions(args, 2)
-    space.store.spend(options.element_count + len(value) // 2)
+    # The first release stored larger collections, and a scan is the way to read them.
+    is_capped = space.store.is_querying or space.store.format >= 3
+    length = min(len(value), space.store.limits.element_count_max) if is_capped else len(value)
+    space.store.spend(options.element_count + length // 2)
     # For the checksums. One step must remain possible on a collection of any size.
     count_max = space.store.limits.command_element_count_max // 4
     space.store.spend_since_2(min(sum(map(len, value)) // BYTES_PER_ELEMENT, count_max))

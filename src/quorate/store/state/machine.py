@@ -220,7 +220,7 @@ class KeyValueStore:
         args = self.args = command.args
         arg_count = len(args)
         spec = COMMANDS.get(args[0]) if args else None
-        if spec is None or spec.since > self.format:
+        if spec is None or spec.since > (self.format or 1):  # format 0 is only queried; see `FirstRelease`
             return self._run_unlisted(command) if spec is None else needs_format(spec.name.upper(), spec.since)
         if self.is_querying and not spec.is_readonly:
             return ReplyError("ERR", "not a read-only command")
