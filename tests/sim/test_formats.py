@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+from dataclasses import replace
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from quorate.client import RemoteExecutor
@@ -12,8 +14,8 @@ from quorate.kernel.errors import ForeignData, Refused
 from quorate.lab.campaigns import cluster as simulated
 from quorate.replication import Links, Versions
 from quorate.runtime import lock_directory, read_formats, write_identity
-from quorate.server import Node
-from quorate.server.formats import Formats
+from quorate.server import Config, Node
+from quorate.server.formats import Formats, shared_settings
 from quorate.server.raft_recovery import SYSTEM_DB, open_state
 from quorate.sim import World, make_env
 from quorate.store import COMMANDS, RAISE_FORMAT, Command, MemoryBase
@@ -70,6 +72,35 @@ def test_a_node_that_joins_begins_with_the_initial_format_of_its_cluster(peer):
     assert (formats.current, formats.required) == (peer.initial, peer.required)
 
 
+LEADERLESS = {"replication": {"by": "leaderless"}}
+
+
+@pytest.mark.parametrize(
+    ("changes", "first_limits", "reason"),
+    [
+        ({}, (0, 0), None),
+        ({"keyspaces": {"added": LEADERLESS}}, (9, 9), None),
+        ({"group_count": 2}, (0, 0), "group_count is"),
+        ({"audit": True}, (0, 0), "audit is"),
+        ({"keyspaces": {"k": LEADERLESS | {"conflicts": "siblings"}}}, (0, 0), "keyspaces.k is leaderless with"),
+        ({"keyspaces": {"k": {"placement": {"by": "range"}}}}, (0, 0), "keyspaces.k is"),
+        ({}, (9, 0), "the cluster of node 1 was created by the first release"),
+        ({}, (9, 8), "limits.value_bytes_max"),
+    ],
+)
+def test_nodes_whose_settings_give_commands_different_meanings_refuse_each_other(changes, first_limits, reason):
+    nodes = []
+    for node, own, limit in zip((1, 2), ({}, changes), first_limits, strict=True):
+        with World(1) as world:
+            nodes.append(Links(replace(make_env(world.lab), node=node), None, cluster="c"))
+        formats = Formats(nodes[-1], {})
+        settings = {"node": node, "data": "d", "peers": {}, "keyspaces": {"k": LEADERLESS}} | own
+        formats.settings, formats.first_value_bytes_max = shared_settings(msgspec.convert(settings, Config)), limit
+    for own, peer in (nodes, nodes[::-1]):
+        found = own.check_settings(peer.env.node, peer.settings())
+        assert found is None if reason is None else reason in found
+
+
 @pytest.mark.slow
 def test_an_upgrade_is_finalized_only_with_all_nodes_and_lasts(monkeypatch, caplog):
     saved, old = {1: (1, 1), 2: (1, 1), 3: (1, 1), 4: (2, 2)}, {3}
@@ -117,7 +148,7 @@ def test_an_upgrade_is_finalized_only_with_all_nodes_and_lasts(monkeypatch, capl
         cluster.live()[1].node.links.check_directory = lambda node, _directory: "away" if node == 4 else None
         await restart(4)
         assert cluster.live()[2].node.links.is_up(4)
-        assert await ask("QUORATE.FINALIZE") == 2
+        assert await ask("QUORATE.FINALIZE") == FORMAT
         await asyncio.sleep(0.5)
         assert not cluster.live()[2].node.links.is_up(4)
         cluster.host_of(4).crash()

@@ -40,9 +40,11 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     version: int
     cluster: str
     node: NodeId
-    # Random number of the sender's data directory; 0: unknown.
-    directory: int = 0
+    # Random number of the sender's data directory; 0: unknown. Only the first release does not send it.
+    directory: int | None = None
     versions: Versions = Versions()
+    # Settings that must be equal, as digests of name and value; see `server/formats.py`.
+    settings: dict[int, int] = {}
 
 
 _HELLO: Codec[Hello] = Codec(Hello)
@@ -69,7 +71,7 @@ class LinksConfig:
     # Maximum accepted connections without a greeting; further ones are closed at once.
     stranger_count_max: int = 256
     # Maximum length of a greeting; a longer one is invalid.
-    greeting_bytes_max: int = 4_096
+    greeting_bytes_max: int = 16_384
     # Compress what this node sends. Every node can receive both forms.
     compress: bool = False
 
@@ -117,6 +119,9 @@ class Links:
         # The same for formats.
         self.versions: Callable[[], Versions] = Versions
         self.check_versions: Callable[[NodeId, Versions], str | None] = lambda _node, _versions: None
+        # The same for settings that change what a command means.
+        self.settings: Callable[[], dict[int, int]] = dict
+        self.check_settings: Callable[[NodeId, dict[int, int]], str | None] = lambda _node, _settings: None
         # Frames dropped because the peer was disconnected or too slow; refused greetings.
         self.dropped_count = 0
         self.refused_count = 0
@@ -296,7 +301,7 @@ class Links:
 
     def hello(self) -> bytes:
         """Return the greeting of this node as a frame."""
-        hello = Hello(PROTOCOL_VERSION, self.cluster, self.env.node, self.directory, self.versions())
+        hello = Hello(PROTOCOL_VERSION, self.cluster, self.env.node, self.directory, self.versions(), self.settings())
         return frame(Kind.HELLO, _HELLO.encode(hello))
 
     def greet(self, connection: "_Connection", payload: bytes) -> str | None:
@@ -319,7 +324,16 @@ class Links:
                 f"the certificate of node {hello.node} has the common name {connection.certified_name()!r}; it must be "
                 f"'node-{hello.node}', so that clients and other nodes cannot act as this node"
             )
-        reason = self.check_directory(hello.node, hello.directory) or self.check_versions(hello.node, hello.versions)
+        if hello.directory is None:
+            return (
+                f"node {hello.node} runs the first release, which gives some commands another meaning than node "
+                f"{self.env.node}; upgrade node {hello.node}"
+            )
+        reason = (
+            self.check_directory(hello.node, hello.directory)
+            or self.check_settings(hello.node, hello.settings)
+            or self.check_versions(hello.node, hello.versions)
+        )
         if reason is not None:
             return reason
         connection.node, connection.directory = hello.node, hello.directory

@@ -5,20 +5,41 @@ not in the log: founders store it in their directories, and a node that joins ta
 different initial formats would apply the same log differently, so they refuse each other. Only `finalize` raises the
 format, through the log of each group. Until then a new version writes nothing that the old one cannot read.
 
+Some settings also decide what a command means. Nodes compare them when they connect, and refuse each other if they
+differ. A cluster of the first release has one more, which like the initial format is passed to nodes that join.
+
 Source: the cluster version of CockroachDB.
 """
 
 import logging
 from collections.abc import Callable, Mapping
+from typing import Final
+from zlib import crc32
 
 from quorate.kernel import FORMAT, GroupId, NodeId
 from quorate.kernel.errors import Refused
 from quorate.replication import Links, Versions
+from quorate.server.config import Config
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import SYSTEM_DB
-from quorate.store import RAISE_FORMAT, Answer, Command
+from quorate.store import RAISE_FORMAT, Answer, Command, FirstRelease
 
 log = logging.getLogger("quorate.formats")
+
+_FIRST_LIMIT: Final = 0
+"""The key of `Formats.first_value_bytes_max` among the settings of a greeting."""
+
+
+def shared_settings(config: Config) -> dict[str, str]:
+    """Return name → value of the settings with which two nodes would store the same command differently.
+
+    A keyspace that only one of them declares is not compared, so that keyspaces can be added node by node.
+    """
+    settings = {"group_count": str(config.group_count), "audit": str(config.audit).lower()}
+    for name, keyspace in config.keyspaces.items():
+        rule = f" with conflicts = {keyspace.rule!r}" if keyspace.is_leaderless else ""
+        settings[f"keyspaces.{name}"] = keyspace.kind + rule
+    return settings
 
 
 class Formats:
@@ -31,20 +52,30 @@ class Formats:
         self.required = FORMAT
         # Makes both durable before it returns.
         self.save: Callable[[int, int], None] = lambda _initial, _required: None
+        # If the first release has created the cluster: its `limits.value_bytes_max`; otherwise 0.
+        self.first_value_bytes_max = 0
+        self.save_first: Callable[[int], None] = lambda _value_bytes_max: None
+        # The same of the peer whose greeting is being checked, for a node that joins.
+        self._offered_limit = 0
+        # See `shared_settings`.
+        self.settings: Mapping[str, str] = {}
         self._links = links
         self._groups = groups
         links.versions = lambda: Versions(FORMAT, self.initial, self.required)
         links.check_versions = self._check_peer
+        links.settings, links.check_settings = self._digests, self._check_settings
 
     @property
     def current(self) -> int:
         """The format that all groups have reached on this node."""
-        return min(group.state.format for group in self._groups.values())
+        return max(1, min(group.state.format for group in self._groups.values()))
 
     def start(self) -> None:
         """Follow the states of the groups. Call it before they apply entries."""
         for group in self._groups.values():
-            group.state.set_initial_format(self.initial or 1)
+            group.state.set_initial_format(FirstRelease.FORMAT if self.first_value_bytes_max else self.initial or 1)
+            if self.first_value_bytes_max:
+                group.group.applying.earlier = FirstRelease(group.state, self.first_value_bytes_max)
             group.state.on_format = self._require
             self._require(group.state.format)
 
@@ -55,6 +86,32 @@ class Formats:
             self._links.close_older_than(number)
             log.info("the cluster now has format %d; older versions can no longer run in it", number)
 
+    def _digests(self) -> dict[int, int]:
+        digests = {crc32(name.encode()): crc32(value.encode()) for name, value in self.settings.items()}
+        return digests | ({_FIRST_LIMIT: self.first_value_bytes_max} if self.initial else {})
+
+    def _check_settings(self, node: NodeId, peer: dict[int, int]) -> str | None:
+        """Return why a peer is refused."""
+        own, digests = self._links.env.node, self._digests()
+        for name, value in self.settings.items():
+            key = crc32(name.encode())
+            if peer.get(key, digests[key]) != digests[key]:
+                return f"{name} is {value} on node {own}, but not on node {node}; configure the same on all nodes"
+        own_limit, limit = self.first_value_bytes_max, peer.get(_FIRST_LIMIT)
+        if not self.initial:
+            self._offered_limit = limit or 0
+        elif limit is not None and limit != own_limit:
+            if not (limit and own_limit):
+                return (
+                    f"the cluster of node {own if own_limit else node} was created by the first release, that of node "
+                    f"{node if own_limit else own} was not; add the newer node with an empty directory and join = true"
+                )
+            return (
+                f"the first release ran node {own} with limits.value_bytes_max = {own_limit} and node {node} with "
+                f"{limit}; correct the wrong one in the file first-release.json of its data directory"
+            )
+        return None
+
     def _check_peer(self, node: NodeId, peer: Versions) -> str | None:
         """Return why a peer is refused."""
         own = self._links.env.node
@@ -64,7 +121,9 @@ class Formats:
         if not self.initial:
             if not peer.initial:
                 return f"neither node {own} nor node {node} has been added to the cluster yet"
+            self.save_first(self._offered_limit)
             self.save(peer.initial, peer.required)
+            self.first_value_bytes_max = self._offered_limit
             self.initial, self.required = peer.initial, peer.required
             self.start()
         if peer.initial not in (0, self.initial):
