@@ -52,6 +52,7 @@ async def open_(
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration.
         allow_hidden_keys: Names of keyspaces that may be declared, changed or removed although that hides keys.
     """
+    from quorate.api.migration import finalize_alone, with_first_meaning
     from quorate.api.process import serve_real
     from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
 
@@ -69,9 +70,10 @@ async def open_(
             keyspaces=to_keyspaces(keyspaces or {}),
             allow_hidden_keys=_names(allow_hidden_keys),
         )
-        check_keyspaces(config, name="open")
+        check_keyspaces(with_first_meaning(config), name="open")
         async with Member(await serve_real(config)) as member:
             await member.wait_until_ready()
+            await finalize_alone(member.node)
             yield member
 
 
@@ -105,6 +107,7 @@ async def join(
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration; the same for all members.
         allow_hidden_keys: Names of keyspaces that may be declared, changed or removed although that hides keys.
     """
+    from quorate.api.migration import with_first_meaning
     from quorate.api.process import serve_real
     from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
 
@@ -121,7 +124,7 @@ async def join(
         keyspaces=to_keyspaces(keyspaces or {}),
         allow_hidden_keys=_names(allow_hidden_keys),
     )
-    check_keyspaces(config, name="join")
+    check_keyspaces(with_first_meaning(config), name="join")
     async with Member(await serve_real(config)) as member:
         if ready_timeout > 0:
             await member.wait_until_ready(ready_timeout)

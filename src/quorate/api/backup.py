@@ -10,7 +10,7 @@ Version 0.1 initially saved no leaderless keyspaces. Such a file has only the st
 
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
@@ -20,6 +20,15 @@ from rich.console import Console
 
 from quorate.api.config_file import load_config
 from quorate.api.maintenance import groups_of, owned
+from quorate.api.migration import (
+    FirstSettings,
+    convert_state,
+    in_raft_group,
+    is_unconverted,
+    range_keyspaces,
+    read_settings,
+    write_settings,
+)
 from quorate.kernel import Codec, GroupId, Malformed, NodeId
 from quorate.kernel.errors import ConfigError, Corrupt, Refused, UsageError
 from quorate.protocols.ordering import Entry
@@ -41,9 +50,17 @@ from quorate.server import (
     read_tail,
     share_chunks,
 )
-from quorate.storage import LMDBBase, MemoryBase, chunks_of, read_stream, split_streams
+from quorate.storage import (
+    FIRST_STATE_FORMAT,
+    LMDBBase,
+    MemoryBase,
+    chunks_of,
+    read_stream,
+    split_streams,
+    state_format,
+)
 from quorate.storage import inspect as inspect_log
-from quorate.store import KeyValueStore
+from quorate.store import FirstRelease, KeyValueStore
 
 CHUNK_BYTES: Final = 1 << 20
 MAGIC: Final = b"quorate snapshot 1\n"
@@ -82,6 +99,8 @@ class SnapshotFile(NamedTuple):
     shares: list[Share]
     # Epoch and index of the Raft state. The epoch decides first: a deposed leader may have the longest log.
     position: tuple[int, int] = (0, 0)
+    # Whether only the first release has written the Raft state.
+    is_of_first_release: bool = False
 
 
 # Saving.
@@ -105,13 +124,15 @@ def save_snapshot(directory: Path, file: Path, console: Console) -> None:
             raise UsageError("a snapshot can hold only one Raft group, but this node has several; use `quorate backup`")
         node, logged = NodeId(int(str(identity["node"]))), inspect_log(real_env(NodeId(0), directory).disk).groups
         # Each keyspace fits in memory, because it was in memory while the node ran.
-        shares = _shares(directory, logged)
-        with closing(LMDBBase(groups[0][1], worker("snapshot"))) as base:
-            checkpoint = open_state(base, initial_format=read_formats(directory)[0])
+        shares = _shares(directory, logged, file.parent)
+        first_limit = read_settings(directory).value_bytes_max or None
+        initial_format = FirstRelease.FORMAT if first_limit or is_unconverted(directory) else read_formats(directory)[0]
+        with _opened(groups[0][1], file.parent) as base:
+            checkpoint = open_state(base, initial_format=initial_format)
             tail = read_tail(node, logged.get(GroupId(1), ()), checkpoint)
             if not (checkpoint.applied_index or tail.entries or shares):
                 raise UsageError(f"{directory} holds no data that can be saved; save another node instead")
-            with _advanced(checkpoint, tail.entries, file.parent) as state:
+            with _advanced(checkpoint, tail.entries, file.parent, first_limit) as state:
                 header = Header(str(identity["cluster"]), node, state.applied_index, [name for name, _, _ in shares])
                 with closing(state.base.snapshot()) as source, partial.open("wb") as target:
                     target.writelines(chunks_of(MAGIC + _HEADERS.encode(header), (), CHUNK_BYTES))
@@ -136,7 +157,20 @@ def save_snapshot(directory: Path, file: Path, console: Console) -> None:
 
 
 @contextmanager
-def _advanced(state: KeyValueStore, entries: Sequence[Entry], parent: Path) -> Iterator[KeyValueStore]:
+def _opened(path: Path, parent: Path) -> Iterator[LMDBBase]:
+    """Open a state file; for one of the first release, a converted copy in a temporary directory."""
+    with ExitStack() as stack:
+        if state_format(path) == FIRST_STATE_FORMAT:
+            copy = Path(stack.enter_context(TemporaryDirectory(prefix="quorate-snapshot-", dir=parent)))
+            asyncio.run(convert_state(path, copy))
+            path = copy
+        yield stack.enter_context(closing(LMDBBase(path, worker("snapshot"))))
+
+
+@contextmanager
+def _advanced(
+    state: KeyValueStore, entries: Sequence[Entry], parent: Path, first_limit: int | None
+) -> Iterator[KeyValueStore]:
     """Yield the state after some entries. They go into a copy, because the old cluster may still discard them."""
     if not entries:
         yield state
@@ -148,7 +182,7 @@ def _advanced(state: KeyValueStore, entries: Sequence[Entry], parent: Path) -> I
         with closing(state.base.snapshot()) as source:
             copy = asyncio.run(_filled(base, source.chunks(CHUNK_BYTES)))
         copy.set_initial_format(state.format)
-        asyncio.run(apply_tail(copy, entries))
+        asyncio.run(apply_tail(copy, entries, first_limit))
         yield copy
 
 
@@ -160,19 +194,16 @@ async def _filled(base: LMDBBase, chunks: Iterable[bytes]) -> KeyValueStore:
     return open_state(base)
 
 
-def _shares(directory: Path, logged: Mapping[GroupId, Logged]) -> list[tuple[str, int, list[bytes]]]:
+def _shares(directory: Path, logged: Mapping[GroupId, Logged], parent: Path) -> list[tuple[str, int, list[bytes]]]:
     """Return (name, cell count, chunks) for each leaderless keyspace of a node, sorted by name."""
     found: list[tuple[str, int, list[bytes]]] = []
     for path in sorted((directory / "state").glob("keyspace-*")):
         group = GroupId(int(path.name.removeprefix("keyspace-")))
-        base = LMDBBase(path, worker("snapshot"))
-        try:
+        with _opened(path, parent) as base:
             if base.meta is None and not logged.get(group):
                 continue  # the node never received the topology of this keyspace
             name, count, chunks = share_chunks(base, group, logged.get(group, ()), CHUNK_BYTES)
             found.append((name, count, list(chunks)))
-        finally:
-            base.close()
     return sorted(found)
 
 
@@ -192,7 +223,10 @@ def restore_snapshot(
     """
     snapshots = [read_snapshot(path) for path in files]
     check_files(snapshots)
-    loaded = [load_config(path) for path in configs]
+    is_old = any(one.is_of_first_release for one in snapshots)
+    loaded = [load_config(path, is_of_first_release=True) if is_old else load_config(path) for path in configs]
+    kept = range_keyspaces(loaded[0]) if is_old else ()
+    loaded = [in_raft_group(config, kept) for config in loaded]
     check_configs(loaded)
     if any(config.group_count != 1 for config in loaded):
         raise UsageError("a snapshot holds one Raft group, so group_count must be 1")
@@ -216,6 +250,8 @@ def restore_snapshot(
         directory = Path(config.data)
         lock = lock_directory(directory, node=config.node_id, cluster=config.cluster)
         try:
+            if kept:
+                write_settings(directory, FirstSettings(range_keyspaces=kept))
             index = asyncio.run(_found(directory, config, newest.raft, joined))
         finally:
             lock.close()
@@ -247,9 +283,15 @@ def read_snapshot(path: Path) -> SnapshotFile:
         raise Corrupt(f"{path.name}: is not a valid snapshot: {cause}") from cause
     if [share.name for share in shares] != header.keyspaces:
         raise Corrupt(f"{path.name}: the keyspaces do not match the header")
-    return SnapshotFile(
-        path.name, header, streams[1], shares, (open_state(bases[1]).applied_term, header.applied_index)
-    )
+    state = open_state(bases[1])
+    position = (state.applied_term, header.applied_index)
+    return SnapshotFile(path.name, header, streams[1], shares, position, _is_of_first_release(state))
+
+
+def _is_of_first_release(state: KeyValueStore) -> bool:
+    """Return whether the first release wrote a checkpoint: later versions have added a field to its `Mark`."""
+    is_old_mark = bool(state.host_bytes) and len(msgspec.msgpack.decode(state.host_bytes)) == 2
+    return state.format == FirstRelease.FORMAT or is_old_mark
 
 
 def shares_by_name(snapshots: Sequence[SnapshotFile]) -> dict[str, list[Share]]:

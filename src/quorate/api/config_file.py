@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from quorate import runtime
 from quorate.api.config_paths import with_settled_paths
+from quorate.api.migration import with_first_meaning
 from quorate.kernel import BadText
 from quorate.kernel.errors import ConfigError
 from quorate.server import Config, check, naming_lines, parse
@@ -22,12 +23,15 @@ def read_text(path: Path) -> str:
         raise ConfigError(str(cause)) from cause
 
 
-def load_config(path: Path) -> Config:
-    """Return the configuration in a file. A ConfigError names the file, the key and its line."""
+def load_config(path: Path, *, is_of_first_release: bool = False) -> Config:
+    """Return the configuration in a file. A ConfigError names the file, the key and its line.
+
+    `is_of_first_release` is for data of that release that is not in the node's directory yet.
+    """
     text = read_text(path)
     with naming_lines(text, str(path)):
         config = with_settled_paths(_parse(text, path, str(path)), path, text)
-        check(config, name=str(path))
+        check(with_first_meaning(config, is_certain=is_of_first_release), name=str(path))
     return config
 
 
@@ -41,7 +45,7 @@ def parse_config(path: Path) -> Config:
 def checked_config(text: str, path: Path, name: str) -> Config:
     """Return the configuration that a file at `path` would have with this text. Errors begin with `name`."""
     config = _parse(text, path, name)
-    check(config, name=name)
+    check(with_first_meaning(config), name=name)
     return config
 
 

@@ -11,7 +11,8 @@ from pathlib import Path
 from rich.console import Console
 from rich.markup import escape
 
-from quorate.kernel import GroupId, NodeId
+from quorate.api.migration import converted_meta, is_unconverted, read_settings
+from quorate.kernel import FORMAT, GroupId, NodeId
 from quorate.kernel.errors import Corrupt, ForeignData, QuorateError, StorageError, UsageError
 from quorate.protocols.leaderless import canonical
 from quorate.protocols.ordering import SnapshotMarker
@@ -29,7 +30,16 @@ from quorate.server import (
     replayable,
     written_by,
 )
-from quorate.storage import REMEDY, LMDBBase, inspect_lmdb
+from quorate.storage import (
+    FIRST_STATE_FORMAT,
+    REMEDY,
+    Base,
+    LMDBBase,
+    MemoryBase,
+    first_state,
+    inspect_lmdb,
+    state_format,
+)
 
 
 def groups_of(directory: Path) -> list[tuple[GroupId, Path]]:
@@ -95,13 +105,12 @@ def examine(directory: Path, console: Console) -> bool:
         for group, path in groups_of(directory):
             try:
                 _require_sound(path)
-                base = LMDBBase(path, worker("doctor"))
-                state = open_state(base)
+                with contextlib.closing(_open_base(path, has_pairs=False)) as base:
+                    state = open_state(base)
                 counts = state.key_count
                 console.print(f"group {group}: checkpoint at index {state.applied_index}, {counts:,} keys")
                 records = logged.get(group, [])
                 replayable(group, records, written_by(records), mark_of(state), state.applied_index)
-                base.close()
             except QuorateError as cause:
                 is_sound = False
                 console.print(f"[red]group {group}: {cause}[/]", soft_wrap=True)
@@ -115,8 +124,26 @@ def examine(directory: Path, console: Console) -> bool:
             except QuorateError as cause:
                 is_sound = False
                 console.print(f"[red]{path.name}: {cause}[/]", soft_wrap=True)
+        if is_sound:
+            console.print(_describe_format(directory, int(str(identity["format"]))), soft_wrap=True)
     console.print("[green]sound[/]" if is_sound else "[red]not sound[/]")
     return is_sound
+
+
+def _describe_format(directory: Path, number: int) -> str:
+    if is_unconverted(directory):
+        return "format 1 of the first release (cf03c0e), with state files of format 1; the next start converts them"
+    origin = ", converted from the first release (cf03c0e)" if read_settings(directory).value_bytes_max else ""
+    state = "the newest" if number == FORMAT else f"this version runs it as it is, and can raise it to {FORMAT}"
+    return f"format {number}{origin}: {state}"
+
+
+def _open_base(path: Path, *, has_pairs: bool) -> Base:
+    """Open a state file without converting it. One of the first release is read into memory."""
+    if state_format(path) != FIRST_STATE_FORMAT:
+        return LMDBBase(path, worker("doctor"))
+    with first_state(path) as (meta, pairs):
+        return MemoryBase(converted_meta(path, meta), pairs if has_pairs else ())
 
 
 def _require_sound(path: Path) -> None:
@@ -150,7 +177,7 @@ def _examine_keyspace(path: Path, logged: Iterable[tuple[int, bytes]], console: 
 def _describe_keyspace(path: Path, group: GroupId, logged: Iterable[tuple[int, bytes]]) -> tuple[str, str]:
     """Return a description of a leaderless keyspace, and of its damage (empty if undamaged)."""
     _require_sound(path)
-    base = LMDBBase(path, worker("doctor"))
+    base = _open_base(path, has_pairs=True)
     try:
         at_rest, meta = list(records_at_rest(base)), meta_at_rest(base)
     finally:

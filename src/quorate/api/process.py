@@ -15,6 +15,8 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from quorate import __version__
 from quorate.api.config_file import load_config
 from quorate.api.lifecycle import Lifecycle, open_certificates
@@ -26,9 +28,10 @@ from quorate.api.local_configs import (
     require_stopped,
 )
 from quorate.api.local_configs import write_local_configs as write_local_configs  # noqa: PLC0414  (its former place)
+from quorate.api.migration import is_converting, migrate, read_settings, with_first_meaning, write_settings
 from quorate.api.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.api.tracing import open_tracer
-from quorate.kernel import GroupId
+from quorate.kernel import FORMAT, GroupId
 from quorate.kernel.errors import ConfigError, StorageError
 from quorate.runtime import (
     STATE_WORKERS,
@@ -66,6 +69,20 @@ def _check_group_count(directory: Path, config: Config) -> None:
         )
 
 
+def _keep_formats(node: Node, directory: Path) -> None:
+    """Give a node the formats of its directory, and store later changes there."""
+    formats, settings = node.formats, read_settings(directory)
+    formats.initial, formats.required = read_formats(directory)
+    formats.save = partial(write_identity, directory, node.config.node_id, node.config.cluster)
+    formats.first_value_bytes_max = settings.value_bytes_max
+
+    def save_first(value_bytes_max: int) -> None:
+        if value_bytes_max != settings.value_bytes_max:
+            write_settings(directory, replace(settings, value_bytes_max=value_bytes_max))
+
+    formats.save_first = save_first
+
+
 async def serve_real(config: Config, certificates: Certificates | None = None) -> Server:
     """Start a server on this machine: real clock, sockets and files.
 
@@ -86,6 +103,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
         if config.storage.free_bytes_min >= total_bytes:
             raise ConfigError(f"storage.free_bytes_min: the disk of {directory} has only {total_bytes} bytes")
         _check_group_count(directory, config)
+        config = await migrate(config)
         certificates = certificates or open_certificates(config)
         tls = {port: certificates.context(port) for port in ("peer", "dial", *config.tls.ports)} if certificates else {}
 
@@ -99,8 +117,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
             env, config, tracer=tracer, make_base=make_base, server_tls=tls.get("peer"), client_tls=tls.get("dial")
         )
         node.version = __version__
-        node.formats.initial, node.formats.required = read_formats(directory)
-        node.formats.save = partial(write_identity, directory, config.node_id, config.cluster)
+        _keep_formats(node, directory)
         server = Server(node, tls=tls.get)
         server.tls_numbers = certificates.numbers if certificates else {}
         server.on_stopped = held.close
@@ -159,7 +176,7 @@ def run_node(config: Config, path: Path) -> int:
 
 
 def _read_again(path: Path) -> Config:
-    config = load_config(path)
+    config = with_first_meaning(load_config(path))
     allow_all_clients(config)
     return fit_clients(config)
 
@@ -254,6 +271,8 @@ def _wait_until_healthy(configs: list[Config], processes: list[subprocess.Popen[
                 tls = client_context(*config.tls.files) if config.tls.http else None
                 urllib.request.urlopen(f"{_url(config)}/health", timeout=1, context=tls).close()
                 break
+            if any(is_converting(Path(one.data)) for one in configs):  # this takes longer with more data
+                deadline = time.monotonic() + 30
             if time.monotonic() > deadline:
                 raise StorageError(f"node {config.node} is not healthy after 30 s; see {path.with_suffix('.log')}")
             time.sleep(0.1)
@@ -282,4 +301,11 @@ def _print_addresses(configs: list[Config], directory: Path, console: "Console")
     secret = directory / ADMIN_PASSWORD_FILE
     if secret.exists():  # directories of version 0.1.0 have none
         console.print(f"  administration: --admin-password @{secret}", highlight=False, soft_wrap=True)
+    if (number := read_formats(Path(configs[0].data))[1]) < FORMAT:
+        console.print(
+            f"The cluster keeps format {number}, so that the earlier version can still run it. To get the fixes "
+            f"of format {FORMAT}: quorate rollout finalize --at {addresses[0]} --admin-password @{secret}",
+            highlight=False,
+            soft_wrap=True,
+        )
     console.print("Ctrl-C stops them; the data stays.")

@@ -30,6 +30,7 @@ from quorate.kernel.errors import (
     UsageError,
     WrongType,
 )
+from quorate.runtime import sync_directory
 from quorate.store import ARGUMENT_BYTES_MAX, range_calls
 
 Row: TypeAlias = tuple[bytes, int, bytes | None]
@@ -99,15 +100,6 @@ def _created(file: Path) -> Iterator[BinaryIO]:
     finally:
         Path(unfinished).unlink(missing_ok=True)
     sync_directory(file.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable."""
-    directory = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
 
 
 async def _export(keyspace: RangeKeyspace, header: Header) -> AsyncIterator[bytes]:

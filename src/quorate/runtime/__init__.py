@@ -9,6 +9,8 @@ from quorate.runtime.directory import (
     lock_directory,
     read_formats,
     read_identity,
+    replace_file,
+    sync_directory,
     write_identity,
 )
 from quorate.runtime.disk import RealDisk
@@ -51,10 +53,12 @@ __all__ = [
     "read_lines",
     "read_text",
     "real_env",
+    "replace_file",
     "report_ready",
     "reserve_files",
     "run",
     "server_context",
+    "sync_directory",
     "worker",
     "write_identity",
 ]

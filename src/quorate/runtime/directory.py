@@ -69,16 +69,21 @@ def write_identity(directory: Path, node: NodeId, cluster: str, initial_format: 
     identity = {"format": required_format, "cluster": cluster, "node": node}
     if initial_format != 1:  # version 0.1.0 refuses a file with further keys
         identity["initial_format"] = initial_format
-    partial = (directory / IDENTITY).with_suffix(".new")
+    replace_file(directory / IDENTITY, json.dumps(identity).encode())
+
+
+def replace_file(path: Path, data: bytes) -> None:
+    """Replace a small file atomically and durably; raise StorageError if that fails."""
+    partial = path.with_suffix(".new")
     try:
-        with partial.open("w", encoding="utf-8") as file:
-            json.dump(identity, file)
+        with partial.open("wb") as file:
+            file.write(data)
             file.flush()
             os.fsync(file.fileno())
-        partial.replace(directory / IDENTITY)
-        _sync_directory(directory)
+        partial.replace(path)
+        sync_directory(path.parent)
     except OSError as cause:
-        raise StorageError(f"cannot write {directory / IDENTITY}: {cause.strerror}") from cause
+        raise StorageError(f"cannot write {path}: {cause.strerror}") from cause
 
 
 def read_formats(directory: Path) -> tuple[int, int]:
@@ -90,7 +95,8 @@ def read_formats(directory: Path) -> tuple[int, int]:
     return initial, required
 
 
-def _sync_directory(directory: Path) -> None:
+def sync_directory(directory: Path) -> None:
+    """Make the names in a directory durable."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

@@ -4,6 +4,7 @@ from quorate.storage.base import REMEDY, Base, Changes, Restorer, Snapshot, Usag
 from quorate.storage.chunks import ChunkReader, chunks_of, read_stream, split_chunks, split_streams
 from quorate.storage.diskbase import DiskBase
 from quorate.storage.doctor import inspect, inspect_lmdb
+from quorate.storage.first_release import FIRST_STATE_FORMAT, first_state, state_format
 from quorate.storage.lmdbbase import LMDBBase
 from quorate.storage.lmdbfile import STATE_FILE_ADDRESS_BYTES, STATE_FILE_DESCRIPTOR_COUNT, can_map
 from quorate.storage.memorybase import MemoryBase
@@ -13,6 +14,7 @@ from quorate.storage.volatile import MemoryDisk
 from quorate.storage.wal import WriteAheadLog
 
 __all__ = [
+    "FIRST_STATE_FORMAT",
     "REMEDY",
     "STATE_FILE_ADDRESS_BYTES",
     "STATE_FILE_DESCRIPTOR_COUNT",
@@ -33,9 +35,11 @@ __all__ = [
     "WriteAheadLog",
     "can_map",
     "chunks_of",
+    "first_state",
     "inspect",
     "inspect_lmdb",
     "read_stream",
     "split_chunks",
     "split_streams",
+    "state_format",
 ]

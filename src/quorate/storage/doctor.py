@@ -2,12 +2,11 @@
 
 from pathlib import Path
 
-import lmdb
-
 from quorate.env import Disk
-from quorate.kernel.errors import Corrupt
-from quorate.storage.base import REMEDY
+from quorate.kernel.errors import Corrupt, StorageError
+from quorate.storage.first_release import FIRST_STATE_FORMAT, first_state, read_only, state_format
 from quorate.storage.lmdbbase import unseal
+from quorate.storage.lmdbfile import FORMAT
 from quorate.storage.scan import Log
 
 
@@ -24,7 +23,7 @@ def inspect(disk: Disk) -> Log:
 
 
 def inspect_lmdb(path: Path) -> str | None:
-    """Verify every value of an `LMDBBase`; return what is damaged, or None.
+    """Verify every value of a state file; return what is damaged or why it cannot be read, or None.
 
     This only reads and takes no lock, so it works while the node is running. If LMDB's own pages are damaged, LMDB may
     crash the process, so call this in a separate process.
@@ -32,31 +31,33 @@ def inspect_lmdb(path: Path) -> str | None:
     count = 0
     problems: list[str] = []
     try:
-        environment = lmdb.open(str(path), readonly=True, lock=False, create=False, max_dbs=2)
-        try:
-            with environment.begin() as transaction:
-                active = transaction.get(b"active")
-                if active is None:
-                    raise Corrupt(f"{path}: there is no state in this directory")
-                meta = transaction.get(b"meta")
-                if meta is not None:
-                    unseal(path, b"meta", meta)
-                table = environment.open_db(active, txn=transaction, create=False)
-                for key, sealed in transaction.cursor(db=table):
-                    count += 1
-                    try:
-                        unseal(path, key, sealed)
-                    except Corrupt as cause:
-                        problems.append(str(cause))
-                missing_count = transaction.stat(table)["entries"] - count
-                if missing_count:
-                    problems.append(f"{path / 'data.mdb'}: {missing_count} keys are missing")
-        finally:
-            environment.close()
-    except Corrupt as cause:
+        found = state_format(path)
+        if found > int(FORMAT):
+            return f"{path}: has format {found}, but this version reads up to {int(FORMAT)}; upgrade it"
+        if found == FIRST_STATE_FORMAT:  # it has no checksums, so only its structure is checked
+            with first_state(path) as (_meta, pairs):
+                for _pair in pairs:
+                    pass
+            return None
+        with read_only(path) as (environment, transaction):
+            active = transaction.get(b"active")
+            if active is None:
+                raise Corrupt(f"{path}: there is no state in this directory")
+            meta = transaction.get(b"meta")
+            if meta is not None:
+                unseal(path, b"meta", meta)
+            table = environment.open_db(active, txn=transaction, create=False)
+            for key, sealed in transaction.cursor(db=table):
+                count += 1
+                try:
+                    unseal(path, key, sealed)
+                except Corrupt as cause:
+                    problems.append(str(cause))
+            missing_count = transaction.stat(table)["entries"] - count
+            if missing_count:
+                problems.append(f"{path / 'data.mdb'}: {missing_count} keys are missing")
+    except (StorageError, OSError) as cause:
         problems.append(str(cause))
-    except lmdb.Error as cause:
-        problems.append(f"{path / 'data.mdb'}: {cause}. {REMEDY}")
     if len(problems) > 1:
         return f"{len(problems):,} of {count:,} values are damaged. The first: {problems[0]}"
     return problems[0] if problems else None

@@ -118,8 +118,8 @@ class LMDBFile:
                 found = transaction.get(b"format")
                 if found not in {None, FORMAT}:
                     raise ForeignData(
-                        f"{self._path}: has format {found!r}, but this version reads {FORMAT!r}. Save a snapshot with "
-                        "the version that wrote it, and restore that snapshot."
+                        f"{self._path}: has format {found!r}, but this version reads {FORMAT!r}. Start its node with "
+                        "the newest version, which converts older formats."
                     )
                 if found is None:
                     transaction.put(b"format", FORMAT)

@@ -8,8 +8,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
-from quorate.api.range_backup import sync_directory
 from quorate.kernel.errors import UsageError
+from quorate.runtime import sync_directory
 
 
 class Objects(Protocol):

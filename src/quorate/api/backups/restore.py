@@ -26,13 +26,13 @@ from quorate.api.backups.timeline import Point, Timeline
 from quorate.api.config_file import load_config
 from quorate.api.local_configs import write_local_configs
 from quorate.api.process import serve_real
-from quorate.api.range_backup import BLOCK_ROW_COUNT, Row, sync_directory, write_rows
+from quorate.api.range_backup import BLOCK_ROW_COUNT, Row, write_rows
 from quorate.kernel import NodeId
 from quorate.kernel.errors import ConfigError, Corrupt, Unreachable, UsageError
 from quorate.protocols.leaderless import Stored, rule_named
 from quorate.protocols.ordering import Design
 from quorate.protocols.transactions import EXPIRING
-from quorate.runtime import RealDisk, free_address, lock_directory, worker
+from quorate.runtime import RealDisk, free_address, lock_directory, sync_directory, worker
 from quorate.server import (
     SYSTEM_DB,
     Config,
