@@ -1,28 +1,25 @@
-"""The previous release next to the current code, in real processes."""
+"""An earlier release next to the current code, in real processes."""
 
 import asyncio
 import contextlib
 import itertools
+import json
 import random
 import signal
-import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 import quorate
 from quorate.check import Event, History, check
 from quorate.client import Rollout
-from quorate.kernel import seconds
+from quorate.kernel import FORMAT, seconds
 from quorate.kernel.errors import DefiniteError, OperationError, Refused
 from quorate.lab.processes import Children
-from quorate.lab.processes.programs import NotInstalled, program
 from quorate.runtime import free_address
+from tests.releases.trees import ROOT, SECOND, environment_of, source_tree
 
-pytestmark = [pytest.mark.real, pytest.mark.soak]
-ROOT = Path(__file__).parents[2]
-PREVIOUS = "a3a98a9"
+pytestmark = [pytest.mark.real, pytest.mark.slow]
 # Few trailing entries, so that a restarted node needs a snapshot of the other version.
 SETTINGS = """
 admin_password = "secret"
@@ -35,18 +32,9 @@ keyspaces.carts = { replication = { by = "leaderless" } }
 SCRIPT = b"return redis.call('APPEND', KEYS[1], math.random(9) .. redis.pcall('QUORATE.FORMAT').err:len())"
 
 
-@pytest.fixture
-def previous(tmp_path):
-    command = [program("git", package="git"), "archive", PREVIOUS, "src"]
-    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode:
-        raise NotInstalled(f"this clone lacks commit {PREVIOUS}", package="previous release")
-    subprocess.run(["tar", "x"], cwd=tmp_path, input=archive.stdout, check=True)
-    return tmp_path
-
-
 class Cluster:
-    def __init__(self, directory):
+    def __init__(self, directory, old_format):
+        self.old_format = old_format
         self.directory, self.children, self.events, self.is_done = directory, Children(), [], False
         self.peers, self.redis = ({node: free_address() for node in (1, 2, 3, 4)} for _ in range(2))
 
@@ -59,7 +47,7 @@ class Cluster:
         path.write_text("\n".join(lines))
         self.children.send(node, signal.SIGKILL)
         command = [sys.executable, "-m", "quorate", "serve", "--config", str(path)]
-        self.children.start(node, command, log=path.with_suffix(".log"), environment={"PYTHONPATH": f"{tree}/src"})
+        self.children.start(node, command, log=path.with_suffix(".log"), environment=environment_of(tree))
 
     def record(self, kind, **fields):
         self.events.append(Event(index=len(self.events), type=kind, **fields))
@@ -102,48 +90,72 @@ async def until(is_so):
             await asyncio.sleep(0.1)
 
 
-async def change_versions(cluster, db, previous):
-    lines = []
-    rollout = Rollout(db.executor, lines.append, seconds(120))
+async def roll(cluster, rollout, db, tree, *nodes):
+    async def start(node, _address):
+        cluster.start(node, tree)
 
-    async def roll(tree, *nodes):
-        async def start(node, _address):
-            cluster.start(node, tree)
-
-        await rollout.restart(start, only=nodes)
-        assert lines[-1].endswith(quorate.__version__ if tree == ROOT else "0.1.0")
-        await cluster.serve()
-        await cluster.require_equal_replicas(db)
-
+    await rollout.restart(start, only=nodes)
+    for node in nodes or (1, 2, 3):
+        status = json.loads(await db.executor.ask_node(cluster.redis[node], [b"QUORATE.STATUS"]))
+        assert status.get("format_max", 1) == (FORMAT if tree == ROOT else cluster.old_format)
     await cluster.serve()
-    await db.keyspace("carts").put("cart", "old")
-    await roll(ROOT, 1)
-    with pytest.raises(Refused, match="does not support format 2"):
+    await cluster.require_equal_replicas(db)
+
+
+async def require_refusal_to_finalize(cluster, db):
+    with pytest.raises(Refused, match=f"does not support format {FORMAT}"):
         await db.executor.ask_node(cluster.redis[1], [b"QUORATE.FINALIZE"])
+
+
+async def finalize(cluster, rollout, previous):
+    assert await rollout.finalize() == FORMAT
+    await cluster.serve()
+    cluster.start(3, previous)
+    await until(lambda: not cluster.children.is_running(3))
+    refusal = (cluster.directory / "3.log").read_text().splitlines()[-1]
+    assert f"format {FORMAT}" in refusal
+    cluster.start(3, ROOT)
+    await until(lambda: " is up" in (cluster.directory / "3.log").read_text().rpartition(refusal)[2])
+
+
+async def roll_once(cluster, rollout, db, previous):
+    """A node that has led with the new version is rolled back; then all are upgraded."""
+    await roll(cluster, rollout, db, ROOT, 1)
+    await require_refusal_to_finalize(cluster, db)
+    await db.executor.admin([b"TRANSFER", b"1"])
+    await cluster.serve()
+    await roll(cluster, rollout, db, previous, 1)
+    await roll(cluster, rollout, db, ROOT)
+    await finalize(cluster, rollout, previous)
+
+
+async def roll_often(cluster, rollout, db, previous):
+    await roll(cluster, rollout, db, ROOT, 1)
+    await require_refusal_to_finalize(cluster, db)
     for node, tree in ((1, ROOT), (2, previous)):  # each version leads the other, and is killed as the leader
         await db.executor.admin([b"TRANSFER", b"%d" % node])
         await cluster.serve()
         cluster.start(node, tree)
-        await roll(previous, 3)
-    await roll(ROOT, 2, 3)
-    await roll(previous)
-    await roll(ROOT)
-    assert await rollout.finalize() == 2
-    await cluster.serve()
-    cluster.start(3, previous)
-    await until(lambda: not cluster.children.is_running(3))
-    assert "(format 2)" in (cluster.directory / "3.log").read_text()
-    cluster.start(3, ROOT)
+        await roll(cluster, rollout, db, previous, 3)
+    await roll(cluster, rollout, db, ROOT, 2, 3)
+    await roll(cluster, rollout, db, previous)
+    await roll(cluster, rollout, db, ROOT)
+    await finalize(cluster, rollout, previous)
     cluster.start(4, previous)
     await db.executor.admin([b"MEMBERS", b"EDGE", b"4", str(cluster.peers[4]).encode()])
-    await until(lambda: "node 4 supports only 1" in (cluster.directory / "4.log").read_text())
+    await until(lambda: f"node 4 supports only {cluster.old_format}" in (cluster.directory / "4.log").read_text())
     await rollout.restart(only=[1])
-    await cluster.serve()
-    await cluster.require_equal_replicas(db)
-    assert await db.keyspace("carts").get("cart") == b"old"
 
 
-def test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills(previous, tmp_path):
+@pytest.mark.parametrize(
+    ("commit", "old_format", "change_versions"),
+    [
+        (SECOND, 2, roll_once),
+        pytest.param(SECOND, 2, roll_often, marks=pytest.mark.soak),
+        pytest.param("a3a98a9", 1, roll_often, marks=pytest.mark.soak),  # the last commit with format 1
+    ],
+)
+def test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills(commit, old_format, change_versions, tmp_path):
     async def main():
         url = f"quorate://{cluster.redis[1]},{cluster.redis[2]}"
         async with (
@@ -153,10 +165,15 @@ def test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills(previous, tmp
             for node in (1, 2, 3):
                 cluster.start(node, previous)
                 tasks.create_task(cluster.load(node))
-            await change_versions(cluster, db, previous)
+            await cluster.serve()
+            await db.keyspace("carts").put("cart", "old")
+            await change_versions(cluster, Rollout(db.executor, lambda _line: None, seconds(120)), db, previous)
+            await cluster.serve()
+            await cluster.require_equal_replicas(db)
+            assert await db.keyspace("carts").get("cart") == b"old"
             cluster.is_done = True
 
-    cluster = Cluster(tmp_path)
+    cluster, previous = Cluster(tmp_path, old_format), source_tree(commit, tmp_path / commit)
     with contextlib.closing(cluster.children):
         asyncio.run(main())
     assert check(History(cluster.events), "register").verdict == "valid"

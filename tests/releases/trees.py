@@ -1,0 +1,36 @@
+"""The source trees of earlier releases, taken from the history of this clone."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from quorate.lab.processes.programs import NotInstalled, program
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[1]
+FIRST, SECOND = "cf03c0e", "08a2ed9"
+
+
+def source_tree(commit, directory):
+    """Write the source of a commit to a new directory, and return that."""
+    command = [program("git", package="git"), "archive", commit, "src"]
+    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        raise NotInstalled(f"this clone lacks commit {commit}", package="a full clone")
+    directory.mkdir(exist_ok=True)
+    subprocess.run(["tar", "x"], cwd=directory, input=archive.stdout, check=True)
+    return directory
+
+
+def environment_of(tree):
+    """Return the variables with which Python runs a tree. It caches its bytecode, because it starts many times."""
+    return {"PYTHONPATH": str(tree / "src"), "PYTHONDONTWRITEBYTECODE": ""}
+
+
+def run_python(tree, *args, **options):
+    """Run Python with the package of a tree; return its output."""
+    environment = os.environ | environment_of(tree)
+    done = subprocess.run([sys.executable, *args], env=environment, capture_output=True, check=False, **options)
+    assert done.returncode == 0, (done.stdout + done.stderr).decode(errors="replace")[-3000:]
+    return done.stdout
