@@ -26,7 +26,7 @@ from quorate.server.raft_recovery import open_state
 from quorate.server.ranges.copies import Copies
 from quorate.server.routing.routes import KeyClaim
 from quorate.storage import Base
-from quorate.store import Command, KeyValueStore, keys_in_order, named_keys, prefix_end, transaction_parts
+from quorate.store import Command, FirstRelease, KeyValueStore, keys_in_order, named_keys, prefix_end, transaction_parts
 
 _COUNT_MAX: Final = 1_000_000
 _STATE_NAME: Final = re.compile(r"state/[a-z]+-(\d+)(?:/|$)")
@@ -108,6 +108,7 @@ class StoredKeys:
             initial_format=replica.state.format,
         )
         applying = Applying(state, VOCABULARY, NodeId(0), 0, lambda _token: None)
+        applying.earlier = FirstRelease(state, 1 << 40)  # without a limit on values, no stored key is missed
         applying.entries.extend(sorted(replica.machine.held_entries(), key=lambda entry: entry.index))
         while applying:
             applying.step()
