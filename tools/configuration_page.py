@@ -53,6 +53,8 @@ references, also where a number is expected: `node = "${env:NODE}"`. A missing o
 | `${env:NAME}` | an environment variable |
 | `${file:PATH}` | the content of a file without surrounding white space; a relative path starts at `${dir}` |
 | `${dir}` | the directory of the configuration file |
+
+[Files and paths](files.md) explains encodings, relative paths, and how to copy a cluster.
 """
 
 TABLES: tuple[type, ...] = (
@@ -123,7 +125,7 @@ def table_of(kind: type, *, skipped: tuple[str, ...] = ()) -> list[str]:
     comments = comments_of(kind)
     rows = ["| Key | Type | Default | Meaning |", "| --- | --- | --- | --- |"]
     for field in msgspec.structs.fields(kind):
-        if field.name in skipped:
+        if field.name in skipped or comments[field.name].startswith("Deprecated"):
             continue
         default = (
             "required" if field.required else shown(field.default if field.default is not msgspec.NODEFAULT else {})

@@ -1,17 +1,19 @@
 """Examines the data directory of a stopped node: its owner, its contents, and whether they are damaged."""
 
 import contextlib
+import signal
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
-from multiprocessing import get_context
+from multiprocessing import active_children, get_context
 from pathlib import Path
 
 from rich.console import Console
 from rich.markup import escape
 
-from quorate.kernel import GroupId, NodeId
+from quorate.api.migration import converted_meta, is_unconverted, read_settings
+from quorate.kernel import FORMAT, GroupId, NodeId
 from quorate.kernel.errors import Corrupt, ForeignData, QuorateError, StorageError, UsageError
 from quorate.protocols.leaderless import canonical
 from quorate.protocols.ordering import SnapshotMarker
@@ -29,7 +31,19 @@ from quorate.server import (
     replayable,
     written_by,
 )
-from quorate.storage import REMEDY, LMDBBase, inspect_lmdb
+from quorate.storage import (
+    FIRST_STATE_FORMAT,
+    REMEDY,
+    Base,
+    LMDBBase,
+    MemoryBase,
+    first_state,
+    inspect_lmdb,
+    state_format,
+)
+
+# How a process ends by its own fault. The kernel and operators end it with other signals.
+_CRASH_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
 
 
 def groups_of(directory: Path) -> list[tuple[GroupId, Path]]:
@@ -95,13 +109,12 @@ def examine(directory: Path, console: Console) -> bool:
         for group, path in groups_of(directory):
             try:
                 _require_sound(path)
-                base = LMDBBase(path, worker("doctor"))
-                state = open_state(base)
+                with contextlib.closing(_open_base(path, has_pairs=False)) as base:
+                    state = open_state(base)
                 counts = state.key_count
                 console.print(f"group {group}: checkpoint at index {state.applied_index}, {counts:,} keys")
                 records = logged.get(group, [])
                 replayable(group, records, written_by(records), mark_of(state), state.applied_index)
-                base.close()
             except QuorateError as cause:
                 is_sound = False
                 console.print(f"[red]group {group}: {cause}[/]", soft_wrap=True)
@@ -115,8 +128,26 @@ def examine(directory: Path, console: Console) -> bool:
             except QuorateError as cause:
                 is_sound = False
                 console.print(f"[red]{path.name}: {cause}[/]", soft_wrap=True)
+        if is_sound:
+            console.print(_describe_format(directory, int(str(identity["format"]))), soft_wrap=True)
     console.print("[green]sound[/]" if is_sound else "[red]not sound[/]")
     return is_sound
+
+
+def _describe_format(directory: Path, number: int) -> str:
+    if is_unconverted(directory):
+        return "format 1 of the first release (cf03c0e), with state files of format 1; the next start converts them"
+    origin = ", converted from the first release (cf03c0e)" if read_settings(directory).value_bytes_max else ""
+    state = "the newest" if number == FORMAT else f"this version runs it as it is, and can raise it to {FORMAT}"
+    return f"format {number}{origin}: {state}"
+
+
+def _open_base(path: Path, *, has_pairs: bool) -> Base:
+    """Open a state file without converting it. One of the first release is read into memory."""
+    if state_format(path) != FIRST_STATE_FORMAT:
+        return LMDBBase(path, worker("doctor"))
+    with first_state(path) as (meta, pairs):
+        return MemoryBase(converted_meta(path, meta), pairs if has_pairs else ())
 
 
 def _require_sound(path: Path) -> None:
@@ -124,11 +155,16 @@ def _require_sound(path: Path) -> None:
 
     This runs in a separate process, because LMDB aborts a process that reads certain damaged pages.
     """
-    with ProcessPoolExecutor(1, mp_context=get_context("spawn")) as pool:
-        try:
-            problem = pool.submit(inspect_lmdb, path).result()
-        except BrokenProcessPool:
-            problem = f"{path / 'data.mdb'}: the file is so damaged that LMDB crashes. {REMEDY}"
+    others = set(active_children())
+    try:
+        with ProcessPoolExecutor(1, mp_context=get_context("spawn")) as pool:
+            inspection = pool.submit(inspect_lmdb, path)
+            workers = set(active_children()) - others
+            problem = inspection.result()
+    except BrokenProcessPool as cause:
+        if not any(-(one.exitcode or 0) in _CRASH_SIGNALS for one in workers):
+            raise ChildProcessError(f"the process that examined {path} was ended; it may lack memory") from cause
+        problem = f"{path / 'data.mdb'}: the file is so damaged that LMDB crashes. {REMEDY}"
     if problem is not None:
         raise Corrupt(problem)
 
@@ -150,7 +186,7 @@ def _examine_keyspace(path: Path, logged: Iterable[tuple[int, bytes]], console: 
 def _describe_keyspace(path: Path, group: GroupId, logged: Iterable[tuple[int, bytes]]) -> tuple[str, str]:
     """Return a description of a leaderless keyspace, and of its damage (empty if undamaged)."""
     _require_sound(path)
-    base = LMDBBase(path, worker("doctor"))
+    base = _open_base(path, has_pairs=True)
     try:
         at_rest, meta = list(records_at_rest(base)), meta_at_rest(base)
     finally:

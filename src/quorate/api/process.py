@@ -5,40 +5,43 @@ import contextlib
 import gc
 import logging
 import os
-import secrets
 import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
-import msgspec
+from msgspec.structs import replace
 
 from quorate import __version__
-from quorate.api.config_file import load_config, read_text
+from quorate.api.config_file import load_config
 from quorate.api.lifecycle import Lifecycle, open_certificates
+from quorate.api.local_configs import (
+    ADMIN_PASSWORD_FILE,
+    move_ports,
+    prepare_local_configs,
+    require_free_ports,
+    require_stopped,
+)
+from quorate.api.local_configs import write_local_configs as write_local_configs  # noqa: PLC0414  (its former place)
+from quorate.api.migration import is_converting, migrate, read_settings, with_first_meaning, write_settings
+from quorate.api.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.api.tracing import open_tracer
-from quorate.env import Address
-from quorate.kernel import GroupId
+from quorate.kernel import FORMAT, GroupId
 from quorate.kernel.errors import ConfigError, StorageError
 from quorate.runtime import (
-    HANDSHAKE_COUNT_MAX,
+    STATE_WORKERS,
     Certificates,
     client_context,
-    fitting_connection_count,
-    free_address,
     lock_directory,
     new_loop,
     process_usage,
-    raise_file_limit,
     read_formats,
     real_env,
-    worker,
     write_identity,
 )
 from quorate.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
@@ -48,12 +51,6 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 log = logging.getLogger("quorate.process")
-
-_OTHER_FILE_COUNT = 632
-"""Files of a node besides its clients: log, state, peers, new peers (256), HTTP (256) and DNS (32) connections."""
-HTTP_PASSWORD_FILE = "http-password"
-ADMIN_PASSWORD_FILE = "admin-password"
-"""File in the directory of a local cluster, from which the command line reads the password."""
 
 
 def _check_group_count(directory: Path, config: Config) -> None:
@@ -72,29 +69,18 @@ def _check_group_count(directory: Path, config: Config) -> None:
         )
 
 
-def _other_file_count(config: Config) -> int:
-    etcd_count = config.limits.etcd_client_count_max if config.listen.etcd else 0
-    tls_port_count = 1 + len(config.tls.ports) if config.tls.certificate else 0
-    return _OTHER_FILE_COUNT + etcd_count + HANDSHAKE_COUNT_MAX * tls_port_count
+def _keep_formats(node: Node, directory: Path) -> None:
+    """Give a node the formats of its directory, and store later changes there."""
+    formats, settings = node.formats, read_settings(directory)
+    formats.initial, formats.required = read_formats(directory)
+    formats.save = partial(write_identity, directory, node.config.node_id, node.config.cluster)
+    formats.first_value_bytes_max = settings.value_bytes_max
 
+    def save_first(value_bytes_max: int) -> None:
+        if value_bytes_max != settings.value_bytes_max:
+            write_settings(directory, replace(settings, value_bytes_max=value_bytes_max))
 
-def _fit_files(config: Config) -> Config:
-    """Return the configuration with at most as many clients as the process can open files for.
-
-    Otherwise idle clients could use up all files, and the node would fail when it needs the next log file.
-    """
-    wanted_count = config.limits.client_count_max
-    count = fitting_connection_count(wanted_count, other_count=_other_file_count(config))
-    if count == wanted_count:
-        return config
-    log.warning(
-        "limits.client_count_max is %d, but this process may open only %d more files: at most %d clients are accepted. "
-        "Raise the limit with ulimit -n or LimitNOFILE",
-        wanted_count,
-        count,
-        count,
-    )
-    return msgspec.structs.replace(config, limits=msgspec.structs.replace(config.limits, client_count_max=count))
+    formats.save_first = save_first
 
 
 async def serve_real(config: Config, certificates: Certificates | None = None) -> Server:
@@ -105,32 +91,33 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
         Corrupt: Its files are damaged; the message says where and what to do.
         OSError: An address cannot be bound, or the directory cannot be written.
     """
-    config = _fit_files(config)
+    config = fit_process(config)
     directory = Path(config.data)
     env = real_env(config.node_id, directory)
     lock = lock_directory(directory, node=config.node_id, cluster=config.cluster, is_joining=config.join)
     held = contextlib.ExitStack()
     held.callback(lock.close)
+    env = share_process(env, config, held)
     try:
         total_bytes = shutil.disk_usage(directory).total
         if config.storage.free_bytes_min >= total_bytes:
             raise ConfigError(f"storage.free_bytes_min: the disk of {directory} has only {total_bytes} bytes")
         _check_group_count(directory, config)
+        config = await migrate(config)
         certificates = certificates or open_certificates(config)
         tls = {port: certificates.context(port) for port in ("peer", "dial", *config.tls.ports)} if certificates else {}
 
         def make_base(group: GroupId) -> LMDBBase:
             kind = "keyspace" if is_leaderless(group) else "ranges" if is_in_ranges(group) else "group"
             kind = "audit" if group == AUDIT_GROUP else kind
-            return LMDBBase(directory / "state" / f"{kind}-{group}", worker(f"state-{group}"))
+            return LMDBBase(directory / "state" / f"{kind}-{group}", STATE_WORKERS.take())
 
         tracer = open_tracer(env, config, held)
         node = Node(
             env, config, tracer=tracer, make_base=make_base, server_tls=tls.get("peer"), client_tls=tls.get("dial")
         )
         node.version = __version__
-        node.formats.initial, node.formats.required = read_formats(directory)
-        node.formats.save = partial(write_identity, directory, config.node_id, config.cluster)
+        _keep_formats(node, directory)
         server = Server(node, tls=tls.get)
         server.tls_numbers = certificates.numbers if certificates else {}
         server.on_stopped = held.close
@@ -144,7 +131,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
 
 async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     """Return the exit status; None if the node must start again."""
-    raise_file_limit(config.limits.client_count_max + _other_file_count(config))
+    allow_all_clients(config)
     certificates = open_certificates(config)
     server = await serve_real(config, certificates)
     # Exclude imported modules from garbage collection; scanning them takes some 25 ms per full collection.
@@ -189,111 +176,32 @@ def run_node(config: Config, path: Path) -> int:
 
 
 def _read_again(path: Path) -> Config:
-    config = load_config(path)
-    raise_file_limit(config.limits.client_count_max + _other_file_count(config))
-    return _fit_files(config)
-
-
-def write_local_configs(
-    node_count: int, directory: Path, first_port: int, *, tables: str = "", etcd_port: int = 0
-) -> list[Path]:
-    """Write one TOML file per node of a local cluster, unless they exist. Return their paths.
-
-    Args:
-        node_count: Number of nodes.
-        directory: Directory for the files and the nodes' data.
-        first_port: Redis port of the first node.
-        tables: More TOML tables for each file, such as [keyspaces.NAME].
-        etcd_port: etcd port of the first node; 0: the nodes have no such port.
-    """
-    paths = [directory / f"node-{node}.toml" for node in range(1, node_count + 1)]
-    existing = [path for path in paths if path.exists()]
-    if existing:
-        if len(existing) != node_count or (directory / f"node-{node_count + 1}.toml").exists():
-            raise ConfigError(f"{directory} contains a cluster of another size: use the same --nodes, or another --dir")
-        if any(tables.strip() not in path.read_text(encoding="utf-8") for path in paths):
-            raise ConfigError(f"{directory} already contains a cluster: declare keyspaces in its node-*.toml files")
-        if etcd_port and not load_config(paths[0]).listen.etcd:
-            raise ConfigError(f"{directory} already contains a cluster: set listen.etcd in its node-*.toml files")
-        return paths
-    directory.mkdir(parents=True, exist_ok=True)
-    peers = [free_address() for _ in paths]
-    redis = [f"127.0.0.1:{first_port + place}" for place in range(node_count)]
-    password = _stored_password(directory / ADMIN_PASSWORD_FILE)
-    for node, path in enumerate(paths, 1):
-        etcd = f'etcd = "127.0.0.1:{etcd_port + node - 1}"\n' if etcd_port else ""
-        path.touch(mode=0o600)  # contains the password
-        path.write_text(
-            f"""# A node of a local cluster; every key is explained in docs/configuration.md.
-node = {node}
-cluster = "local"
-data = "{directory / f"node-{node}"}"
-admin_password = "{password}"
-http_password = "{_stored_password(directory / HTTP_PASSWORD_FILE)}"
-drills = true
-
-[listen]
-peer = "{peers[node - 1]}"
-redis = "{redis[node - 1]}"
-http = "{free_address()}"
-dns = "{free_address()}"
-{etcd}
-[peers]
-{_lines(peers)}
-
-[redis]
-{_lines(redis)}
-{tables}""",
-            encoding="utf-8",
-        )
-    return paths
-
-
-def _lines(addresses: Iterable[Address | str]) -> str:
-    """Return the addresses of nodes 1, 2 … as lines of a TOML table."""
-    return "\n".join(f'{node} = "{address}"' for node, address in enumerate(addresses, 1))
-
-
-def _stored_password(path: Path) -> str:
-    """Return the password from a file that only its owner can read. Create both if the file is missing."""
-    if not path.exists():
-        path.touch(mode=0o600)
-        path.write_text(secrets.token_hex(16), encoding="utf-8")
-    return path.read_text(encoding="utf-8")
-
-
-def _configs_of(
-    node_count: int, directory: Path, first_port: int, tables: str, etcd_port: int
-) -> tuple[list[Path], list[Config]]:
-    """Return the files of a local cluster and their contents. Remove new files if they are refused.
-
-    Raises:
-        ConfigError: A file is invalid.
-    """
-    is_new = not (directory / "node-1.toml").exists()
-    paths = write_local_configs(node_count, directory, first_port, tables=tables, etcd_port=etcd_port)
-    try:
-        return paths, [load_config(path) for path in paths]
-    except ConfigError:
-        if is_new:
-            # Otherwise the next attempt would treat them as an existing cluster.
-            for path in (*paths, directory / ADMIN_PASSWORD_FILE, directory / HTTP_PASSWORD_FILE):
-                path.unlink()
-        raise
+    config = with_first_meaning(load_config(path))
+    allow_all_clients(config)
+    return fit_clients(config)
 
 
 def run_local_cluster(
     node_count: int,
     directory: Path,
-    first_port: int,
+    first_port: int | None,
     console: "Console",
     *,
     keyspaces: Path | None = None,
     etcd_port: int = 0,
 ) -> int:
-    """Run a cluster of processes on this machine until Ctrl-C or SIGTERM; return the exit status."""
-    tables = f"\n{read_text(keyspaces)}" if keyspaces is not None else ""
-    paths, configs = _configs_of(node_count, directory, first_port, tables, etcd_port)
+    """Run a cluster of processes on this machine until Ctrl-C or SIGTERM; return the exit status.
+
+    An existing cluster moves to the ports that are given. With None it keeps its ports, and a new one begins at 6380.
+    """
+    paths = prepare_local_configs(
+        node_count, directory, 6380 if first_port is None else first_port, keyspaces, etcd_port
+    )
+    configs = [load_config(path) for path in paths]
+    require_stopped(configs)
+    move_ports(paths, configs, first_port, etcd_port)
+    configs = [load_config(path) for path in paths]
+    require_free_ports(configs, directory)
     processes: list[subprocess.Popen[bytes]] = []
 
     def interrupt(_number: int, _frame: FrameType | None) -> None:
@@ -363,6 +271,8 @@ def _wait_until_healthy(configs: list[Config], processes: list[subprocess.Popen[
                 tls = client_context(*config.tls.files) if config.tls.http else None
                 urllib.request.urlopen(f"{_url(config)}/health", timeout=1, context=tls).close()
                 break
+            if any(is_converting(Path(one.data)) for one in configs):  # this takes longer with more data
+                deadline = time.monotonic() + 30
             if time.monotonic() > deadline:
                 raise StorageError(f"node {config.node} is not healthy after 30 s; see {path.with_suffix('.log')}")
             time.sleep(0.1)
@@ -391,4 +301,11 @@ def _print_addresses(configs: list[Config], directory: Path, console: "Console")
     secret = directory / ADMIN_PASSWORD_FILE
     if secret.exists():  # directories of version 0.1.0 have none
         console.print(f"  administration: --admin-password @{secret}", highlight=False, soft_wrap=True)
+    if (number := read_formats(Path(configs[0].data))[1]) < FORMAT:
+        console.print(
+            f"The cluster keeps format {number}, so that the earlier version can still run it. To get the fixes "
+            f"of format {FORMAT}: quorate rollout finalize --at {addresses[0]} --admin-password @{secret}",
+            highlight=False,
+            soft_wrap=True,
+        )
     console.print("Ctrl-C stops them; the data stays.")

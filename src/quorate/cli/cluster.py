@@ -8,7 +8,7 @@ import typer
 from rich.console import Console
 from rich.table import Column, Table
 
-from quorate.cli.access import Access, for_admin, for_clients
+from quorate.cli.access import Access, for_admin, for_admin_with_old_login, for_clients
 from quorate.kernel.errors import IndefiniteError, Unreachable
 
 ASK_TIMEOUT_S = 10.0
@@ -19,7 +19,10 @@ members = typer.Typer(help="Show the members of a cluster, add one, remove one."
 def up(
     nodes: Annotated[int, typer.Option(help="Number of nodes.", min=1, max=9)] = 3,
     directory: Annotated[Path, typer.Option("--dir", help="Directory for the data of the nodes.")] = Path("data"),
-    port: Annotated[int, typer.Option(help="Redis port of the first node; the others use the next ones.")] = 6380,
+    port: Annotated[
+        int | None,
+        typer.Option(help="Redis port of the first node; the others use the next ones. Default: as before, or 6380."),
+    ] = None,
     keyspaces: Annotated[
         Path | None, typer.Option(help="TOML file of \\[keyspaces.NAME] tables, for a new cluster.")
     ] = None,
@@ -59,6 +62,9 @@ def status(access: Access) -> None:
     if table.row_count:
         console.print(table)
         console.print(_versions(infos), highlight=False, soft_wrap=True)
+    for info in infos:
+        for problem in info.get("clock_problems", ()):
+            console.print(f"node {info['node']}: {problem}", highlight=False, soft_wrap=True)
     _show_keyspaces(console, infos)
     for line in silent:
         Console(stderr=True).print(line, highlight=False, soft_wrap=True)
@@ -122,7 +128,7 @@ def _shown(value: bytes | int) -> str:
 
 
 @members.command("add")
-@for_admin
+@for_admin_with_old_login
 def add_member(
     node: Annotated[int, typer.Argument(help="Id of the new node, never used before.")],
     peer: Annotated[str, typer.Argument(help="Its peer address, host:port.")],
@@ -147,14 +153,14 @@ def add_edge(
 
 
 @members.command("remove")
-@for_admin
+@for_admin_with_old_login
 def remove_member(node: Annotated[int, typer.Argument(help="Id of the node.")], access: Access) -> None:
     """Remove a node permanently. Its id cannot be used again."""
     access.ask(b"MEMBERS", b"REMOVE", str(node).encode())
     typer.echo(f"node {node} is no longer a member")
 
 
-@for_admin
+@for_admin_with_old_login
 def transfer_leader(node: Annotated[int, typer.Argument(help="Id of the new leader.")], access: Access) -> None:
     """Transfer leadership to a node, for example before maintenance."""
     access.ask(b"TRANSFER", str(node).encode(), timeout=ASK_TIMEOUT_S)

@@ -7,6 +7,7 @@ import textwrap
 from collections import deque
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta
+from io import TextIOWrapper
 from itertools import groupby
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -15,11 +16,12 @@ import msgspec
 import typer
 
 from quorate.cli.access import Access, for_admin
+from quorate.kernel import encoding_of
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 
 _TIMEOUT_S: Final = 3.0
 _LINE_COUNT_MAX: Final = 10_000
-_TEXT_LINE: Final = re.compile(r"(?P<time>\d{4}-\S+\+00:00) (?P<level>[A-Z]+) \S+: (?P<message>.*)")
+_TEXT_LINE: Final = re.compile(r"(?P<time>\d{4}-\S{1,30}\+00:00) (?P<level>[A-Z]+) \S+: (?P<message>.*)")
 _REVIEW: Final = """## Review
 
 - **Impact.** Which requests failed or were slow, and for how long? Was data lost?
@@ -71,7 +73,8 @@ def _read_log(path: Path) -> Iterator[Any]:
     """Yield the last events of a log in text or JSON; ignore other lines."""
     from quorate.doors.http import LogEvent
 
-    with path.open(encoding="utf-8", errors="replace") as lines:
+    with path.open("rb") as file:
+        lines = TextIOWrapper(file, encoding_of(file.peek(4)), errors="replace")  # a crash may leave any bytes in a log
         for line in deque(lines, _LINE_COUNT_MAX):
             if (start := line.find('{"time":')) >= 0:
                 with contextlib.suppress(msgspec.DecodeError):

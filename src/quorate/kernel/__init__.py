@@ -1,5 +1,6 @@
 """Shared by all layers: ids, time, errors, events, effects, machines and their shell, codecs, marks, seeds."""
 
+from quorate.deprecated import keep_old_names
 from quorate.kernel import errors, marks
 from quorate.kernel.caller import Caller
 from quorate.kernel.codec import FORMAT, Codec, Malformed
@@ -34,9 +35,11 @@ from quorate.kernel.machine import Machine
 from quorate.kernel.outbox import Outbox
 from quorate.kernel.seeds import Seeds
 from quorate.kernel.shell import Shell
+from quorate.kernel.text import BYTE_ORDER_MARK, BadText, decode_leniently, decode_lines, decode_text, encoding_of
 from quorate.kernel.time import MICROSECOND, MILLISECOND, SECOND, Duration, Instant, later, milliseconds, seconds
 
 __all__ = [
+    "BYTE_ORDER_MARK",
     "FORMAT",
     "HASH_COUNT",
     "MICROSECOND",
@@ -44,6 +47,7 @@ __all__ = [
     "SECOND",
     "BadContent",
     "BadKey",
+    "BadText",
     "Call",
     "Called",
     "Caller",
@@ -80,6 +84,10 @@ __all__ = [
     "Truncated",
     "Undecodable",
     "UnknownVersion",
+    "decode_leniently",
+    "decode_lines",
+    "decode_text",
+    "encoding_of",
     "errors",
     "hash_array",
     "hash_key",
@@ -95,3 +103,5 @@ __all__ = [
     "seconds",
     "unseal",
 ]
+
+keep_old_names(__name__)

@@ -45,6 +45,11 @@ class Kind(IntEnum):
     COMPRESSED = 10
     # The trace context of a batch that follows.
     TRACE = 11
+    # The sender's keyspaces and number of groups; see `server/routing/agreement.py`.
+    ROUTES = 12
+    # Nodes compare their clocks; see `trusted_clock.py`.
+    CLOCK_QUESTION = 13
+    CLOCK_ANSWER = 14
 
 
 def frame(kind: int, payload: bytes) -> bytes:

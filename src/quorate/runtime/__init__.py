@@ -2,19 +2,34 @@
 
 from quorate.runtime.certificates import Certificates, following_context
 from quorate.runtime.clock import RealClock
-from quorate.runtime.directory import DirectoryLock, lock_directory, read_formats, read_identity, write_identity
+from quorate.runtime.crowded_clock import CrowdedClock
+from quorate.runtime.directory import (
+    DirectoryLock,
+    is_directory_in_use,
+    lock_directory,
+    read_formats,
+    read_identity,
+    replace_file,
+    sync_directory,
+    write_identity,
+)
 from quorate.runtime.disk import RealDisk
-from quorate.runtime.files import fitting_connection_count, raise_file_limit
+from quorate.runtime.files import fitting_connection_count, raise_file_limit, reserve_files
 from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
 from quorate.runtime.ports import free_address
 from quorate.runtime.real import new_loop, real_env, run, worker
 from quorate.runtime.systemd import report_ready
-from quorate.runtime.tls import client_context, make_certificates, server_context
+from quorate.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
+from quorate.runtime.tls import client_context, make_certificates, plain_pem, server_context
 from quorate.runtime.usage import process_usage
+from quorate.runtime.workers import STATE_WORKERS, no_thread
 
 __all__ = [
     "HANDSHAKE_COUNT_MAX",
+    "STANDARD_INPUT",
+    "STATE_WORKERS",
     "Certificates",
+    "CrowdedClock",
     "DirectoryLock",
     "RealClock",
     "RealDisk",
@@ -24,17 +39,26 @@ __all__ = [
     "fitting_connection_count",
     "following_context",
     "free_address",
+    "input_lines",
+    "is_directory_in_use",
     "lock_directory",
     "make_certificates",
     "new_loop",
+    "no_thread",
+    "plain_pem",
     "process_usage",
     "raise_file_limit",
     "read_formats",
     "read_identity",
+    "read_lines",
+    "read_text",
     "real_env",
+    "replace_file",
     "report_ready",
+    "reserve_files",
     "run",
     "server_context",
+    "sync_directory",
     "worker",
     "write_identity",
 ]

@@ -22,8 +22,10 @@ from quorate.server.config import (
     is_leaderless,
     keyspace_problems,
     load,
+    naming_lines,
     parse,
     parse_address,
+    parse_toml,
     to_keyspaces,
     with_reloadable,
 )
@@ -48,6 +50,7 @@ from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import SYSTEM_DB, founding_mark, initial_records, mark_of, open_state
 from quorate.server.ranges.exchange import Move
 from quorate.server.ranges.part import RangesPart
+from quorate.server.routing import RoutingRecord, routes_of, write_record
 from quorate.server.salvage import apply_tail, read_tail
 from quorate.server.server import Server
 from quorate.server.status import design_of
@@ -70,6 +73,7 @@ __all__ = [
     "RangesPart",
     "Replica",
     "Replication",
+    "RoutingRecord",
     "Server",
     "Share",
     "Signing",
@@ -100,14 +104,18 @@ __all__ = [
     "machine_config",
     "mark_of",
     "meta_at_rest",
+    "naming_lines",
     "open_state",
     "parse",
     "parse_address",
+    "parse_toml",
     "read_tail",
     "records_at_rest",
     "replayable",
+    "routes_of",
     "share_chunks",
     "to_keyspaces",
     "with_reloadable",
+    "write_record",
     "written_by",
 ]

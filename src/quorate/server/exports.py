@@ -28,7 +28,7 @@ from quorate.server.part import Part
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
 from quorate.storage import chunks_of
-from quorate.store import OK, Answer, Command, Reply, range_calls
+from quorate.store import OK, STAMP_MS_MASK, Answer, Command, Reply, range_calls
 
 if TYPE_CHECKING:
     from quorate.server.node import Node
@@ -111,7 +111,7 @@ class Exports:
 
     def __init__(self, node: "Node") -> None:
         self._node = node
-        self._clock = node.env.clock
+        self._clock = node.time.clock
         self._views: dict[int, tuple[AsyncIterator[bytes], ExitStack, Instant]] = {}
         self._recent: dict[GroupId, _Recent] = {}
         self._used_at = self._clock.now()
@@ -125,10 +125,10 @@ class Exports:
         match args:
             case [b"DESCRIBE"]:
                 return encode(await self._describe())
-            case [b"OPEN", history, part, *since] if len(since) < 2 and all(map(bytes.isdigit, since)):
+            case [b"OPEN", history, part, *since] if len(since) < 2 and all(map(_is_number, since)):
                 await self._require(history)
                 return encode(await self._open(part.decode(errors="replace"), *map(int, since)))
-            case [b"READ", handle] if handle.isdigit():
+            case [b"READ", handle] if _is_number(handle):
                 return await self._read(int(handle))
             case [b"DONE", history, *times] if all(name in BACKUP_TIMES for name in times[::2]):
                 await self._require(history)
@@ -152,7 +152,7 @@ class Exports:
         node, (kind, _, name) = self._node, part.partition(".")
         opened = Opened(node.env.rng.getrandbits(62), node.env.node, self._clock.wall_ns() // 1_000)
         stack = ExitStack()
-        if kind == "group" and name.isdecimal() and (replica := node.replicas.get(GroupId(int(name)))):
+        if kind == "group" and name.isdecimal() and (replica := node.replicas.get(GroupId(int(name[:20])))):
             await _barrier(replica)
             recent = self._recent[replica.group_id] = self._recent.get(replica.group_id) or _Recent(replica)
             if since is None:
@@ -196,6 +196,10 @@ class Exports:
         self._clock.call_after(seconds(10), self._expire)
 
 
+def _is_number(text: bytes) -> bool:
+    return text.isdigit() and len(text) <= 20
+
+
 async def _barrier(replica: Replica) -> bytes | None:
     """Wait until a replica has all acknowledged writes. For the first group, return the history."""
     answer = Answer()
@@ -220,7 +224,7 @@ def _log(entries: list[Entry], now_us: int) -> AsyncIterator[bytes]:
     def row(entry: Entry) -> bytes:
         is_stamped = entry.kind == COMMAND and len(entry.payload) >= STAMP.size
         # Rounded up, so that a restore to a time has no later write. Limited, because a leader's clock may be wrong.
-        time_us = min(STAMP.unpack_from(entry.payload)[0] * 1_000 + 999, now_us) if is_stamped else 0
+        time_us = min((STAMP.unpack_from(entry.payload)[0] & STAMP_MS_MASK) * 1_000 + 999, now_us) if is_stamped else 0
         return encode((b"", time_us, encode(entry)))
 
     return _each(chunks_of(None, ((entry.index.to_bytes(8), row(entry)) for entry in entries), _CHUNK_BYTES))

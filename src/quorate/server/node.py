@@ -23,15 +23,16 @@ from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
 from quorate.server.administration import Administration
 from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
-from quorate.server.formats import Formats
+from quorate.server.formats import Formats, shared_settings
 from quorate.server.handover import Handover
 from quorate.server.kinds import open_keyspaces, settle_undeclared
 from quorate.server.members import REPLACED, Members
 from quorate.server.part import KeyspacePart, Part, PartContext
 from quorate.server.raft_part import Replica
-from quorate.server.routing import Chooser, join_lanes, without_scripts
+from quorate.server.routing import Chooser, RouteAgreement, StoredKeys, check_routes, join_lanes, without_scripts
 from quorate.server.space import DiskSpace
 from quorate.server.status import keyspace_infos
+from quorate.server.timekeeping import Timekeeping
 from quorate.storage import Base, WriteAheadLog
 from quorate.store import Caller, Change, Command, NodeInfo, key_counters
 
@@ -98,6 +99,8 @@ class Node:
         self.audit: AuditPart | None = None
         self.members = Members(env, config, self.links, self.replicas, self.parts)
         self.formats = Formats(self.links, self.replicas)
+        self.time = Timekeeping(env, self.links, self.replicas)
+        self.formats.settings = shared_settings(config)
         # The release, for the status.
         self.version = ""
         self._context: PartContext | None = None
@@ -135,19 +138,15 @@ class Node:
         context = self._context = await self._open_log()
         self.handover = Handover(context, self.parts.values())
         self.actions |= {b"DRAIN": self.handover.drain, b"SETTLE": self.handover.settle}
+        logged = dict(context.wal.recovery.groups)  # the parts take their records away
         for number in range(1, self.config.group_count + 1):
             group = GroupId(number)
             self.parts[group] = self.replicas[group] = self._replica_class(context, group, self._make_base(group))
             self.replicas[group].state.on_publish = self._deliver
         self.formats.start()
+        self.time.start(is_server=bool(self.config.listen.redis or self.config.listen.etcd))
         self.members.recover_directories()
-        for keyspace in open_keyspaces(context, self._make_base):
-            self.parts[keyspace.group_id] = self.keyspaces[keyspace.name] = keyspace
-        self._lanes = join_lanes([replica.lanes for replica in self.replicas.values()])
-        if not self.config.scripts:
-            self._lanes = without_scripts(self._lanes)
-        if self.config.keyspaces:
-            self._lanes = Chooser(self.config.keyspaces, self.keyspaces, self._lanes).lanes()
+        self._open_keyspaces(StoredKeys(context, self.replicas, logged, self._make_base))
         for stage in (self._end_turn, self.links.flush, context.wal.flush, self._flush_callers):
             self.turn.add(stage)
         self.links.on_frame(Kind.MESSAGE, self._on_message)
@@ -170,8 +169,22 @@ class Node:
             self._watch(part)
         await settle_undeclared(context, self._make_base)
         self.members.changed()
+        self.routes.start()
+        self.on_look.append(self.routes.look)
         self._watch_machine(self.env.clock.now())
         self.turn.ask()
+
+    def _open_keyspaces(self, stored: StoredKeys) -> None:
+        """Open the keyspaces and the lanes to all parts. Raise ConfigError if that would hide stored keys."""
+        record = check_routes(self.env.disk, self.config, stored)
+        for keyspace in open_keyspaces(self.context, self._make_base):
+            self.parts[keyspace.group_id] = self.keyspaces[keyspace.name] = keyspace
+        self._lanes = join_lanes([replica.lanes for replica in self.replicas.values()])
+        self.routes = RouteAgreement(self.context, record, self.replicas, self._lanes.read)
+        if not self.config.scripts:
+            self._lanes = without_scripts(self._lanes)
+        if self.routes.has_routes:
+            self._lanes = Chooser(self.config.keyspaces, self.keyspaces, self._lanes, self.routes.refusal).lanes()
 
     async def _open_log(self) -> PartContext:
         """Recover the log, and return what the parts share."""
@@ -193,7 +206,8 @@ class Node:
         wal.on_synced = partial(self.timings.record, "sync")
         wal.on_full = lambda _cause: self._look_at_space()
         return PartContext(
-            env=self.env,
+            env=replace(self.env, clock=self.time.clock),
+            clock=self.time.clock,
             config=self.config,
             turn=self.turn,
             timings=self.timings,
@@ -262,6 +276,7 @@ class Node:
         """Do what is due for a part, now and every 200 ms."""
         if not self.is_stopped and not self.failed.done():
             if part is self.first:
+                self.time.look()
                 self.members.look()
                 for listener in self.on_look:
                     listener()
@@ -406,6 +421,7 @@ class Node:
         info.counters["format_version"] = info.format_max
         if info.role not in ("witness", "edge"):  # they apply no entries
             info.counters["cluster_format_version"] = info.format
+        self.time.describe(info)
         info.keyspaces = keyspace_infos(self.config, self.keyspaces)
         if self.audit is not None:
             self.audit.describe(info)

@@ -1,5 +1,6 @@
 """The replicated state machine: Redis data types, sessions and transactions, in memory over an on-disk checkpoint."""
 
+from quorate.deprecated import keep_old_names
 from quorate.storage import MemoryBase
 from quorate.store import access, leaderless, range_calls
 from quorate.store import commands as _commands  # registers the commands
@@ -34,6 +35,7 @@ from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
 from quorate.store.commands.tenures import GRANTED_PREFIX, LAST_EPOCH, all_tenures, tenure_counts
 from quorate.store.commands.transactions import Hold, Watch, named_keys, needs_space, transaction, transaction_parts
+from quorate.store.first_release.replay import FirstRelease
 from quorate.store.glob import Glob
 from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
 from quorate.store.lua.calls import SHARD_MARK
@@ -58,6 +60,7 @@ from quorate.store.reply import (
     wrong_arity,
 )
 from quorate.store.slots import SLOT_COUNT, place_of, slot_of
+from quorate.store.state.log_time import PROVISIONAL, SET_BACK, STAMP_MS_MASK, STEP_MS_MIN
 from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
 from quorate.store.state.ordered_keys import Cursors, keys_in_order, prefix_end
 from quorate.store.state.space import Change
@@ -77,10 +80,14 @@ __all__ = [
     "NIL_ARRAY",
     "OK",
     "PONG",
+    "PROVISIONAL",
     "QUEUED",
     "RAISE_FORMAT",
+    "SET_BACK",
     "SHARD_MARK",
     "SLOT_COUNT",
+    "STAMP_MS_MASK",
+    "STEP_MS_MIN",
     "Answer",
     "Backend",
     "Batch",
@@ -90,6 +97,7 @@ __all__ = [
     "CommandError",
     "CommandSpec",
     "Cursors",
+    "FirstRelease",
     "Glob",
     "Hold",
     "KeyValueStore",
@@ -141,3 +149,5 @@ __all__ = [
     "unknown_command",
     "wrong_arity",
 ]
+
+keep_old_names(__name__)

@@ -9,6 +9,7 @@ from concurrent.futures import CancelledError, Future, wait
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from quorate.kernel.errors import Stopped, UsageError
+from quorate.runtime import no_thread
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -24,7 +25,11 @@ class Loop:
         self._lock = threading.Lock()
         self._calls: dict[Future[Any], None] = {}
         self._thread = threading.Thread(target=self._loop.run_forever, name="quorate", daemon=True)
-        self._thread.start()
+        try:
+            self._thread.start()
+        except RuntimeError as cause:
+            self._loop.close()
+            raise no_thread(cause) from cause
 
     @property
     def event_loop(self) -> asyncio.AbstractEventLoop:

@@ -102,6 +102,10 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     all_clients_bytes_max: int = 512 << 20
     # Memory for values that are also on disk. Above: the oldest are dropped, and read from disk when needed.
     cache_bytes_max: int = 256 << 20
+    # Deprecated; see docs/deprecated.md. The default means that the key is not set.
+    value_bytes_max: int = 1 << 40
+    # Deprecated, in the same way.
+    client_output_bytes_max: int = 1 << 40
 
 
 class Timing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -214,6 +218,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Functions that merge concurrent values (conflicts = "merge:NAME"): name → module:function, the same on
     # all nodes.
     merges: dict[str, str] = {}
+    # Names of keyspaces that may be declared, changed or removed although that hides stored keys. The keys stay on the
+    # disk, and return with the earlier declaration. Needed only for the start that makes the change.
+    allow_hidden_keys: tuple[str, ...] = ()
 
     @property
     def node_id(self) -> NodeId:
