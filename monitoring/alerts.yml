@@ -191,6 +191,13 @@ groups:
         annotations:
           summary: The cluster still uses the format of the previous version.
           runbook: docs/runbook.md#quorateupgradenotfinalized
+      - alert: QuorateRunsPaused
+        expr: max by (job, workflow) (quorate_workflow_runs{status="paused"}) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: Runs of a workflow are paused and wait for a person.
+          runbook: docs/runbook.md#quoraterunspaused
       - alert: QuorateDrill
         expr: quorate_drill_remaining_seconds > 0
         for: 0m

@@ -16,8 +16,9 @@ from quorate.server.drills import Drills
 from quorate.server.event_log import recent_events
 from quorate.server.history import History, request_totals
 from quorate.server.node import Node
+from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import BACKUP_TIMES
-from quorate.store import queue_counts, tenure_counts
+from quorate.store import Command, queue_counts, tenure_counts
 
 _RANGE_COUNT_MAX: Final = 50
 _SLOW_COUNT_MAX: Final = 128
@@ -39,7 +40,7 @@ def overview_of(
     """Return the state of a node; the names of users' data and the log are included only with `has_names`."""
     groups = [node.audit.group] if node.audit else [replica.group for replica in node.replicas.values()]
     spaces = [replica.state.spaces[0] for replica in node.replicas.values()]
-    queues = [queue for space in spaces for queue in queue_counts(space)]
+    queues = [queue for replica in node.replicas.values() for queue in _queues(replica)]
     totals = {} if node.audit else _summed(replica.counters() for replica in node.replicas.values())
     totals.pop("replicas_in_sync", None)
     totals |= {
@@ -88,6 +89,15 @@ def report_of(overview: Overview, config: Config, history: History) -> bytes:
     return msgspec.json.encode({"overview": overview, "metrics": render_metrics(overview).decode(), "config": settings})
 
 
+def _queues(replica: Replica) -> Iterator[tuple[str, dict[str, int]]]:
+    """Yield the counts of the queues of a group; those of a workflow include its paused runs."""
+    for name, counts in queue_counts(replica.state.spaces[0]):
+        if name.startswith(_WORKFLOW):
+            paused = replica.query(Command(0, [b"SCARD", f"quorate:workflow:{{{name}}}:paused".encode()]))
+            counts["paused"] = paused if isinstance(paused, int) else 0
+        yield name, counts
+
+
 def _summed(rows: Iterable[dict[str, int]]) -> dict[str, int]:
     sums: Counter[str] = Counter()
     for row in rows:
@@ -131,6 +141,8 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
         yield "QuorateApplyLag", "ticket", "This node is far behind its log."
     if failed_count := sum(counts["failed"] for counts in (*overview.queues.values(), *overview.workflows.values())):
         yield "QuorateDeadLetters", "info", f"Jobs that have used all their attempts: {failed_count:,}."
+    if paused_count := sum(counts["paused"] for counts in overview.workflows.values()):
+        yield "QuorateRunsPaused", "ticket", f"Runs of workflows that wait for a person: {paused_count:,}."
 
 
 def _trends(overview: Overview) -> Iterator[tuple[str, str, str]]:

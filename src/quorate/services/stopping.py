@@ -138,6 +138,7 @@ def stop_on_sigterm(db: Database, loop: asyncio.AbstractEventLoop) -> None:
         return True
 
     handler = DelayedSigterm(delay)
-    if signal.getsignal(signal.SIGTERM) is handler:
+    is_installed = signal.getsignal(signal.SIGTERM) is handler
+    if is_installed:
         db.may_handle_sigterm = False
         db.on_closed.append(handler.remove)

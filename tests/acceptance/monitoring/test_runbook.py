@@ -22,6 +22,7 @@ import redis
 import quorate.sync
 from quorate.lab.processes.programs import program
 from quorate.runtime import free_address
+from quorate.services.workflows import Undo, step, workflow
 
 pytestmark = [pytest.mark.soak, pytest.mark.real]
 
@@ -161,6 +162,29 @@ def dead_letter(site):
         yield
 
 
+def paused_run(site):
+    banks = {}
+
+    @step(attempts=1)
+    def refund() -> None:
+        banks["main"].append("refund")
+
+    @step(undo=refund)
+    def charge() -> None: ...
+
+    @workflow(name="checkout")
+    async def checkout() -> None:
+        await charge()
+        raise Undo("sold out")
+
+    with site.connect() as db:
+        db.workflow_worker(checkout)
+        site.variables |= {"WORKFLOW": "checkout", "RUN": db.start(checkout).id}
+        yield "KeyError"
+        banks["main"] = []
+        yield
+
+
 def commanded(line, pattern, site):
     site.shell(line)
     yield pattern
@@ -219,6 +243,7 @@ INCIDENTS = {
     "SlowDisk": partial(drilled, "slow-disk", [1], "node 2 is now the leader.*sync"),
     "QueueUnattended": unattended,
     "AccessDenied": partial(commanded, "redis-cli $REDIS -a hidden -r 50 QUORATE.SNAPSHOT", "quorate.snapshot"),
+    "RunsPaused": paused_run,
     "DeadLetters": dead_letter,
     "Drill": partial(drilled, "slow-network", [1], "accepted"),
     "Restarted": restarted,

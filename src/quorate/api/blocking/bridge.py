@@ -86,7 +86,11 @@ class Loop:
                 self.is_closed = True
                 for call in list(self._calls):
                     call.cancel()
-            threading.Thread(target=lambda: (wait([last]), self.close()), name="close quorate").start()
+            threading.Thread(target=self._close_when, args=[last], name="close quorate").start()
+
+    def _close_when(self, last: Future[None]) -> None:
+        wait([last])
+        self.close()
 
     def close(self) -> None:
         """End all calls in progress, then stop the loop and its thread."""

@@ -109,7 +109,7 @@ function showLatencies({ histograms, buckets_ns, slow }) {
 
 function showServices(view) {
   const jobs = ["Ready", "Running", "Delayed", "Blocked", "Failed", "Done", "Workers"];
-  for (const [id, heads] of [["queues", jobs], ["workflows", jobs], ["locks", ["Places", "Holders", "Waiting"]]]) {
+  for (const [id, heads] of [["queues", jobs], ["workflows", ["Paused", ...jobs]], ["locks", ["Places", "Holders", "Waiting"]]]) {
     const row = ([name, counts]) => [view.has_names ? name : "Total", ...heads.map(head => count(counts[head.toLowerCase()]))];
     table(id, ["Name", ...heads], Object.entries(view[id]).map(row), `No ${id}.`);
   }

@@ -113,6 +113,8 @@ class Records:
         """Write the state of a run. If it has ended, start its retention and inform its parent."""
         run_id = info.address.id
         tx.put(self.key(run_id, "run"), msgspec.json.encode(info))
+        # Nodes report the size of this set; see `server/monitor.py`.
+        tx.execute("SADD" if info.status == "paused" else "SREM", f"{self.prefix}paused", run_id)
         if info.status == "paused":
             log.error("pausing run %r of %r: %s", run_id, info.address.workflow, info.error)
         if not info.has_ended:
