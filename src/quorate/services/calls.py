@@ -1,5 +1,6 @@
 """Decorated functions: keys that are made of their arguments, and the type of their results."""
 
+import contextlib
 import functools
 import inspect
 import re
@@ -9,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from quorate.kernel.errors import UsageError
-from quorate.services.values import decode, encode
+from quorate.services.values import check_type, decode, encode
 
 KEY_BYTES_MAX: Final = 300
 
@@ -27,6 +28,8 @@ class Signature:
             for _, field, _, _ in string.Formatter().parse(template):
                 if field is not None and re.split(r"[.\[]", field)[0] not in self._signature.parameters:
                     raise UsageError(f"{{{field}}} in {template!r} must name a parameter of {self.name}()")
+        with contextlib.suppress(NameError):  # the annotation may name a later class; then the first call checks it
+            _ = self._result_type
 
     def keys(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
         """Fill in the templates with the arguments of a call."""
@@ -43,11 +46,13 @@ class Signature:
 
     @functools.cached_property
     def _result_type(self) -> Any:
-        return typing.get_type_hints(self._function).get("return", Any)
+        kind = typing.get_type_hints(self._function).get("return", Any)
+        check_type(kind, f"the result of {self.name}()")
+        return kind
 
     def encode(self, result: object) -> bytes:
         """Return a result as JSON. Raise BadPayload if it does not fit the function's own annotation."""
-        data = encode(result, f"the result of {self.name}()")
+        data = encode(result, f"the result of {self.name}()", self._result_type)
         self.decode(data)
         return data
 

@@ -6,10 +6,11 @@ import logging
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Final, Generic, TypeVar
 
-from msgspec.inspect import type_info
+import msgspec
 
 from quorate.client import Database, back_off
 from quorate.kernel.errors import BadPayload, Conflict, OperationError, UsageError
+from quorate.services.payloads import shape_of
 from quorate.services.running import RETRY_S
 from quorate.services.telemetry import observe
 from quorate.services.values import check_name, decode, encode
@@ -58,23 +59,36 @@ class Config(Generic[T]):
 
     async def change(self, /, *, if_version: int | None = None, **fields: object) -> None:
         """Set some fields atomically. Raise BadPayload if they are invalid, and Conflict for another version."""
-        known = {field.name: field.encode_name for field in getattr(type_info(self._kind), "fields", ())}
+        shape = shape_of(self._kind)
+        known = {field.name: field.keys[0] for field in shape.fields}
         known |= {name: field.alias or name for name, field in getattr(self._kind, "model_fields", {}).items()}
         if unknown := sorted(fields.keys() - known.keys()):
             raise UsageError(f"the fields must be among {sorted(known)}, got {unknown}")
-        changes = {known[name]: value for name, value in fields.items()}
-        await self.edit(lambda stored: stored.update(changes), if_version=if_version)
+        changes = {known[name]: encode(value, name, shape.part(name).kind) for name, value in fields.items()}
+        await self._replace(lambda stored: stored | changes, if_version)
 
     async def edit(self, modify: Callable[[dict[str, Any]], object], *, if_version: int | None = None) -> None:
         """Modify the stored JSON object, which includes the fields of other versions of the program."""
+
+        def replace(stored: dict[str, bytes]) -> dict[str, bytes]:
+            fields = {name: decode(data, Any, self._key) for name, data in stored.items()}
+            before = {name: encode(value, self._key) for name, value in fields.items()}
+            modify(fields)
+            after = {name: encode(value, self._key) for name, value in fields.items()}
+            # Plain values lack time zones and the names of classes, so fields that did not change keep their bytes.
+            return {name: stored[name] if data == before.get(name) else data for name, data in after.items()}
+
+        await self._replace(replace, if_version)
+
+    async def _replace(self, replace: Callable[[dict[str, bytes]], dict[str, bytes]], if_version: int | None) -> None:
         with observe("config.change", self._key):
             for number in range(_ATTEMPT_COUNT_MAX):
                 data, version = await self._db.get_versioned(self._key)
                 if if_version not in (None, version):
                     raise Conflict(f"{self._key} has version {version}, not {if_version}; nothing was changed")
-                stored = decode(data or b"{}", dict, self._key)
-                modify(stored)
-                data = encode(stored, self._key)
+                stored = decode(data or b"{}", dict[str, msgspec.Raw], self._key)
+                fields = replace({name: bytes(field) for name, field in stored.items()})
+                data = encode({name: msgspec.Raw(field) for name, field in fields.items()}, self._key)
                 value = decode(data, self._kind, f"the new value of {self._key}")
                 with contextlib.suppress(Conflict):
                     async with self._reading:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 import msgspec
 
 from quorate.kernel.errors import DefiniteError, UsageError
+from quorate.services.payloads import UnknownFields
 from quorate.services.registry.instance import check_label
 from quorate.services.rpc import Interface
 from quorate.services.values import Span, check_name, decode, encode, to_seconds
@@ -38,6 +39,7 @@ class Actor:
         self.db = db
         self.id = actor_id
         self._new_reminders: dict[str, float | None] = {}
+        self._unknown_fields: dict[str, UnknownFields] = {}
 
     def remind(self, name: str, after: Span | None) -> None:
         """Have `on_reminder` called later, if this call succeeds. A name has one reminder; None cancels it."""
@@ -102,14 +104,18 @@ class ActorClass:
         for name in self._fields:
             if name in {"db", "id"} or not hasattr(kind, name):
                 raise UsageError(f"{kind.__name__}.{name} must have a default value, and a name other than db and id")
-        self.defaults = {name: msgspec.Raw(encode(getattr(kind, name), name)) for name in self._fields}
+        self.defaults = {
+            name: msgspec.Raw(encode(getattr(kind, name), name, hint)) for name, hint in self._fields.items()
+        }
 
     def restore(self, db: "Client", actor_id: str, record: Record) -> Actor:
         """Return an actor with a stored state. Raise BadPayload if the state does not fit the class."""
         actor = self.kind(db, actor_id)
         for name, hint in self._fields.items():
             if name in record.state:
-                setattr(actor, name, decode(record.state[name], hint, f"{name} of the actor {actor_id!r}"))
+                stored = bytes(record.state[name])
+                setattr(actor, name, value := decode(stored, hint, f"{name} of the actor {actor_id!r}"))
+                actor._unknown_fields[name] = UnknownFields(value, written=encode(value, name, hint), stored=stored)
             else:
                 setattr(actor, name, copy.deepcopy(getattr(actor, name)))
         return actor
@@ -119,9 +125,14 @@ class ActorClass:
         for name in vars(actor):
             if not name.startswith("_") and name not in {"db", "id", *self._fields}:
                 raise UsageError(f"{name} would not be stored; annotate it in the class, or name it _{name}")
-        state = {name: msgspec.Raw(encode(getattr(actor, name), name)) for name in self._fields}
-        for name, data in state.items():
-            value, restored = getattr(actor, name), decode(data, self._fields[name], name)
+        state = {}
+        for name, hint in self._fields.items():
+            value = getattr(actor, name)
+            restored = decode(data := encode(value, name, hint), hint, name)
             if restored != value and repr(restored) != repr(value):
                 raise UsageError(f"{name} would be restored with other types; annotate it fully, like dict[int, str]")
+            if unknown := actor._unknown_fields.get(name):
+                written, data = data, unknown.add_to(value, data)
+                actor._unknown_fields[name] = UnknownFields(value, written=written, stored=data)
+            state[name] = msgspec.Raw(data)
         return state

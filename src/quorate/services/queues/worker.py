@@ -21,7 +21,7 @@ from quorate.kernel.errors import (
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import observe
-from quorate.services.values import decode
+from quorate.services.values import check_type, decode
 from quorate.store import queue_messages as messages
 
 if TYPE_CHECKING:
@@ -93,10 +93,9 @@ def payload_type(handler: Callable[..., object]) -> Any:
         and kind not in (Any, object, job.empty)
     ):
         raise UsageError(f"the handler gets a job or an event, not its payload; annotate it like Job[{kind.__name__}]")
-    try:
-        return msgspec.json.Decoder((*typing.get_args(job.annotation), Any)[0]).type
-    except TypeError as cause:
-        raise UsageError(f"the payload of {handler!r} cannot be read from JSON: {cause}") from cause
+    payload = (*typing.get_args(job.annotation), Any)[0]
+    check_type(payload, f"the payload of {handler!r}", is_known_to_sender=False)
+    return payload
 
 
 class Worker(Stoppable):
@@ -240,7 +239,7 @@ class _Shift:
                 self._db.contender() as contender,
             ):
                 while True:
-                    payload = decode(delivery.payload, self._worker.payload_type, "the payload")
+                    payload = decode(delivery.payload, self._worker.payload_type, "the payload", find_subclasses=True)
                     job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
                     self._jobs[delivery.id, step] = job
                     await self._worker.handler(job)

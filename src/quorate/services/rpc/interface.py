@@ -13,9 +13,10 @@ from typing import Any, Generic, TypeVar, cast
 import msgspec
 
 from quorate.kernel.errors import BadPayload, IndefiniteError, Overloaded, Refused, UsageError
+from quorate.services.payloads import shape_of
 from quorate.services.rpc.wire import Call
 from quorate.services.running import run_function
-from quorate.services.values import decode, encode
+from quorate.services.values import check_type, decode, encode
 
 T = TypeVar("T")
 
@@ -61,9 +62,24 @@ class _Method:
         self.signature = inspect.Signature(parameters)
         try:
             self.types = typing.get_type_hints(function, include_extras=True)
-            msgspec.inspect.multi_type_info(self.types.values())
-        except (NameError, TypeError) as cause:
+            # A class may have public methods that are only called locally, so most types are refused only at a call.
+            for kind in self.types.values():
+                if shape_of(kind).decoder is None:
+                    check_type(kind, "a value")
+        except (NameError, TypeError, UsageError) as cause:
             raise UsageError(f"the annotations of {function.__qualname__} cannot be used: {cause}") from cause
+        self._name = function.__qualname__
+
+    @functools.cached_property
+    def result_type(self) -> Any:
+        """Raises UsageError if no result could be returned."""
+        kind = self.types.get("return", Any)
+        check_type(kind, f"the result of {self._name}")
+        return kind
+
+    def encode_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any], what: str) -> bytes:
+        given = self.signature.bind(*args, **kwargs).arguments.items()
+        return encode({name: msgspec.Raw(encode(arg, what, self.types.get(name, Any))) for name, arg in given}, what)
 
 
 class Interface(Generic[T]):
@@ -88,10 +104,10 @@ class Interface(Generic[T]):
 
         async def call(name: str, /, *args: Any, **kwargs: Any) -> Any:
             method = self.methods[name]
-            arguments = encode(method.signature.bind(*args, **kwargs).arguments, f"the arguments of {name}")
+            kind, arguments = method.result_type, method.encode_arguments(args, kwargs, f"the arguments of {name}")
             result = await send(Call(target, name, arguments))
             try:
-                return decode(result, method.types.get("return", Any), f"the result of {name}")
+                return decode(result, kind, f"the result of {name}")
             except BadPayload as cause:
                 raise RemoteError(f"BadPayload: {cause}") from cause
 
@@ -108,6 +124,10 @@ class Interface(Generic[T]):
         method = self.methods.get(call.method)
         if method is None:
             raise Refused(f"{call.target} has no public method {call.method!r}")
+        try:
+            kind = method.result_type
+        except UsageError as cause:
+            raise Refused(str(cause)) from cause
         arguments = {
             name: decode(value, method.types.get(name, Any), f"the argument {name!r} of {call.method}")
             for name, value in decode(call.arguments, dict[str, msgspec.Raw], "the arguments").items()
@@ -118,7 +138,7 @@ class Interface(Generic[T]):
             raise BadPayload(f"the arguments do not fit {call.method}: {cause}") from cause
         try:
             result = await run_function(limited(getattr(instance, call.method), threads), **arguments)
-            decode(data := encode(result, "the result"), method.types.get("return", Any), "the result")
+            decode(data := encode(result, "the result", kind), kind, "the result")
         except _NoThread as cause:
             raise Overloaded(str(cause)) from None
         except (Exception, asyncio.CancelledError) as cause:

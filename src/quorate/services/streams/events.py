@@ -56,7 +56,8 @@ class Record(NamedTuple):
 
     def decode(self, kind: Any) -> StoredEvent[Any]:
         """Return the event with a payload of this type. Raise BadPayload if it does not fit."""
-        payload = decode(self.payload, kind, f"event {self.position} of partition {self.partition}")
+        what = f"event {self.position} of partition {self.partition}"
+        payload = decode(self.payload, kind, what, find_subclasses=True)
         key, name = self.key.decode() or None, self.id.decode() or None
         return StoredEvent(payload, key, name, self.partition, self.position, int(self.time_ms) / 1000)
 

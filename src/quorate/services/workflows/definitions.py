@@ -26,7 +26,7 @@ from typing import (
 import msgspec
 
 from quorate.kernel.errors import UsageError
-from quorate.services.values import Span, check_integer, check_name, decode, to_seconds
+from quorate.services.values import Span, check_integer, check_name, check_type, decode, encode, to_seconds
 from quorate.services.workflows.history import Event, Paused, to_data
 from quorate.services.workflows.interpreter import (
     Branch,
@@ -62,6 +62,14 @@ class _Definition:
         self.function = function
         self.name = check_name(getattr(function, "__name__", "") if name is None else name, "name")
         self._signature = inspect.signature(function)
+        self._is_checked = False
+        with contextlib.suppress(NameError):  # the annotation may name a later class; then the first call checks it
+            self._check_result_type()
+
+    def _check_result_type(self) -> None:
+        if not self._is_checked:
+            check_type(self.result_type, f"the result of {self.name!r}")
+            self._is_checked = True
 
     @functools.cached_property
     def _types(self) -> dict[str, Any]:
@@ -118,6 +126,8 @@ class Step(_Definition, Generic[P, T]):
         self._check_arguments(*args, **options)
         if self.undo:
             self.undo._check_arguments(*args, **options)
+            current().require(self.undo._check_result_type)
+        current().require(self._check_result_type)
         return current().start(Call(self, copy.deepcopy((args, options))))
 
 
@@ -173,11 +183,15 @@ class Workflow(_Definition, Generic[T, *Args]):
 
     def __call__(self, *args: *Args) -> Operation[T]:
         """Start the workflow as a child of the calling one. It is a run with its own history and undo steps."""
+        current().require(self._check_result_type)
         return current().start(Child(self), data=self.encode_arguments(args))
 
     def encode_arguments(self, args: Sequence[object]) -> msgspec.Raw:
         """Return arguments as JSON. Raise an error if a worker with this code could not read them."""
-        data = to_data(args, f"the arguments of {self.name!r}")
+        what = f"the arguments of {self.name!r}"
+        self._check_arguments(*args)
+        kinds = [self._types.get(name, Any) for name in self._names_of(args)]
+        data = to_data([msgspec.Raw(encode(arg, what, kind)) for arg, kind in zip(args, kinds, strict=True)], what)
         self.decode_arguments(data)
         return data
 
@@ -185,12 +199,14 @@ class Workflow(_Definition, Generic[T, *Args]):
         """Return stored arguments as the types of the parameters."""
         args = decode(data, list[msgspec.Raw], "the arguments")
         self._check_arguments(*args)
-        names = list(self._signature.parameters)
-        names += names[-1:] * len(args)  # for *args
         return [
             decode(value, self._types.get(name, Any), f"the argument {name!r} of {self.name!r}")
-            for name, value in zip(names, args, strict=False)
+            for name, value in zip(self._names_of(args), args, strict=True)
         ]
+
+    def _names_of(self, args: Sequence[object]) -> list[str]:
+        names = list(self._signature.parameters)
+        return (names + names[-1:] * len(args))[: len(args)]  # the last one repeats for *args
 
     def replay(self, history: str | bytes) -> None:
         """Check that this code fits a history from `Run.export`. It needs no cluster and runs no step.
@@ -268,6 +284,7 @@ def signal(name: str, kind: Any = Any, *, within: Span | None = None) -> Operati
     `await` raises Failed if the sender passed an exception, or a value that is not of the type `kind`.
     """
     delay_s = None if within is None else to_seconds(within, "within")
+    current().require(lambda: check_type(kind, f"the signal {name!r}", is_known_to_sender=False))
     return current().start(Operation("signal", check_name(name, "the name of a signal"), kind), delay_s=delay_s)
 
 

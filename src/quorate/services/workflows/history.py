@@ -6,7 +6,8 @@ from typing import Any, Final, Literal, Self, TypeAlias
 import msgspec
 
 from quorate.kernel.errors import QuorateError, TooLarge
-from quorate.services.values import encode
+from quorate.services.payloads import UNKNOWN
+from quorate.services.values import decode, encode
 
 Status: TypeAlias = Literal["running", "paused", "succeeded", "failed", "cancelled"]
 Kind: TypeAlias = Literal["workflow", "step", "undo", "sleep", "signal", "child", "branch"]
@@ -144,14 +145,14 @@ def summarise(history: Iterable[Event]) -> list[StepInfo]:
     """Return the state of each operation, in the order in which they started."""
     steps = []
     for event in {event.path: event for event in history if event.path}.values():
-        result = msgspec.json.decode(event.data) if event.type == "succeeded" else None
+        result = decode(event.data, Any, "a result") if event.type == "succeeded" else None
         steps.append(StepInfo(event.path, event.kind, event.name, event.type, event.attempt, result, event.error))
     return steps
 
 
-def to_data(value: object, what: str) -> msgspec.Raw:
+def to_data(value: object, what: str, kind: Any = UNKNOWN) -> msgspec.Raw:
     """Return a value as JSON. The limit leaves room for the job or the transaction that carries it."""
-    data = encode(value, what)
+    data = encode(value, what, kind)
     if len(data) > VALUE_BYTES_MAX:
         raise TooLarge(f"{what} may have at most {VALUE_BYTES_MAX:,} bytes as JSON, got {len(data):,}")
     return msgspec.Raw(data)

@@ -327,6 +327,14 @@ class Interpreter:
             self._receive(operation)
         return operation
 
+    def require(self, check: Callable[[], object]) -> None:
+        """Pause the run if the check of an annotation fails. Raising its error would undo the earlier steps."""
+        try:
+            check()
+        except UsageError as error:
+            if self._next_recorded() is None:
+                self._report_new("UsageError", str(error))
+
     def race(self, operations: Sequence[Operation[Any]]) -> None:
         """Note that the operations that have not ended have lost a race, unless another branch waits for them."""
         for operation in operations:
@@ -462,7 +470,7 @@ class Interpreter:
             self._report(type(error).__name__, str(error))
             raise
         what = f"the result of {workflow.name!r}"
-        result = to_data(await workflow.function(*args), what)
+        result = to_data(await workflow.function(*args), what, workflow.result_type)
         decode(result, workflow.result_type, what)  # a run whose result cannot be read must not succeed
         return result
 

@@ -73,7 +73,7 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction) -> Event:
         return failure(call, error, may_retry=isinstance(error, step.retry_on) and not isinstance(error, Undo))
     what = f"the result of {step.name!r}"
     try:
-        data = to_data(result, what)
+        data = to_data(result, what, step.result_type)
         decode(data, step.result_type, what)
     except (UsageError, TooLarge, BadPayload, TypeError) as error:
         return failure(call, error, may_retry=False)

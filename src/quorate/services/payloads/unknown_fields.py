@@ -1,0 +1,113 @@
+"""Keeps the fields that another version of a program has stored, at any depth, while this version changes the value."""
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any, NamedTuple, TypeAlias
+
+from quorate.services.payloads.marks import MARK, dump, parse, tag_of
+from quorate.services.payloads.reader import Reader
+from quorate.services.payloads.shapes import shape_of
+
+# The keys (text) and indexes (integers) that lead to an object.
+_Place: TypeAlias = tuple[str | int, ...]
+
+
+class _Owner(NamedTuple):
+    """An object that was stored with more than this version reads."""
+
+    value: object
+    known: dict[str, Any]
+    unknown: dict[str, Any]
+    # The names of its class and its bases, if this version does not have that class.
+    names: list[str] | None
+
+
+class UnknownFields:
+    """The fields of a stored value that were dropped when it was read.
+
+    They follow their object wherever it moves. If it is gone, they pass to a new object of the same class in its
+    place, because that is how frozen objects are changed. In a list, the new one must also keep half of the values;
+    otherwise it is another element.
+    """
+
+    def __init__(self, value: object, *, written: bytes, stored: bytes) -> None:
+        """Compare the JSON from which a value was read with the JSON that this version writes for it."""
+        self._owners: dict[_Place, _Owner] = {}
+        if written != stored:
+            self._collect(value, parse(written), parse(stored), ())
+
+    def __bool__(self) -> bool:
+        return bool(self._owners)
+
+    def _collect(self, value: object, written: Any, stored: Any, place: _Place) -> None:
+        (own_names, written), (names, stored) = _unwrap(written), _unwrap(stored)
+        if isinstance(written, dict) and isinstance(stored, dict):
+            unknown = {key: part for key, part in stored.items() if key not in written}
+            names = names if names and len(names) > len(own_names or "1") else None
+            if unknown or names:
+                self._owners[place] = _Owner(value, written, unknown, names)
+        if type(written) is type(stored):
+            # The order of a set differs between processes.
+            others = {step: holder[key] for step, _, holder, key in _parts(value, stored, written)}
+            for step, part, holder, key in _parts(value, written, written):
+                if step in others:
+                    self._collect(part, holder[key], others[step], (*place, step))
+
+    def add_to(self, value: object, written: bytes) -> bytes:
+        """Return the JSON of the changed value with these fields."""
+        top = [parse(written)]
+        objects = list(_objects(value, top, 0, ()))
+        by_id = {id(owner.value): owner for owner in self._owners.values()}
+        present = {id(part) for part, *_ in objects}
+        for part, holder, key, place in objects:
+            names, tree = _unwrap(holder[key])
+            owner = by_id.get(id(part))
+            if owner is None and (former := self._owners.get(place)) and id(former.value) not in present:
+                owner = former if _succeeds(former, part, tree, place) else None
+            if owner is not None:
+                tree |= {name: field for name, field in owner.unknown.items() if name not in tree}
+                if names := owner.names or names:
+                    holder[key] = [MARK, "type", names, tree]
+        return dump(top[0])
+
+
+def _succeeds(former: _Owner, value: object, tree: dict[str, Any], place: _Place) -> bool:
+    kept_count = sum(key in tree and tree[key] == part for key, part in former.known.items())
+    is_in_list = any(isinstance(step, int) for step in place)
+    return type(value) is type(former.value) and (not is_in_list or 2 * kept_count >= len(former.known))
+
+
+def _unwrap(tree: Any) -> tuple[list[str] | None, Any]:
+    return (tree[2], tree[3]) if tag_of(tree) == "type" else (None, tree)
+
+
+def _objects(value: object, holder: Any, key: Any, place: _Place) -> Iterator[tuple[object, Any, Any, _Place]]:
+    """Yield each part of a value that is written as a JSON object, with the container and key of its tree."""
+    _, tree = _unwrap(holder[key])
+    if isinstance(tree, dict):
+        yield value, holder, key, place
+    for step, part, inner, inner_key in _parts(value, tree, tree):
+        yield from _objects(part, inner, inner_key, (*place, step))
+
+
+def _parts(value: Any, tree: Any, written: Any) -> Iterator[tuple[str | int, object, Any, Any]]:
+    """Yield the step to each part of a value, the part, and the container and key of its counterpart in a tree."""
+    if getattr(value, "__pydantic_root_model__", False):
+        value = value.root
+    if isinstance(value, dict) and tag_of(tree) == "map":
+        for part, pair in zip(value.values(), tree[2], strict=False):
+            yield dump(pair[0]).decode(), part, pair, 1
+    elif isinstance(value, dict) and isinstance(tree, dict):
+        yield from ((key, part, tree, key) for key, part in zip(written, value.values(), strict=False) if key in tree)
+    elif isinstance(tree, dict):
+        for field in shape_of(type(value)).fields:
+            if (key := next((key for key in field.keys if key in tree), None)) is not None:
+                yield field.name, getattr(value, field.name, None), tree, key
+    elif isinstance(value, list | tuple) and isinstance(tree, list):
+        yield from ((index, part, tree, index) for index, part in enumerate(value[: len(tree)]))
+    elif isinstance(value, set | frozenset) and isinstance(tree, list):
+        members = {member: (number, member) for number, member in enumerate(value)}
+        for cls in dict.fromkeys(map(type, value)):
+            for index, item in enumerate(tree):
+                with contextlib.suppress(ValueError, TypeError, KeyError):
+                    yield *members[Reader().read(item, shape_of(cls))], tree, index
