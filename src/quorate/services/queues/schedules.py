@@ -6,17 +6,21 @@ The job is only an alarm. The plan decides whether a tick is due, so an early or
 import asyncio
 import contextlib
 import dataclasses
+import hashlib
 import inspect
 import logging
+import sys
 import zoneinfo
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, tzinfo
+from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 import cronsim
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import QuorateError, UsageError
+from quorate.services.queues.cron import NICKNAMES, next_match
 from quorate.services.queues.queue import ATTEMPT_COUNT_MAX, Queue
 from quorate.services.queues.worker import Drop, Job, Worker, check_handler
 from quorate.services.running import RETRY_S
@@ -32,6 +36,8 @@ _ALARM: Final = "alarm"
 _ALARM_MS_MAX: Final = 60_000
 # After clocks were set back by less, a schedule waits for them.
 _WAIT_MS_MAX: Final = 60_000
+# Leaves room for "schedule." before it, and for the digest after it.
+_NAME_START_BYTES_MAX: Final = 110
 
 
 @dataclasses.dataclass
@@ -49,6 +55,10 @@ class Plan:
     @classmethod
     def parse(cls, when: Span, timezone: str) -> "Plan":
         """Return the plan for the arguments of `every`. Raise UsageError if they are invalid."""
+        if isinstance(when, str) and when.startswith("@"):
+            if when.lower() not in NICKNAMES:
+                raise UsageError(f"a nickname must be one of {', '.join(NICKNAMES)}, got {when!r}")
+            when = NICKNAMES[when.lower()]
         rule = when if isinstance(when, str) and " " in when else round(to_seconds(when, "an interval", least=1) * 1000)
         plan = cls(rule, timezone)
         try:
@@ -66,9 +76,7 @@ class Plan:
         zone: tzinfo = UTC if self.timezone == "UTC" else zoneinfo.ZoneInfo(self.timezone)
         if isinstance(self.rule, int):
             return datetime.fromtimestamp((self.after_ms // self.rule + 1) * self.rule / 1000, zone)
-        ticks = cronsim.CronSim(self.rule, datetime.fromtimestamp(self.after_ms / 1000, zone))
-        # In the hour that repeats in autumn, a later local time may be an earlier instant.
-        return next(tick for tick in ticks if _to_ms(tick) > self.after_ms)
+        return next_match(self.rule, datetime.fromtimestamp(self.after_ms / 1000, zone))
 
     def correct(self, now_ms: int) -> bool:
         """Go back to the present if clocks that were ahead have used up several future ticks; return whether it did."""
@@ -99,12 +107,40 @@ async def _read_plan(source: Database | Transaction, queue: Queue) -> Plan | Non
     return decode(data, Plan, "the stored schedule") if data else None
 
 
+def _function_of(handler: Any) -> Any:
+    """Return the function that the user passed. `quorate.sync` wraps it."""
+    is_wrapper = getattr(handler, "__globals__", {}).get("__name__", "").startswith("quorate.")
+    return getattr(handler, "__wrapped__", handler) if is_wrapper else handler
+
+
+def _identity_of(function: Any) -> str:
+    """Return a text that tells functions with one default name apart, and is the same in all processes of a program."""
+    if not hasattr(function, "__qualname__"):
+        raise UsageError(f"{function!r} has no name; give the schedule one with name=")
+    module, path = function.__module__, function.__qualname__
+    if module in {"__main__", "__mp_main__"}:
+        main = sys.modules[module]
+        # Not the folder of a script, which often changes with each deployment.
+        module = getattr(getattr(main, "__spec__", None), "name", "") or Path(getattr(main, "__file__", "")).stem
+    if inspect.ismethod(function):  # subclasses share the methods that they inherit
+        owner = function.__self__ if isinstance(function.__self__, type) else type(function.__self__)
+        path = f"{owner.__qualname__}.{function.__name__}"
+    return f"{module}:{path}"
+
+
+def _running_schedules(db: Database) -> list["Schedule"]:
+    workers = [getattr(finish, "__self__", None) for finish in db.workers]
+    return [worker for worker in workers if isinstance(worker, Schedule) and worker.concurrency]
+
+
 async def unschedule(db: Database, name: str) -> bool:
     """End a schedule in all processes, until one declares it again. Return whether it existed."""
     queue = _queue_of(db, name)
     async with db.transaction() as tx:
         tx.delete(_plan_key(queue))
         queue.cancel_in(tx, _ALARM)
+    for schedule in _running_schedules(db):
+        schedule._is_unscheduled |= schedule.queue.key == queue.key
     return bool(tx.replies[0])
 
 
@@ -119,12 +155,50 @@ class Schedule(Worker):
         self._on_tick: Callable[..., Awaitable[object]] = handler
         self._plan = plan
         self._attempt_count = check_integer(attempts, "attempts", 1, ATTEMPT_COUNT_MAX)
-        queue = _queue_of(db, f"{handler.__module__}.{handler.__name__}" if name is None else name)
-        super().__init__(queue, self._on_alarm, 1, to_seconds(lease, "lease"))
+        self._function, self._is_unscheduled = _function_of(handler), False
+        # Empty if the user has given a name.
+        self._identity = _identity_of(self._function) if name is None else ""
+        self._name = f"{handler.__module__}.{handler.__name__}" if name is None else name
+        if self._identity:
+            self._check_alone(db)
+        super().__init__(_queue_of(db, self._name), self._on_alarm, 1, to_seconds(lease, "lease"))
+
+    def _check_alone(self, db: Database) -> None:
+        """Refuse a second schedule of one function's code. Numbering them would differ between processes."""
+        for other in _running_schedules(db):
+            if other._identity != self._identity or (other._function, other._plan) == (self._function, self._plan):
+                continue
+            if not other._is_unscheduled:
+                raise UsageError(
+                    f"another schedule already has the default name {self._name!r}, and they would share their ticks; "
+                    "give each its own name="
+                )
+            other._start_nothing_new()
+
+    async def _choose_queue(self, tx: Transaction) -> Queue:
+        """Return the queue of the default name, unless another function has claimed it.
+
+        The claim is never removed, so that all processes of a program choose the same queue at any time.
+        """
+        key = messages.parts_prefix(self.queue.key) + b"owner"
+        owner, identity = await tx.get(key), self._identity.encode()
+        if owner is None:
+            tx.put(key, identity)
+        if owner in (None, identity):
+            return self.queue
+        start = self._name.encode()[:_NAME_START_BYTES_MAX].decode(errors="ignore")
+        return _queue_of(self.queue.db, f"{start}~{hashlib.sha256(identity).hexdigest()[:8]}")
 
     async def _work(self, lease_s: float) -> None:
+        has_queue = not self._identity
         while self.concurrency:
             try:
+                if not has_queue:
+                    default, self.queue, has_queue = self.queue, await self.queue.db.run(self._choose_queue), True
+                    if self.queue is not default:
+                        log.warning(
+                            "%r belongs to another function; %s uses %r", default.name, self._identity, self.queue.name
+                        )
                 await self.queue.db.run(self._store_plan)
                 break
             except QuorateError as error:
@@ -182,7 +256,7 @@ def every(
 
     Args:
         db: The cluster.
-        when: A cron expression such as "0 3 * * *", or an interval such as "30s".
+        when: A cron expression such as "0 3 * * *" or "@daily", or an interval such as "30s".
         name: Identifies the schedule in the cluster; by default the module and name of the function.
         timezone: The time zone of a cron expression, such as "Europe/Paris".
         attempts: A tick is skipped after this many failures or crashes.
