@@ -5,10 +5,19 @@ from datetime import timedelta
 from typing import Final, TypeAlias
 
 from quorate.kernel.errors import UsageError
-from quorate.services.payloads import PAYLOAD_BYTES_MAX as PAYLOAD_BYTES_MAX
-from quorate.services.payloads import check_type as check_type
-from quorate.services.payloads import decode as decode
-from quorate.services.payloads import encode as encode
+from quorate.services.payloads import PAYLOAD_BYTES_MAX, check_type, decode, encode
+
+__all__ = [
+    "NAME_BYTES_MAX",
+    "PAYLOAD_BYTES_MAX",
+    "Span",
+    "check_integer",
+    "check_name",
+    "check_type",
+    "decode",
+    "encode",
+    "to_seconds",
+]
 
 Span: TypeAlias = float | str | timedelta
 """A time span: seconds, a timedelta, or text such as "250ms", "30s", "5m", "2h" and "7d"."""

@@ -49,7 +49,7 @@ def test_a_handler_that_expects_the_payload_is_refused() -> None:
 
 
 def test_a_payload_type_that_cannot_be_read_is_refused_at_the_start() -> None:
-    def ship(job: quorate.sync.SyncJob[Order | Basket]) -> None: ...
+    def ship(job: quorate.sync.SyncJob[str | date]) -> None: ...
 
     with quorate.sync.open(":memory:") as db, pytest.raises(UsageError, match="cannot be read"):
         db.queue("orders").worker()(ship)

@@ -12,7 +12,7 @@ from quorate.kernel.errors import DefiniteError, UsageError
 from quorate.services.payloads import UnknownFields
 from quorate.services.registry.instance import check_label
 from quorate.services.rpc import Interface
-from quorate.services.values import Span, check_name, decode, encode, to_seconds
+from quorate.services.values import Span, check_name, check_type, decode, encode, to_seconds
 
 if TYPE_CHECKING:
     from quorate.services.client import Client
@@ -101,7 +101,8 @@ class ActorClass:
             for name, hint in typing.get_type_hints(kind, include_extras=True).items()
             if not name.startswith("_") and ClassVar not in (hint, typing.get_origin(hint))
         }
-        for name in self._fields:
+        for name, hint in self._fields.items():
+            check_type(hint, f"{kind.__name__}.{name}")
             if name in {"db", "id"} or not hasattr(kind, name):
                 raise UsageError(f"{kind.__name__}.{name} must have a default value, and a name other than db and id")
         self.defaults = {

@@ -1,9 +1,18 @@
 """Turns values into JSON and back, as their type annotations say. docs/services/values.md describes the format."""
 
 from quorate.services.payloads.checks import check_type
-from quorate.services.payloads.reader import decode
+from quorate.services.payloads.reader import decode, decode_for_display
 from quorate.services.payloads.shapes import UNKNOWN, shape_of
 from quorate.services.payloads.unknown_fields import UnknownFields
 from quorate.services.payloads.writer import PAYLOAD_BYTES_MAX, encode
 
-__all__ = ["PAYLOAD_BYTES_MAX", "UNKNOWN", "UnknownFields", "check_type", "decode", "encode", "shape_of"]
+__all__ = [
+    "PAYLOAD_BYTES_MAX",
+    "UNKNOWN",
+    "UnknownFields",
+    "check_type",
+    "decode",
+    "decode_for_display",
+    "encode",
+    "shape_of",
+]

@@ -1,6 +1,7 @@
 """Refuses annotations whose values cannot arrive, so that a function does not fail only after its effect."""
 
 import dataclasses
+import functools
 import itertools
 import logging
 import types
@@ -34,6 +35,7 @@ def check_type(kind: Any, what: str, *, is_known_to_sender: bool = True) -> None
             log.warning("%s may contain a %s, which cannot be stored; only None works in its place", what, part)
 
 
+@functools.lru_cache(maxsize=4096)
 def find_problem(shape: Shape, *, is_known_to_sender: bool = True) -> str | None:
     """Return why values of a shape cannot be read back, or None."""
     # An optional value that msgspec accepts works as long as it is None, and programs rely on that.
@@ -49,6 +51,7 @@ def find_problem(shape: Shape, *, is_known_to_sender: bool = True) -> str | None
     return None
 
 
+@functools.lru_cache(maxsize=4096)
 def _is_unsupported(shape: Shape) -> bool:
     if shape.form == "record":
         fields = getattr(shape.cls, "__dataclass_fields__", {}).values()

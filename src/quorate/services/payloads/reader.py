@@ -18,6 +18,8 @@ from quorate.services.payloads.marks import MARK, MARK_BYTES, SCALARS, dump, nam
 from quorate.services.payloads.shapes import Shape, shape_of
 
 _ANY: Final = shape_of(Any)
+_TYPE_MARK: Final = b'[%b,"type",' % MARK_BYTES
+_plain: Final = msgspec.json.Encoder(enc_hook=lambda one: getattr(one, "model_dump", one.__str__)()).encode
 _BOUNDS: Final = {"gt": operator.gt, "ge": operator.ge, "lt": operator.lt, "le": operator.le}
 _SHOWN_LENGTH_MAX: Final = 120
 
@@ -43,6 +45,19 @@ def decode(data: bytes | msgspec.Raw, kind: Any, what: str, *, find_subclasses: 
         return Reader(find_subclasses=find_subclasses).read(parse(data), shape)
     except (ValueError, TypeError, RecursionError) as cause:
         raise BadPayload(f"{what} cannot be read: {cause}") from cause
+
+
+def decode_for_display(data: bytes | msgspec.Raw, what: str) -> Any:
+    """Return JSON as values that `json.dumps` accepts. Paths and all keys become text."""
+
+    def simplify(value: Any) -> Any:
+        if isinstance(value, dict):
+            return {str(key): simplify(item) for key, item in value.items()}
+        if isinstance(value, list):
+            return [simplify(item) for item in value]
+        return str(value) if isinstance(value, Path) else value
+
+    return simplify(decode(data, Any, what))
 
 
 class Reader:
@@ -172,7 +187,11 @@ class Reader:
         for field in shape.fields if isinstance(fields, dict) else ():
             part = next((fields[key] for key in field.keys if key in fields), None)
             if has_marks(part):
-                vars(model)[field.name] = self.read(part, shape_of(field.kind))
+                with contextlib.suppress(ValueError, TypeError):  # a validator takes another type than the field has
+                    exact = self.read(part, shape_of(field.kind))
+                    # What a validator has changed, such as a time that it converts to UTC, stays changed.
+                    if _TYPE_MARK in dump(part) or _plain(exact) == _plain(getattr(model, field.name)):
+                        vars(model)[field.name] = exact
         return model
 
     def _read_record(self, tree: Any, shape: Shape) -> Any:
@@ -245,11 +264,12 @@ def _takes(shape: Shape, cls: type) -> bool:
 
 
 def _hashable(key: Any) -> Any:
-    return tuple(map(_hashable, key)) if isinstance(key, list) else key
+    parts = list(key.values()) if isinstance(key, dict) else key
+    return tuple(map(_hashable, parts)) if isinstance(parts, list) else parts
 
 
 def _show(tree: Any) -> str:
-    return f"an object with the fields {list(tree)}"[: _SHOWN_LENGTH_MAX] if isinstance(tree, dict) else "the value"
+    return f"an object with the fields {list(tree)}"[:_SHOWN_LENGTH_MAX] if isinstance(tree, dict) else "the value"
 
 
 def _misfit(tree: Any, shape: Shape) -> ValueError:

@@ -1,11 +1,11 @@
 """What a type annotation says about a value. `msgspec.inspect` cannot tell, because it refuses most unions."""
 
 import collections
-import collections.abc as abc
 import dataclasses
 import functools
 import types
 import typing
+from collections import abc
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypeVar
 

@@ -26,8 +26,8 @@ class UnknownFields:
     """The fields of a stored value that were dropped when it was read.
 
     They follow their object wherever it moves. If it is gone, they pass to a new object of the same class in its
-    place, because that is how frozen objects are changed. In a list, the new one must also keep half of the values;
-    otherwise it is another element.
+    place, because that is how frozen objects are changed. In a list, they pass to the new element that keeps most of
+    its values, and at least half of them.
     """
 
     def __init__(self, value: object, *, written: bytes, stored: bytes) -> None:
@@ -57,24 +57,45 @@ class UnknownFields:
         """Return the JSON of the changed value with these fields."""
         top = [parse(written)]
         objects = list(_objects(value, top, 0, ()))
-        by_id = {id(owner.value): owner for owner in self._owners.values()}
-        present = {id(part) for part, *_ in objects}
+        owners = {id(owner.value): owner for owner in self._owners.values()}
+        heirs = self._find_heirs([(part, _unwrap(holder[key])[1], place) for part, holder, key, place in objects])
         for part, holder, key, place in objects:
-            names, tree = _unwrap(holder[key])
-            owner = by_id.get(id(part))
-            if owner is None and (former := self._owners.get(place)) and id(former.value) not in present:
-                owner = former if _succeeds(former, part, tree, place) else None
-            if owner is not None:
+            if owner := owners.get(id(part)) or heirs.get(place):
+                names, tree = _unwrap(holder[key])
                 tree |= {name: field for name, field in owner.unknown.items() if name not in tree}
                 if names := owner.names or names:
                     holder[key] = [MARK, "type", names, tree]
         return dump(top[0])
 
+    def _find_heirs(self, objects: list[tuple[object, dict[str, Any], _Place]]) -> dict[_Place, _Owner]:
+        """Return the owners that are gone, by the place of the new object that is most like each."""
+        present = {id(value) for value, _, _ in objects}
+        gone = {place: owner for place, owner in self._owners.items() if id(owner.value) not in present}
+        if not gone:
+            return {}
+        # A value that only one element of a list has, such as its id, finds it without comparing all pairs.
+        places: dict[object, _Place | None] = {}
+        for place, owner in self._owners.items():
+            for clue in _clues(place, owner.known):
+                places[clue] = None if clue in places else place
+        owner_ids, matches = {id(owner.value) for owner in self._owners.values()}, []
+        for value, tree, place in objects:
+            clues = [places.get(clue) for clue in _clues(place, tree)]
+            for former in () if id(value) in owner_ids else dict.fromkeys([*clues, place]):
+                if former in gone and type(value) is type((owner := gone[former]).value):
+                    kept_count = sum(key in tree and tree[key] == part for key, part in owner.known.items())
+                    if 2 * kept_count >= len(owner.known) or not any(isinstance(step, int) for step in place):
+                        matches.append(((kept_count, clues.count(former)), place, former))
+        heirs: dict[_Place, _Owner] = {}
+        for _, place, former in sorted(matches, key=lambda match: match[0], reverse=True):
+            if place not in heirs and former in gone:
+                heirs[place] = gone.pop(former)
+        return heirs
 
-def _succeeds(former: _Owner, value: object, tree: dict[str, Any], place: _Place) -> bool:
-    kept_count = sum(key in tree and tree[key] == part for key, part in former.known.items())
-    is_in_list = any(isinstance(step, int) for step in place)
-    return type(value) is type(former.value) and (not is_in_list or 2 * kept_count >= len(former.known))
+
+def _clues(place: _Place, tree: dict[str, Any]) -> list[object]:
+    around = tuple(step if isinstance(step, str) else 0 for step in place)
+    return [(around, key, dump(part)) for key, part in tree.items()]
 
 
 def _unwrap(tree: Any) -> tuple[list[str] | None, Any]:

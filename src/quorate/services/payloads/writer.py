@@ -3,6 +3,7 @@
 import contextlib
 import copy
 import enum
+import marshal
 import re
 import types
 from datetime import date, datetime, time, timedelta
@@ -14,7 +15,7 @@ import msgspec
 
 from quorate.kernel.errors import TooLarge, UsageError
 from quorate.services.payloads.checks import find_problem
-from quorate.services.payloads.marks import MARK, MARK_BYTES, dump, name_of, parse, scalar_mark
+from quorate.services.payloads.marks import MARK, dump, name_of, parse, scalar_mark
 from quorate.services.payloads.reader import Reader, has_marks
 from quorate.services.payloads.shapes import UNKNOWN, Shape, field_names, is_record, shape_of, union_of
 
@@ -22,10 +23,12 @@ PAYLOAD_BYTES_MAX: Final = 1 << 20
 
 _UNKNOWN: Final = shape_of(UNKNOWN)
 _UNMARKED: Final = frozenset({str, bool, types.NoneType})
+_SHORT: Final = 1 << 64
 _KEYS: Final = (str, int, float, bytes, date, time, timedelta, Decimal, UUID, enum.Enum)
 _find_time: Final = re.compile(rb":\d\d:\d\d").search
 # A float with all bits of its exponent set, in MessagePack.
 _find_non_finite: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]").search
+_find_long_integer: Final = re.compile(rb"-\d{4300}").search
 _pack: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -55,16 +58,20 @@ def _encode_plain(value: object, shape: Shape) -> bytes | None:
     try:
         data = dump(value)
         # msgspec writes infinity and NaN as null.
-        is_doubtful = _find_time(data) or (b"null" in data and _find_non_finite(_pack(value)))
+        is_doubtful = b"null" in data and _find_non_finite(_pack(value))
+        if _find_time(data):  # marshal raises ValueError unless all of them are only text
+            marshal.dumps(msgspec.to_builtins(value, builtin_types=(datetime, time)))
     except (TypeError, ValueError, OverflowError):
         return None
-    return None if is_doubtful else data
+    return None if is_doubtful or (len(data) > 4300 and _find_long_integer(data)) else data
 
 
 def _lower(value: Any, shape: Shape) -> Any:
     """Return what msgspec should write for a value: the value itself, unless it contains a model or needs a mark."""
     cls = type(value)
     if cls in _UNMARKED:
+        return value
+    if cls is int and -_SHORT < value < _SHORT:
         return value
     if cls in (int, float):
         return scalar_mark(value) or value
@@ -157,8 +164,11 @@ def _lower_model(model: Any) -> Any:
     shape, marked = shape_of(type(model)), _marked_fields(model)
     # Pydantic masks secrets, and may write a field under a name that it does not read.
     for by_alias in (True, False):
-        tree = _lower(model.model_dump(mode="json", by_alias=by_alias, round_trip=True), _UNKNOWN)
-        restored = _read_back(tree, shape)
+        tree = model.model_dump(mode="json", by_alias=by_alias, round_trip=True)
+        if data := _encode_plain(tree, _UNKNOWN):
+            restored = _validate(type(model), data)
+        else:
+            restored = _read_back(tree := _lower(tree, _UNKNOWN), shape)
         if marked:
             arrived = {} if restored is None else _marked_fields(restored)
             changed = {name: parse(data) for name, data in marked.items() if arrived.get(name) != data}
@@ -173,10 +183,14 @@ def _lower_model(model: Any) -> Any:
 def _marked_fields(model: Any) -> dict[str, bytes]:
     marked = {}
     for name, _, kind in shape_of(type(model)).fields:
-        if type(value := getattr(model, name, None)) not in _UNMARKED:
-            with contextlib.suppress(TypeError, ValueError, NameError):  # only Pydantic can write this field
-                if MARK_BYTES in (data := dump(_lower(value, shape_of(kind)))) and has_marks(parse(data)):
-                    marked[name] = data
+        value = getattr(model, name, None)
+        if type(value) in _UNMARKED or type(value) is int:
+            continue
+        with contextlib.suppress(TypeError, ValueError, NameError):  # only Pydantic can write this field
+            if not _encode_plain(value, shape := shape_of(kind)) and has_marks(
+                parse(data := dump(_lower(value, shape)))
+            ):
+                marked[name] = data
     return marked
 
 
@@ -187,6 +201,13 @@ def _replace_fields(tree: Any, fields: dict[str, Any], shape: Shape) -> Any:
         return tree
     by_key = {key: fields[field.name] for field in shape.fields if field.name in fields for key in field.keys}
     return {key: by_key.get(key, part) for key, part in tree.items()}
+
+
+def _validate(cls: Any, data: bytes) -> Any:
+    try:
+        return cls.model_validate_json(data)
+    except (ValueError, AttributeError):
+        return None
 
 
 def _read_back(tree: Any, shape: Shape) -> Any:

@@ -6,8 +6,8 @@ from typing import Any, Final, Literal, Self, TypeAlias
 import msgspec
 
 from quorate.kernel.errors import QuorateError, TooLarge
-from quorate.services.payloads import UNKNOWN
-from quorate.services.values import decode, encode
+from quorate.services.payloads import UNKNOWN, decode_for_display
+from quorate.services.values import encode
 
 Status: TypeAlias = Literal["running", "paused", "succeeded", "failed", "cancelled"]
 Kind: TypeAlias = Literal["workflow", "step", "undo", "sleep", "signal", "child", "branch"]
@@ -145,7 +145,7 @@ def summarise(history: Iterable[Event]) -> list[StepInfo]:
     """Return the state of each operation, in the order in which they started."""
     steps = []
     for event in {event.path: event for event in history if event.path}.values():
-        result = decode(event.data, Any, "a result") if event.type == "succeeded" else None
+        result = decode_for_display(event.data, "a result") if event.type == "succeeded" else None
         steps.append(StepInfo(event.path, event.kind, event.name, event.type, event.attempt, result, event.error))
     return steps
 
