@@ -130,7 +130,7 @@ def test_a_later_class_that_cannot_be_stored_pauses_the_run_before_the_step(monk
     calls = []
 
     @step
-    async def connect() -> "Later":  # noqa: F821
+    async def connect(_pool: "NeverImported" = None) -> "Later":  # noqa: F821
         calls.append(1)
 
     @workflow

@@ -211,7 +211,8 @@ class Reader:
                     values[name] = self.read(tree[key], shape_of(kind))
                 except ValueError as cause:
                     raise ValueError(f"{cause} - in `{key}`") from cause
-        if missing := getattr(shape.cls, "__required_keys__", set()) - values.keys():
+        required: set[str] = getattr(shape.cls, "__required_keys__", set())
+        if missing := required - values.keys():
             raise ValueError(f"Object missing required field `{min(missing)}`")
         return shape.cls(**values) if config or issubclass(shape.cls, dict) else _create(shape.cls, values)
 

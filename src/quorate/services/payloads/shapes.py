@@ -16,7 +16,7 @@ from quorate.services.payloads.marks import dump
 # A record is a dataclass, Struct, attrs class or TypedDict. A row is a tuple with a type for each position.
 Form: TypeAlias = Literal["any", "scalar", "union", "list", "row", "dict", "record", "model"]
 
-UNKNOWN: Final = typing.NewType("UNKNOWN", object)
+UNKNOWN = typing.NewType("UNKNOWN", object)
 """In place of an annotation: the sender does not know which type the receiver expects."""
 
 _LISTS: Final[dict[Any, type]] = {
@@ -117,8 +117,9 @@ class Shape:
     def _kinds(self) -> dict[object, Any]:
         if self.cls is tuple:
             return dict(enumerate(self.args))
-        kinds = {key: field.kind for field in self.fields for key in (field.name, *field.keys)}
-        return {**kinds, **dict(enumerate(field.kind for field in self.fields))}
+        kinds: dict[object, Any] = {key: field.kind for field in self.fields for key in (field.name, *field.keys)}
+        kinds.update(enumerate(field.kind for field in self.fields))
+        return kinds
 
     def part(self, place: object) -> "Shape":
         """Return the shape of the element, value or field at an index, key or name."""
@@ -233,7 +234,7 @@ def _hints(cls: type, args: tuple[Any, ...]) -> dict[str, Any]:
     own = set() if issubclass(cls, dict) else set(vars(cls).get("__annotations__", ()))
     for base in reversed(vars(cls).get("__orig_bases__", cls.__bases__)):
         origin = typing.get_origin(base) or base
-        if isinstance(origin, type) and issubclass(origin, typing.Generic) and origin is not typing.Generic:  # type: ignore[arg-type]
+        if isinstance(origin, type) and issubclass(origin, typing.Generic) and origin is not typing.Generic:
             hints |= {name: hint for name, hint in _hints(origin, typing.get_args(base)).items() if name not in own}
     return {name: _substitute(hint, values) for name, hint in hints.items()}
 

@@ -145,7 +145,8 @@ def _is_text_key(key: object, shape: Shape) -> bool:
 
 
 def _lower_record(value: Any, shape: Shape) -> Any:
-    fields = {name: getattr(value, name, msgspec.UNSET) for name in field_names(type(value))}
+    cls: Any = type(value)
+    fields = {name: getattr(value, name, msgspec.UNSET) for name in field_names(cls)}
     lowered = {name: _lower(item, shape.part(name)) for name, item in fields.items() if item is not msgspec.UNSET}
     changed = [name for name, tree in lowered.items() if tree is not fields[name]]
     if not changed:

@@ -8,6 +8,7 @@ import itertools
 import logging
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from types import SimpleNamespace
 from typing import (
     Any,
     Final,
@@ -76,9 +77,14 @@ class _Definition:
         # Evaluated late, because annotations may name classes that are defined after the function.
         return typing.get_type_hints(self.function, include_extras=True)
 
-    @property
+    @functools.cached_property
     def result_type(self) -> Any:
-        return self._types.get("return", Any)
+        # Alone, because the parameters of a step may name classes that only type checkers import.
+        result = SimpleNamespace(
+            __annotations__={"return": self._signature.return_annotation}, __wrapped__=self.function
+        )
+        is_annotated = self._signature.return_annotation is not self._signature.empty
+        return typing.get_type_hints(result, include_extras=True)["return"] if is_annotated else Any
 
     def _check_arguments(self, /, *args: object, **options: object) -> None:
         try:

@@ -330,10 +330,10 @@ class Interpreter:
     def require(self, check: Callable[[], object]) -> None:
         """Pause the run if the check of an annotation fails. Raising its error would undo the earlier steps."""
         try:
-            check()
-        except UsageError as error:
             if self._next_recorded() is None:
-                self._report_new("UsageError", str(error))
+                check()
+        except UsageError as error:
+            self._report_new("UsageError", str(error))
 
     def race(self, operations: Sequence[Operation[Any]]) -> None:
         """Note that the operations that have not ended have lost a race, unless another branch waits for them."""
@@ -469,6 +469,7 @@ class Interpreter:
         except Exception as error:
             self._report(type(error).__name__, str(error))
             raise
+        self.require(workflow._check_result_type)
         what = f"the result of {workflow.name!r}"
         result = to_data(await workflow.function(*args), what, workflow.result_type)
         decode(result, workflow.result_type, what)  # a run whose result cannot be read must not succeed
