@@ -295,7 +295,7 @@ async def a_long_history_fails_the_run():
 
 async def a_wrong_result_fails_the_run() -> float:
     await book("a")
-    return float("inf")
+    return "not a number"
 
 
 CASES = {

@@ -99,6 +99,14 @@ def test_a_value_keeps_its_classes(value, kind):
     assert repr(decode(encode(value, "it", kind), kind, "it")) == repr(value)
 
 
+def test_a_model_is_not_refused_because_an_integer_default_arrives_as_a_float():
+    class Price(pydantic.BaseModel):
+        amount: float = 0
+        notes: Any
+
+    assert decode(encode(Price(notes=(1,)), "it"), Price, "it") == Price(notes=[1])
+
+
 def test_what_a_validator_changes_stays_changed():
     class Meeting(pydantic.BaseModel):
         start: datetime

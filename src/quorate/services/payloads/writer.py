@@ -222,6 +222,7 @@ def _is_same(restored: Any, model: Any) -> bool:
     return restored is not None and (restored == model or _content(restored) == _content(model))
 
 
-def _content(model: Any) -> bytes:
+def _content(model: Any) -> Any:
     """Return the fields of a model with their secrets, in a form in which a tuple equals a list."""
-    return msgspec.json.encode(model.model_dump(), enc_hook=lambda one: getattr(one, "get_secret_value", one.__str__)())
+    data = msgspec.json.encode(model.model_dump(), enc_hook=lambda one: getattr(one, "get_secret_value", one.__str__)())
+    return parse(data)
