@@ -71,3 +71,10 @@ def test_nicknames_are_stored_as_expressions_that_every_version_reads(nickname, 
 def test_other_nicknames_are_refused():
     with pytest.raises(UsageError, match="@daily"):
         Plan.parse("@reboot", "UTC")
+
+
+def test_only_the_minute_and_the_hour_decide_whether_ticks_follow_the_clock():
+    start = datetime(2027, 10, 31, tzinfo=UTC)  # in Paris, the hour from 02:00 happens twice
+    end = start + timedelta(hours=2)
+    assert len(ticks("*/30 30 2 * * *", "Europe/Paris", start, end)) == 2
+    assert len(ticks("0 30 * * * *", "Europe/Paris", start, end)) == 2
