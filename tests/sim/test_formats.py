@@ -5,7 +5,6 @@ import json
 from dataclasses import replace
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 
 from quorate.client import RemoteExecutor
@@ -14,8 +13,8 @@ from quorate.kernel.errors import ForeignData, Refused
 from quorate.lab.campaigns import cluster as simulated
 from quorate.replication import Links, Versions
 from quorate.runtime import lock_directory, read_formats, write_identity
-from quorate.server import Config, Node
-from quorate.server.formats import Formats, shared_settings
+from quorate.server import Node
+from quorate.server.formats import Formats
 from quorate.server.raft_recovery import SYSTEM_DB, open_state
 from quorate.sim import World, make_env
 from quorate.store import COMMANDS, RAISE_FORMAT, Command, MemoryBase
@@ -72,30 +71,23 @@ def test_a_node_that_joins_begins_with_the_initial_format_of_its_cluster(peer):
     assert (formats.current, formats.required) == (peer.initial, peer.required)
 
 
-LEADERLESS = {"replication": {"by": "leaderless"}}
-
-
 @pytest.mark.parametrize(
-    ("changes", "first_limits", "reason"),
+    ("audits", "first_limits", "reason"),
     [
-        ({}, (0, 0), None),
-        ({"keyspaces": {"added": LEADERLESS}}, (9, 9), None),
-        ({"group_count": 2}, (0, 0), "group_count is"),
-        ({"audit": True}, (0, 0), "audit is"),
-        ({"keyspaces": {"k": LEADERLESS | {"conflicts": "siblings"}}}, (0, 0), "keyspaces.k is leaderless with"),
-        ({"keyspaces": {"k": {"placement": {"by": "range"}}}}, (0, 0), "keyspaces.k is"),
-        ({}, (9, 0), "the cluster of node 1 was created by the first release"),
-        ({}, (9, 8), "limits.value_bytes_max"),
+        ((0, 0), (0, 0), None),
+        ((1, 1), (9, 9), None),
+        ((0, 1), (0, 0), "differ in the setting audit"),
+        ((0, 0), (9, 0), "the cluster of node 1 was created by the first release"),
+        ((0, 0), (9, 8), "limits.value_bytes_max"),
     ],
 )
-def test_nodes_whose_settings_give_commands_different_meanings_refuse_each_other(changes, first_limits, reason):
+def test_nodes_whose_settings_give_commands_different_meanings_refuse_each_other(audits, first_limits, reason):
     nodes = []
-    for node, own, limit in zip((1, 2), ({}, changes), first_limits, strict=True):
+    for node, audit, limit in zip((1, 2), audits, first_limits, strict=True):
         with World(1) as world:
             nodes.append(Links(replace(make_env(world.lab), node=node), None, cluster="c"))
         formats = Formats(nodes[-1], {})
-        settings = {"node": node, "data": "d", "peers": {}, "keyspaces": {"k": LEADERLESS}} | own
-        formats.settings, formats.first_value_bytes_max = shared_settings(msgspec.convert(settings, Config)), limit
+        formats.settings, formats.first_value_bytes_max = {"audit": audit}, limit
     for own, peer in (nodes, nodes[::-1]):
         found = own.check_settings(peer.env.node, peer.settings())
         assert found is None if reason is None else reason in found

@@ -43,8 +43,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     # Random number of the sender's data directory; 0: unknown. Only the first release does not send it.
     directory: int | None = None
     versions: Versions = Versions()
-    # Settings that must be equal, as digests of name and value; see `server/formats.py`.
-    settings: dict[int, int] = {}
+    # Settings that must be equal; see `server/formats.py`.
+    settings: dict[str, int] = {}
 
 
 _HELLO: Codec[Hello] = Codec(Hello)
@@ -71,7 +71,7 @@ class LinksConfig:
     # Maximum accepted connections without a greeting; further ones are closed at once.
     stranger_count_max: int = 256
     # Maximum length of a greeting; a longer one is invalid.
-    greeting_bytes_max: int = 16_384
+    greeting_bytes_max: int = 4_096
     # Compress what this node sends. Every node can receive both forms.
     compress: bool = False
 
@@ -120,8 +120,8 @@ class Links:
         self.versions: Callable[[], Versions] = Versions
         self.check_versions: Callable[[NodeId, Versions], str | None] = lambda _node, _versions: None
         # The same for settings that change what a command means.
-        self.settings: Callable[[], dict[int, int]] = dict
-        self.check_settings: Callable[[NodeId, dict[int, int]], str | None] = lambda _node, _settings: None
+        self.settings: Callable[[], dict[str, int]] = dict
+        self.check_settings: Callable[[NodeId, dict[str, int]], str | None] = lambda _node, _settings: None
         # Frames dropped because the peer was disconnected or too slow; refused greetings.
         self.dropped_count = 0
         self.refused_count = 0

@@ -14,32 +14,17 @@ Source: the cluster version of CockroachDB.
 import logging
 from collections.abc import Callable, Mapping
 from typing import Final
-from zlib import crc32
 
 from quorate.kernel import FORMAT, GroupId, NodeId
 from quorate.kernel.errors import Refused
 from quorate.replication import Links, Versions
-from quorate.server.config import Config
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import SYSTEM_DB
 from quorate.store import RAISE_FORMAT, Answer, Command, FirstRelease
 
 log = logging.getLogger("quorate.formats")
 
-_FIRST_LIMIT: Final = 0
-"""The key of `Formats.first_value_bytes_max` among the settings of a greeting."""
-
-
-def shared_settings(config: Config) -> dict[str, str]:
-    """Return name → value of the settings with which two nodes would store the same command differently.
-
-    A keyspace that only one of them declares is not compared, so that keyspaces can be added node by node.
-    """
-    settings = {"group_count": str(config.group_count), "audit": str(config.audit).lower()}
-    for name, keyspace in config.keyspaces.items():
-        rule = f" with conflicts = {keyspace.rule!r}" if keyspace.is_leaderless else ""
-        settings[f"keyspaces.{name}"] = keyspace.kind + rule
-    return settings
+_FIRST_LIMIT: Final = "first_value_bytes_max"
 
 
 class Formats:
@@ -57,13 +42,13 @@ class Formats:
         self.save_first: Callable[[int], None] = lambda _value_bytes_max: None
         # The same of the peer whose greeting is being checked, for a node that joins.
         self._offered_limit = 0
-        # See `shared_settings`.
-        self.settings: Mapping[str, str] = {}
+        # Settings that must be equal on all nodes. Those that decide where keys are go through `RouteAgreement`.
+        self.settings: dict[str, int] = {}
         self._links = links
         self._groups = groups
         links.versions = lambda: Versions(FORMAT, self.initial, self.required)
         links.check_versions = self._check_peer
-        links.settings, links.check_settings = self._digests, self._check_settings
+        links.settings, links.check_settings = self._own_settings, self._check_settings
 
     @property
     def current(self) -> int:
@@ -86,17 +71,15 @@ class Formats:
             self._links.close_older_than(number)
             log.info("the cluster now has format %d; older versions can no longer run in it", number)
 
-    def _digests(self) -> dict[int, int]:
-        digests = {crc32(name.encode()): crc32(value.encode()) for name, value in self.settings.items()}
-        return digests | ({_FIRST_LIMIT: self.first_value_bytes_max} if self.initial else {})
+    def _own_settings(self) -> dict[str, int]:
+        return self.settings | ({_FIRST_LIMIT: self.first_value_bytes_max} if self.initial else {})
 
-    def _check_settings(self, node: NodeId, peer: dict[int, int]) -> str | None:
+    def _check_settings(self, node: NodeId, peer: dict[str, int]) -> str | None:
         """Return why a peer is refused."""
-        own, digests = self._links.env.node, self._digests()
+        own = self._links.env.node
         for name, value in self.settings.items():
-            key = crc32(name.encode())
-            if peer.get(key, digests[key]) != digests[key]:
-                return f"{name} is {value} on node {own}, but not on node {node}; configure the same on all nodes"
+            if peer.get(name, value) != value:
+                return f"nodes {own} and {node} differ in the setting {name}; configure the same on all nodes"
         own_limit, limit = self.first_value_bytes_max, peer.get(_FIRST_LIMIT)
         if not self.initial:
             self._offered_limit = limit or 0

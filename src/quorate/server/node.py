@@ -23,7 +23,7 @@ from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
 from quorate.server.administration import Administration
 from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
-from quorate.server.formats import Formats, shared_settings
+from quorate.server.formats import Formats
 from quorate.server.handover import Handover
 from quorate.server.kinds import open_keyspaces, settle_undeclared
 from quorate.server.members import REPLACED, Members
@@ -100,7 +100,7 @@ class Node:
         self.members = Members(env, config, self.links, self.replicas, self.parts)
         self.formats = Formats(self.links, self.replicas)
         self.time = Timekeeping(env, self.links, self.replicas)
-        self.formats.settings = shared_settings(config)
+        self.formats.settings = {"audit": int(config.audit)}
         # The release, for the status.
         self.version = ""
         self._context: PartContext | None = None
