@@ -23,7 +23,7 @@ def check(
     scale: Annotated[float, typer.Option(help="Fraction of the full size: 1 is a million operations.")] = 0.1,
     only: Annotated[str, typer.Option(help="Only cases whose name contains this text.")] = "",
     porcupine: Annotated[
-        Path | None, typer.Option(help="A build of tools/porcupine, to compare with on the same histories.")
+        Path | None, typer.Option(help="Your program around Porcupine, to compare with (docs/checking.md).")
     ] = None,
     seed: Annotated[int, typer.Option(help="Random seed.")] = 1,
 ) -> None:
@@ -36,7 +36,7 @@ def check(
 
 @app.command()
 def porcupine(binary: Path, test_data: Path) -> None:
-    """Compare a build of tools/porcupine with our checker, on the files that Porcupine publishes."""
+    """Compare your program around Porcupine with our checker, on the files that Porcupine publishes."""
     typer.echo("\n".join(compare_published(binary, test_data)))
 
 

@@ -1,7 +1,7 @@
 """Compare our linearizability checkers with Porcupine on the same generated histories.
 
-The binary is built from `tools/porcupine`. For each file it prints a verdict and the duration of the check, without
-reading and parsing. Our figure is the CPU time of `check` on a parsed history. Both run on one core.
+The user supplies a program around Porcupine; docs/checking.md describes its arguments and output. Its figure is the
+CPU time of the check without reading and parsing, ours that of `check` on a parsed history. Both run on one core.
 """
 
 import os
@@ -165,7 +165,7 @@ def run(binary: Path, *, scale: float = 1.0, only: str = "", seed: int = 1, roun
     """Run the contests in `CONTESTS`.
 
     Args:
-        binary: path of the binary built from `tools/porcupine`.
+        binary: path of the program around Porcupine.
         scale: factor for the number of histories per contest.
         only: run only the contests whose name contains this text.
         seed: seed of the generated histories.
@@ -175,9 +175,7 @@ def run(binary: Path, *, scale: float = 1.0, only: str = "", seed: int = 1, roun
         UsageError: the binary does not exist or does not print verdicts, or no contest matches.
     """
     if not binary.is_file():
-        raise errors.UsageError(
-            f"{binary} does not exist; build tools/porcupine first (instructions are at the top of its source)"
-        )
+        raise errors.UsageError(f"{binary} does not exist; docs/checking.md describes the program that is needed")
     chosen = [contest for contest in CONTESTS if only in contest.name]
     if not chosen:
         names = ", ".join(contest.name for contest in CONTESTS)
