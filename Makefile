@@ -82,8 +82,9 @@ LEVEL ?= loop
 sim: $(STAMP)
 	@$(BIN)/quorate sim --seed $(SEED) --level $(LEVEL) --trace
 
-# New seeds for so many hours, then the bugs whose hunts take long: make soak HOURS=8
+# New seeds for so many hours, then the long searches and the fuzzers: make soak HOURS=8
 HOURS ?= 1
 soak: $(STAMP)
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris==3.0.0
 	@$(BIN)/quorate sim --seeds 0 --hours $(HOURS) --level both --first $$(date +%s)
-	@$(BIN)/python -m pytest -q -m soak -o faulthandler_timeout=0 tests/broken tests/checkers tests/sim tests/unit
+	@$(BIN)/python -m pytest -q -m soak -o faulthandler_timeout=0 tests/broken tests/checkers tests/fuzz tests/sim tests/unit

@@ -208,7 +208,7 @@ def compare(first_seed, count):
                 complete_count += 1
                 assert exact.is_valid, f"seed {seed}: {level} was not refuted"
         for level in found.not_refuted:
-            assert LEVEL_NAMES.index(level) >= 0
+            assert level in LEVEL_NAMES
     return refuted_count, complete_count
 
 
