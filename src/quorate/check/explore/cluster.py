@@ -39,6 +39,7 @@ from quorate.kernel import (
 # Longer than any timeout that a machine sets.
 _LEAP: Final = seconds(86_400)
 _KNOWN_NODES_MAX: Final = 50_000
+_REACTION_COUNT_MAX: Final = 10_000
 
 # A message in flight: receiver, sender, canonical bytes, message. A sent one has no bytes yet.
 _Flight = tuple[NodeId, NodeId, bytes, Message]
@@ -62,7 +63,7 @@ class Cluster(System[ClusterState, Choice]):
             other are then equal. The machines must not compare names, or compute other numbers from them.
         unordered: fields with sequences whose order does not matter, such as sorted names.
 
-    Complexity: a step copies one machine.
+    Complexity: a step copies one machine, unless that node has recently taken the same step.
     """
 
     def __init__(
@@ -90,6 +91,7 @@ class Cluster(System[ClusterState, Choice]):
         self._renamed: dict[tuple[bytes, int], bytes] = {}
         # Unpacked nodes by key, because most states share most of their nodes.
         self._known: dict[bytes, Node] = {}
+        self._reactions: dict[Hashable, tuple[Node, list[_Sent]]] = {}
         self._places = {node: place for place, node in enumerate(scope.nodes)}
 
     def initial(self) -> Sequence[ClusterState]:
@@ -162,37 +164,55 @@ class Cluster(System[ClusterState, Choice]):
     def take(self, state: ClusterState, choice: Choice) -> ClusterState:
         """Return the state after a choice."""
         place = self._places[choice.node]
-        node = state.nodes[place]
-        sent: list[_Sent] = []
         changes: dict[str, Any] = {}
         network = state.network
+        if choice.kind in {"deliver", "lose"}:
+            network = self._without(network, choice)
         match choice.kind:
-            case "deliver" | "repeat" | "lose":
-                assert choice.sender is not None, "a message has a sender"
-                assert choice.message is not None, "a delivery has a message"
-                if choice.kind == "repeat":
-                    changes["repeat_left"] = state.repeat_left - 1
-                else:
-                    network = self._without(network, choice)
-                if choice.kind == "lose":
-                    changes["lose_left"] = state.lose_left - 1
-                else:
-                    node, sent = self._step(choice.node, node, Received(choice.sender, choice.message))
-            case "fire":
-                node, sent = self._fire(choice.node, node, choice.timer)
+            case "repeat":
+                changes["repeat_left"] = state.repeat_left - 1
+            case "lose":
+                changes["lose_left"] = state.lose_left - 1
             case "call":
                 changes["calls_left"] = tuple(number for number in state.calls_left if number != choice.number)
-                node, sent = self._step(choice.node, node, Called(self.scope.calls[choice.number][1]))
-            case "persist":
-                node, sent = self._persist(choice.node, node)
             case "crash":
                 changes["crash_left"] = state.crash_left - 1
-                kept = tuple(record for write in node.writes[: choice.number] for record in write)
-                node = self._keyed(Node(None, b"", node.records + kept, (), (), (), node.timers_left, node.seen, b""))
-            case "restart":
-                node, sent = self._boot(choice.node, node.records, node.timers_left, node.seen)
+        node, sent = (state.nodes[place], []) if choice.kind == "lose" else self._reaction(state.nodes[place], choice)
         nodes = (*state.nodes[:place], node, *state.nodes[place + 1 :])
         return msgspec.structs.replace(state, nodes=nodes, network=self._posted(network, sent), **changes)
+
+    def _reaction(self, node: Node, choice: Choice) -> tuple[Node, list[_Sent]]:
+        """Return the node after a choice, and its messages.
+
+        Many states differ only in their other nodes, so the same node meets the same choice again and again. The cache
+        does not use `node.key`, which omits fields: the result is exactly the one that a step would compute.
+        """
+        rest = pickle.dumps((choice, node.records, node.writes))
+        cause = node.blob, rest, node.timers, node.dues, node.timers_left, node.seen
+        found = self._reactions.get(cause)
+        if found is None:
+            if len(self._reactions) >= _REACTION_COUNT_MAX:
+                self._reactions.clear()
+            found = self._reactions[cause] = self._react(node, choice)
+        return found
+
+    def _react(self, node: Node, choice: Choice) -> tuple[Node, list[_Sent]]:
+        match choice.kind:
+            case "deliver" | "repeat":
+                assert choice.sender is not None, "a message has a sender"
+                assert choice.message is not None, "a delivery has a message"
+                return self._step(choice.node, node, Received(choice.sender, choice.message))
+            case "fire":
+                return self._fire(choice.node, node, choice.timer)
+            case "call":
+                return self._step(choice.node, node, Called(self.scope.calls[choice.number][1]))
+            case "persist":
+                return self._persist(choice.node, node)
+            case "crash":
+                records = node.records + tuple(record for write in node.writes[: choice.number] for record in write)
+                return self._keyed(Node(None, b"", records, (), (), (), node.timers_left, node.seen, b"")), []
+            case _:
+                return self._boot(choice.node, node.records, node.timers_left, node.seen)
 
     def key(self, state: ClusterState) -> Hashable:
         """Return 128 bits over all nodes, messages and counts: two of a million states collide once in 10^26.
