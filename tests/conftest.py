@@ -17,6 +17,17 @@ from quorate.lab.processes.programs import NotInstalled
 
 pytest_plugins = ["tests.timing"]
 
+# Tests with real processes mostly wait, so they get a worker in addition to one per core. They come first in the order,
+# and xdist hands out consecutive tests, so one worker runs them while the others compute at a lower priority. A worker
+# that has finished takes tests from the end of another's share.
+REAL_RANKS = {
+    "tests/contract/test_trial": -3,
+    "tests/contract/foreign/": -1,
+    "tests/contract/scale/": -1,
+    "tests/unit/": -1,
+}
+NICENESS = 5
+# Campaigns leave a large heap behind, and each run of a foreign program visits all objects.
 RANKS = {
     "tests/unit/sim/": 0,
     "tests/contract/foreign/": 0,
@@ -25,6 +36,7 @@ RANKS = {
     "tests/broken/": 3,
     "tests/sim/": 4,
 }
+_HAS_BEGUN = pytest.StashKey[bool]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -47,10 +59,19 @@ def _leave_out_if_missing() -> Generator[None, object, object]:
         pytest.skip(missing.package)
 
 
+def _rank(item: pytest.Item) -> int:
+    ranks, other = (RANKS, 2) if item.get_closest_marker("real") is None else (REAL_RANKS, -2)
+    return next((rank for start, rank in ranks.items() if item.nodeid.startswith(start)), other)
+
+
+@pytest.hookimpl(wrapper=True, optionalhook=True)
+def pytest_xdist_auto_num_workers() -> Generator[None, int, int]:
+    return (yield) + ("PYTEST_XDIST_AUTO_NUM_WORKERS" not in os.environ)
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Leave out tests that take minutes, unless the mark expression selects them. Run campaigns last."""
-    # Campaigns leave a large heap behind, and each run of a foreign program visits all objects.
-    items.sort(key=lambda item: next((rank for start, rank in RANKS.items() if item.nodeid.startswith(start)), 2))
+    items.sort(key=_rank)
     if "soak" in (config.getoption("-m") or ""):
         return
     long = [item for item in items if item.get_closest_marker("soak") is not None]
@@ -61,12 +82,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 def pytest_collection_finish() -> None:
     gc.freeze()
-    # Tests start pytest dozens of times, and this plugin would slow down each start.
-    os.environ["PYTEST_ADDOPTS"] = "-p no:hypothesispytest"
+    # Tests start pytest dozens of times, and these plugins would slow down each start.
+    os.environ["PYTEST_ADDOPTS"] = "-p no:hypothesispytest -p no:anyio"
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_setup() -> Generator[None, object, object]:
+def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
+    if "PYTEST_XDIST_WORKER" in os.environ and _HAS_BEGUN not in item.session.stash:
+        item.session.stash[_HAS_BEGUN] = True
+        os.nice(0 if item.get_closest_marker("real") else NICENESS)
     return (yield from _leave_out_if_missing())
 
 

@@ -22,6 +22,12 @@ class TooSlow(Exception):
     """The machine did too little in the time that a test allows. Check all values before you raise this."""
 
 
+def expect_in_time(condition: object, what: str) -> None:
+    """Raise `TooSlow` unless something has happened that needs only time, such as a number of writes or an election."""
+    if not condition:
+        raise TooSlow(f"the time did not suffice for {what}")
+
+
 TIMING_ERRORS = (
     TooSlow,
     TimeoutError,

@@ -9,6 +9,7 @@ from rich.console import Console
 from quorate.kernel import errors
 from quorate.lab import BenchOptions, run_bench
 from quorate.lab.bench.generator import LoadOptions, LoadResult, generate
+from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -51,7 +52,7 @@ def load(answer: bytes, **options: object) -> LoadResult:
 def test_answers_are_counted_and_timed() -> None:
     found = load(b"+OK\r\n")
     assert found.error_count == 0
-    assert found.per_second > 10
+    expect_in_time(found.per_second > 10, "10 answers per second")
     assert 0 < found.p50_ns <= found.p99_ns <= found.max_ns
     assert found.cpu > 0
 
@@ -59,13 +60,13 @@ def test_answers_are_counted_and_timed() -> None:
 def test_a_fragmented_answer_is_one_answer() -> None:
     found = load(b"$4\r\nvvvv\r\n", kind="read", value_bytes=4)
     assert found.error_count == 0
-    assert found.per_second > 10
+    expect_in_time(found.per_second > 10, "10 answers per second")
 
 
 def test_error_replies_do_not_count_as_throughput() -> None:
     found = load(b"-NOTLEADER node 2 leads\r\n")
     assert found.per_second == 0
-    assert found.error_count > 0
+    expect_in_time(found.error_count > 0, "an answer")
     assert found.first_error == "-NOTLEADER node 2 leads"
 
 
@@ -75,7 +76,7 @@ def test_two_clusters_are_measured_pair_by_pair_without_errors() -> None:
     result = run_bench(options, console=console)
     assert len(result.measurements) == 8
     assert all(m.load.error_count == 0 for m in result.measurements)
-    assert all(m.load.per_second > 0 for m in result.measurements)
+    expect_in_time(all(m.load.per_second > 0 for m in result.measurements), "an answer in each measurement")
     assert len(result.ratios("etcd", "write", 4)) == 2
     assert isinstance(console.file, io.StringIO)
     assert "pair by pair" in console.file.getvalue()

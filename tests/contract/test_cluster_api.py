@@ -29,6 +29,7 @@ from quorate.protocols.ordering import TransferLeadership
 from quorate.runtime import new_loop
 from quorate.server import Config, Listen
 from quorate.services import Client
+from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -422,4 +423,4 @@ def test_the_heartbeats_of_all_groups_leave_in_one_write_per_peer(tmp_path: Path
         one = runner.run(idle_writes(1))
         four = runner.run(idle_writes(4))
     # A group beats at every other interval unless it is idle, so there may be two rhythms; apart there would be four.
-    assert four <= one * 2.2, (one, four)
+    expect_in_time(four <= one * 2.2, f"regular heartbeats: {one} writes with one group, {four} with four")

@@ -14,6 +14,7 @@ import pytest
 import quorate
 from quorate.client import Database
 from quorate.kernel.errors import DefiniteError, DiskFull, OperationError
+from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -65,9 +66,9 @@ def test_increments_are_counted_once_although_the_leader_is_killed_and_connectio
             return acknowledged, in_doubt, int(await db.get("n") or 0), longest_s
 
     acknowledged, in_doubt, total, longest_s = asyncio.run(main())
-    assert acknowledged > 100
     assert in_doubt == 0
     assert total == acknowledged
+    expect_in_time(acknowledged > 100, "100 increments")
     print(f"longest time without an acknowledged write: {longest_s:.2f} s, {acknowledged} writes")
 
 
@@ -125,7 +126,8 @@ def test_members_come_and_go_while_writes_go_on(make_cluster: Any, quorate_comma
 
         async with quorate.connect("quorate://" + at, timeout=20) as db:
             writing = asyncio.create_task(writer(db))
-            await asyncio.sleep(1.0)
+            while count <= 200 and not writing.done():  # several checkpoints, so the start of the log is gone
+                await asyncio.sleep(0.05)
             node = cluster.add_node(4)
             node.start()
             added = await asyncio.to_thread(quorate_command, "members", "--at", at, "add", 4, node.peer, node.redis)

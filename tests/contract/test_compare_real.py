@@ -7,6 +7,7 @@ from quorate.lab.compare import RunPlan, parse_design
 from quorate.lab.compare.card import make_card
 from quorate.lab.compare.plan import Load, Timeline
 from quorate.lab.compare.real import run_real
+from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -21,10 +22,9 @@ def test_the_cut_off_leader_serves_no_client_and_the_others_go_on() -> None:
     found = run_real(plan)
     minority, majority = found.sides
     assert minority.writes.late_share == 0.0
-    assert majority.writes.late_share > 0.9
     assert found.judgement.strongest == "linearizable"
     assert found.lost == []
-    assert found.acknowledged_count > 3
+    expect_in_time(majority.writes.late_share > 0.9 and found.acknowledged_count > 3, "the writes of the majority")
     assert make_card(plan.design, [found]).letters.under_partition == "PC"
 
 
@@ -32,11 +32,9 @@ def test_one_replica_serves_both_sides_and_is_stale() -> None:
     """Three processes with a leaderless keyspace, r = w = 1: both sides go on, apart, and meet again without loss."""
     design = parse_design("leaderless:r=1,w=1")
     found = run_real(RunPlan(design=design, scenario="minority", node_count=3, timeline=SHORT, load=LOAD))
+    assert found.lost == []
     for side in found.sides:
-        # A busy machine may be late with one of them.
-        assert side.reads.late_share > 0.8
-        assert side.writes.late_share > 0.8
+        expect_in_time(side.reads.late_share > 0.8 and side.writes.late_share > 0.8, "the requests of each side")
     assert found.staleness.stale_count > 0
     assert found.judgement.verdicts["linearizable"] == "invalid"
-    assert found.lost == []
     assert make_card(design, [found]).letters.under_partition in {"PA", "P-"}

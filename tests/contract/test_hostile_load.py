@@ -10,6 +10,8 @@ from typing import Any, Self
 import hiredis
 import pytest
 
+from tests.timing import expect_in_time
+
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 LOAD_S = 10
@@ -92,5 +94,6 @@ def test_expensive_commands_cost_no_leader_its_place(make_cluster: Any) -> None:
     statuses = [node.status() for node in cluster.nodes.values()]
     longest_ms = [status["counters"]["longest_turn_ms"] for status in statuses]
     print(f"longest turns {longest_ms} ms; a SET of another client waited {max(waits) * 1000:.0f} ms at most")
+    # A turn is measured by the wall clock, so a stall of the machine counts. An expensive command fails every attempt.
+    expect_in_time(max(longest_ms) < 4000, f"a turn of the loop: {longest_ms} ms")
     assert {status["term"] for status in statuses} == set(before.values())
-    assert max(longest_ms) < 4000

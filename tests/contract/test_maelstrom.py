@@ -9,6 +9,7 @@ from rich.console import Console
 
 from quorate.kernel import errors
 from quorate.lab.maelstrom import Conditions, RunOptions, run_maelstrom
+from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -64,15 +65,15 @@ def test_our_raft_is_linearizable_under_every_fault(run, tmp_path):
         conditions=Conditions(latency_ms=2, lose_chance=0.01, repeat_chance=0.05),
     )
     assert result.exit_status == 0, text
-    assert result.outcomes["ok"] > 5, text
     assert (tmp_path / "run" / "history.jsonl").stat().st_size > 0
     assert any(event.process == "nemesis" for event in result.history.events)
+    expect_in_time(result.outcomes["ok"] > 5, f"5 operations\n{text}")
 
 
 def test_transactions_over_our_raft_are_strictly_serializable(run):
     result, text = run("txn-list-append", seconds=4, conditions=Conditions(latency_ms=1))
     assert result.exit_status == 0, text
-    assert result.outcomes["ok"] > 5, text
+    expect_in_time(result.outcomes["ok"] > 5, f"5 operations\n{text}")
 
 
 def test_a_set_over_our_raft_loses_nothing_it_acknowledged(run):
@@ -83,7 +84,7 @@ def test_a_set_over_our_raft_loses_nothing_it_acknowledged(run):
 def test_a_log_over_our_raft_gives_each_message_one_offset(run):
     result, text = run("kafka", seconds=2, faults=("partition",), fault_interval_s=0.6)
     assert result.exit_status == 0, text
-    assert result.outcomes["ok"] > 5, text
+    expect_in_time(result.outcomes["ok"] > 5, f"5 operations\n{text}")
 
 
 def test_nodes_are_initialised_despite_message_loss(run):
@@ -106,7 +107,7 @@ def test_crdts_answer_during_every_fault_and_converge(run):
     )
     assert result.exit_status == 0, text
     assert result.outcomes["fail"] == 0, text
-    assert result.outcomes["ok"] > 50, text
+    expect_in_time(result.outcomes["ok"] > 50, f"50 operations\n{text}")
 
 
 def test_registers_that_are_not_replicated_are_detected(run):

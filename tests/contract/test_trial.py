@@ -31,6 +31,7 @@ from quorate.lab import (
     TrialResult,
     run_trial,
 )
+from tests.timing import expect_in_time
 
 ROOT = Path(__file__).parents[2]
 
@@ -134,12 +135,12 @@ def test_a_correct_server_is_valid_and_all_files_are_written(tmp_path: Path) -> 
     result, text = tried(tmp_path, RedisSystem())
     assert result.verdict == "valid"
     assert result.exit_status == 0
-    assert result.outcomes["ok"] > 30
     assert "VALID" in text
     history = History.from_lines((tmp_path / "history.jsonl").read_bytes().splitlines())
     assert len(history.operations) == sum(result.outcomes.values())
     assert "Trial of redis" in (tmp_path / "report.html").read_text()
     assert not leftovers()
+    expect_in_time(result.outcomes["ok"] > 30, "30 operations")
 
 
 def test_a_durable_server_that_is_killed_and_paused_stays_valid(tmp_path: Path) -> None:
@@ -149,7 +150,7 @@ def test_a_durable_server_that_is_killed_and_paused_stays_valid(tmp_path: Path) 
     )
     assert result.verdict == "valid"
     assert {span.name for span in result.spans} == {"crash-leader", "pause-leader"}
-    assert result.error_codes.get("UNREACHABLE", 0) > 0
+    expect_in_time(result.error_codes.get("UNREACHABLE", 0) > 0, "a request while the server was down")
     assert result.recovery_ns is not None
     # The pause of one second is visible in the outages.
     assert max(outage.gap_ns for outage in result.outages) > 0.7 * seconds(1)
@@ -180,7 +181,8 @@ def test_asynchronous_replication_loses_acknowledged_writes_at_failover(tmp_path
         faults=("isolate-leader",),
         fault_duration=seconds(5),
     )
-    assert len({seen.node for _, seen in result.leaders if seen.node is not None}) == 2
+    leaders = {seen.node for _, seen in result.leaders if seen.node is not None}
+    expect_in_time(len(leaders) == 2, "exactly one failover")
     assert result.verdict == "invalid"
 
 
@@ -283,7 +285,7 @@ def test_etcd_stays_valid_while_its_leader_is_isolated_and_killed(tmp_path: Path
     )
     assert result.verdict == "valid"
     # The fault had an effect: the leader was replaced.
-    assert len({seen.node for _, seen in result.leaders if seen.node is not None}) > 1
+    expect_in_time(len({seen.node for _, seen in result.leaders if seen.node is not None}) > 1, "an election")
 
 
 def test_serializable_reads_of_etcd_are_stale_on_an_isolated_follower(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ from rich.console import Console
 from quorate.kernel import NodeId, seconds
 from quorate.lab import QuorateSystem, TrialOptions, TrialResult, run_trial
 from quorate.lab.systems import Signal
+from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -42,7 +43,7 @@ def test_acknowledged_writes_survive_the_leaders_death_and_isolation(tmp_path: P
     result = tried(tmp_path, QuorateSystem(), duration=seconds(8), faults=("crash-leader", "isolate-leader"))
     assert result.verdict == "valid"
     assert result.recovery_ns is not None
-    assert len({seen.node for _, seen in result.leaders if seen.node is not None}) > 1
+    expect_in_time(len({seen.node for _, seen in result.leaders if seen.node is not None}) > 1, "an election")
 
 
 def test_a_node_that_loses_its_disk_is_detected(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from quorate.lab.systems.etcd import EtcdClient
 from quorate.lab.systems.postgres_client import PostgresClient
 from quorate.lab.systems.redis_client import RedisClient
 from quorate.lab.systems.zookeeper_client import ask_four_letters
+from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -94,10 +95,10 @@ def test_a_running_server_is_tested_and_left_unchanged(
 
     result = asyncio.run(play())
     assert result.verdict == "valid"
-    assert result.outcomes["ok"] > 10
     assert result.spans == []
     assert len(set(result.where)) == node_count  # clients are distributed over all addresses
     assert not any(call.key.startswith("quorate-trial") for call in result.calls)
+    expect_in_time(result.outcomes["ok"] > 10, "10 operations")
 
 
 @pytest.mark.parametrize("scheme", ["redis", "quorate", "http", "postgres", "zookeeper", "nats"])

@@ -73,7 +73,11 @@ print(outcome.trace_hash, outcome.now, outcome.observer.count, len(outcome.fault
 
 
 def started(*command: str, directory: Path = ROOT, **environment: str) -> "subprocess.Popen[str]":
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST", "QUORATE"))}
+    kept = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("PYTEST_XDIST", "PYTEST_CURRENT", "QUORATE"))
+    }
     return subprocess.Popen(
         command, env={**kept, **environment}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=directory
     )
