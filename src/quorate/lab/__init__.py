@@ -18,23 +18,28 @@ jobs        runs any of this on other processes and machines
 charts      pictures of results, as SVG and as text
 """
 
-from quorate.lab.bench import BenchOptions, BenchResult, run_bench
-from quorate.lab.histories import judge_file
-from quorate.lab.processes import Conditions, Links, free_address
-from quorate.lab.systems import (
-    SIGNALS,
-    SYSTEM_NAMES,
-    Children,
-    Client,
-    EtcdSystem,
-    Leadership,
-    QuorateSystem,
-    RedisSystem,
-    Signal,
-    System,
-    make_system,
-)
-from quorate.lab.trials import FAULT_NAMES, PlannedFault, TrialOptions, TrialResult, plan_faults, run_trial
+from typing import TYPE_CHECKING
+
+from quorate.kernel import maybe_defer_imports
+
+if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate.lab.bench import BenchOptions, BenchResult, run_bench
+    from quorate.lab.histories import judge_file
+    from quorate.lab.processes import Conditions, Links, free_address
+    from quorate.lab.systems import (
+        SIGNALS,
+        SYSTEM_NAMES,
+        Children,
+        Client,
+        EtcdSystem,
+        Leadership,
+        QuorateSystem,
+        RedisSystem,
+        Signal,
+        System,
+        make_system,
+    )
+    from quorate.lab.trials import FAULT_NAMES, PlannedFault, TrialOptions, TrialResult, plan_faults, run_trial
 
 __all__ = [
     "FAULT_NAMES",
