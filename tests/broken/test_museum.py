@@ -27,16 +27,19 @@ _LONG = {
 }
 _SLOW = [bug for bug in BUGS.values() if bug.is_slow or bug.name in _LONG]
 _QUICK = [bug for bug in BUGS.values() if bug not in _SLOW]
+# A replay depends on the kind of run and not on the bug, so `make test` replays one bug of each kind.
+_REPLAYED = {(bug.level, bug.design, bug.layer): bug for bug in _QUICK}
 
 
-def _check(bug: Bug) -> None:
+def _check(bug: Bug, *, is_replayed: bool = True) -> None:
     found = hunt(bug, first_seed=bug.first_seed, seed_count_max=bug.seeds_max)
     assert found.caught is not None, f"{bug.name} was not caught in {found.seed_count} seeds: the campaign is too weak"
     assert found.caught.kind in bug.caught_by
     if not found.caught.simulated_ns:  # other tests run each scope and script without a bug
         return
     options = found.caught.options
-    assert run_one(options).trace_hash == found.caught.trace_hash, "the command that was printed runs it again"
+    if is_replayed:
+        assert run_one(options).trace_hash == found.caught.trace_hash, "the command that was printed runs it again"
     without = run_one(options, is_planted=False)
     assert not without.is_failed, f"without the bug: {without.kind}: {without.sentence}"
 
@@ -45,14 +48,14 @@ def _check(bug: Bug) -> None:
 @pytest.mark.parametrize("bug", _QUICK, ids=lambda bug: bug.name)
 def test_the_bug_is_caught_and_its_absence_is_not(bug: Bug) -> None:
     """One of its checkers catches it; the same run of the correct system passes."""
-    _check(bug)
+    _check(bug, is_replayed=bug in _REPLAYED.values())
 
 
 @pytest.mark.soak
 @pytest.mark.slow
-@pytest.mark.parametrize("bug", _SLOW, ids=lambda bug: bug.name)
-def test_the_rare_bug_is_caught_in_a_long_run(bug: Bug) -> None:
-    """Their moments are rare, so only `make soak` runs them."""
+@pytest.mark.parametrize("bug", BUGS.values(), ids=lambda bug: bug.name)
+def test_every_bug_is_caught_and_replayed(bug: Bug) -> None:
+    """This includes the bugs whose moments are rare, which only `make soak` runs."""
     _check(bug)
 
 

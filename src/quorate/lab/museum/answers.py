@@ -21,6 +21,7 @@ It was still in flight, and is applied later.""",
     caught_by=("not linearizable",),
     level="loop",
     conditions=TROUBLE,
+    first_seed=5,
     seeds_max=30,
 )
 class TimeoutToldAsFailure(Group):
@@ -39,6 +40,7 @@ If the leader fails before a majority holds the entry, an acknowledged write is 
     caught_by=("not linearizable",),
     level="loop",
     conditions=TROUBLE,
+    first_seed=2,
     seeds_max=40,
 )
 class AnswersBeforeCommit(Group):
@@ -62,6 +64,7 @@ If the first proposal was committed after all, the command is applied twice.""",
     caught_by=("not linearizable", "node stopped"),
     level="loop",
     conditions=TROUBLE,
+    first_seed=3,
     seeds_max=40,
 )
 class RetriesAfterLeaderChange(Group):

@@ -111,7 +111,7 @@ def planted(bug: Bug | None) -> Iterator[None]:
 
 def _rename(old: Any, new: Any) -> None:
     """Replace one object by another in every module outside the museum."""
-    for name, module in sorted(sys.modules.items()):
+    for name, module in list(sys.modules.items()):
         if not name.startswith("quorate.") or name.startswith("quorate.lab.museum"):
             continue
         names = vars(module)

@@ -34,6 +34,7 @@ The tombstones of keys deleted meanwhile have been purged, so the old values ret
     caught_by=("resurrection", "lost write"),
     level="leaderless",
     conditions=OUTSIDER | {"purge": "grace"},
+    first_seed=2,
     seeds_max=200,
 )
 class HintOfAnyAge(Hints):
@@ -212,6 +213,7 @@ It sends and receives messages, but all other members still consider it dead."""
         "has_movement": False,
         "mix_fields": {"crash": 20, "span_min": 6 * SECOND, "span_max": 12 * SECOND},
     },
+    first_seed=2,
     seeds_max=30,
 )
 class StillDeadAfterItsReturn(Swim):

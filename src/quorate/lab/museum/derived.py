@@ -26,6 +26,7 @@ This shows only if an election happens before the next change, with a quorum tha
     caught_by=("invariant",),
     level="core",
     conditions={"has_operator": True, "operator_ms": 200, "node_count": 5},
+    first_seed=4,
     seeds_max=50,
 )
 class QuorumOfATruncatedConfiguration(Raft):
@@ -69,6 +70,7 @@ the change. Its content is newer than its index, so some changes are applied twi
     caught_by=("divergence",),
     level="loop",
     conditions={"has_chores": True, "checkpoint_entry_count": 15, "aims": {"crash after a checkpoint": 0.8}},
+    first_seed=4,
     seeds_max=50,
 )
 class ChangedDuringTheCheckpoint(Space):
@@ -107,6 +109,7 @@ Its next retry is refused, or applied a second time.""",
     caught_by=("applied twice", "not linearizable"),
     level="loop",
     conditions={"exercises": ("sessions",)},
+    first_seed=3,
     seeds_max=20,
 )
 class SessionOfAnActiveClientForgotten(Sessions):

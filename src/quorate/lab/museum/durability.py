@@ -52,6 +52,7 @@ A power cut in between loses acknowledged data.""",
     caught_by=("divergence", "invariant", "not linearizable", "node stopped"),
     level="loop",
     conditions=BLACKOUTS | {"sync_min_us": 4_000, "sync_max_us": 12_000},
+    first_seed=3,
     seeds_max=60,
 )
 class AckBeforeSync(WriteAheadLog):

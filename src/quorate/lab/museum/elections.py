@@ -49,6 +49,7 @@ A restarted node starts with an old term and votes again in terms in which it ha
     caught_by=("invariant", "node stopped"),
     level="core",
     conditions=REVOLT,
+    first_seed=2,
     seeds_max=150,
 )
 class TermNotPersisted(Raft):
@@ -67,6 +68,7 @@ whether it has already voted in this term.""",
     caught_by=("invariant",),
     level="core",
     conditions={"pre_vote": False, "lease_reads": False},
+    first_seed=5,
     seeds_max=80,
 )
 class VotesForEverybody(Raft):
@@ -137,6 +139,7 @@ A power cut in between loses state on which other nodes already rely.""",
         "down_max": 3,
         "node_count": 3,
     },
+    first_seed=3,
     seeds_max=30,
 )
 class PromisesBeforeTheWrite(Raft):
@@ -156,6 +159,7 @@ A deposed leader that returns from a partition overwrites entries that the curre
     caught_by=("invariant", "node stopped", "not linearizable"),
     level="core",
     conditions={"aims": {"isolate a proposing leader": 0.5, "isolate a new leader": 0.3}},
+    first_seed=5,
     seeds_max=200,
 )
 class ObeysDeposedLeaders(Raft):

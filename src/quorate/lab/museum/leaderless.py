@@ -75,6 +75,7 @@ The quorum is reached, but the result is the nearest replica's value, however ol
         caught_by=("lost write",),
         level="leaderless",
         conditions=QUORUMS | {"digest_reads": True},
+        first_seed=2,
         seeds_max=30,
         plants=((digest_of, _same_digest),),
     )
@@ -229,6 +230,7 @@ Replicas treat its new increments as old ones that they already have.""",
         "has_outsider": False,
         "sloppy": False,
     },
+    first_seed=2,
     seeds_max=60,
 )
 class ActorUsedAgain(Stamper):

@@ -74,6 +74,7 @@ A majority of the old members and a majority of the new ones can decide independ
     caught_by=("invariant", "not linearizable"),
     level="core",
     conditions=CHURN | {"node_count": 5, "operator_ms": 200},
+    first_seed=3,
     seeds_max=60,
 )
 class StraightToTheNewMembers(Raft):

@@ -35,6 +35,7 @@ It takes five nodes, and four leaders in a row that each fail in the middle of r
             "crash a proposing leader": 0.3,
         },
     },
+    first_seed=3,
     seeds_max=60,
 )
 class CountsOlderTerms(Raft):
@@ -53,6 +54,7 @@ With one follower that is a majority. If the leader loses power, only one node o
     caught_by=("invariant", "not linearizable"),
     level="core",
     conditions=LEADER_FALLS | {"node_count": 3},
+    first_seed=9,
     seeds_max=150,
 )
 class LeaderCountsItselfEarly(Raft):
@@ -184,6 +186,7 @@ Its state goes back in time, and committed entries are missing from it.""",
     caught_by=("node stopped", "invariant", "divergence", "not linearizable"),
     level="core",
     conditions={"trailing_entry_count": 0, "checkpoint_entry_count": 8},
+    first_seed=5,
     seeds_max=40,
 )
 class SnapshotOverNewerState(Raft):

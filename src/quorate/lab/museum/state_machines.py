@@ -96,6 +96,7 @@ After it is installed, a retried request is applied a second time.""",
     caught_by=("divergence", "not linearizable"),
     level="loop",
     conditions=RESTARTS | {"worker_count": 6},
+    first_seed=3,
     seeds_max=60,
 )
 class SnapshotForgetsSessions(Sessions):
@@ -115,6 +116,7 @@ If a client retries after a timeout, its command is applied twice.""",
     caught_by=("not linearizable",),
     level="loop",
     conditions=RESTARTS | {"worker_count": 6},
+    first_seed=8,
     seeds_max=40,
 )
 class NoSessionCheck(Sessions):
@@ -134,6 +136,7 @@ After a restart, keys that should expire stay, on this replica only.""",
     caught_by=("divergence",),
     level="loop",
     conditions=RESTARTS,
+    first_seed=3,
     seeds_max=40,
 )
 class CheckpointWithoutExpiry(KeyValueStore):

@@ -22,7 +22,7 @@ _chain = partial(
 
 @_backup(
     name="stale-backup-promoted",
-    first_seed=4,
+    first_seed=6,
     story="The witness votes for any backup, also for one that was removed from the view and has missed writes.",
     source="Kafka: unclean leader election (KIP-106)",
 )
