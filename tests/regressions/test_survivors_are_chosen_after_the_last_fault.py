@@ -30,7 +30,9 @@ def test_a_node_whose_sync_failed_just_before_the_faults_end_is_restarted() -> N
     conditions = draw_conditions(world.choices, AIM_NAMES, {"has_chores": False, "sync_error": 0.0}, 3)
 
     with world:
-        _DisksFailAtTheEnd(options, world, conditions).run()
+        run = _DisksFailAtTheEnd(options, world, conditions)
+        run.run()
+        assert len(run.cluster.live()) >= 2
 
 
 class _LeaderPausesAtTheEnd(CoreRun):

@@ -1,6 +1,7 @@
 """What linters cannot say. Each ban names its replacement."""
 
 import ast
+import gc
 import re
 from collections.abc import Iterator
 from functools import cache
@@ -14,6 +15,8 @@ PURE = ("kernel", "clocks", "crdt", "sketches", "placement", "protocols", "check
 FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
 PUBLIC_NAMES_MAX = 80
+SET_TYPE = re.compile(r"(Final\[)?(set|frozenset|Set|AbstractSet)\[")
+IGNORE_ORDER = ("all", "any", "frozenset", "set", "sorted")
 
 
 @cache
@@ -40,6 +43,16 @@ def statements(node: ast.AST) -> Iterator[ast.AST]:
 @cache
 def functions(path: Path) -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
     return [node for node in statements(tree_of(path)) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def forget_trees() -> Iterator[None]:
+    """The trees have millions of objects, which every later garbage collection and patched world would visit."""
+    gc.disable()
+    yield
+    tree_of.cache_clear()
+    functions.cache_clear()
+    gc.enable()
 
 
 def test_files_stay_small_enough_to_be_seen_as_one_thing() -> None:
@@ -71,17 +84,55 @@ def is_set(node: ast.expr) -> bool:
     return isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in {"set", "frozenset"}
 
 
+def set_names(scope: ast.AST) -> set[str]:
+    """Return the variables, arguments and attributes that are annotated as sets, or to which a set is assigned."""
+    found = set()
+    for node in ast.walk(scope):
+        if isinstance(node, ast.Assign) and is_set(node.value):
+            found.update(map(ast.unparse, node.targets))
+        elif getattr(node, "annotation", None) and SET_TYPE.match(ast.unparse(node.annotation)):
+            found.add(node.arg if isinstance(node, ast.arg) else ast.unparse(node.target))
+    return found
+
+
+def loops_over_sets(tree: ast.Module) -> list[int]:
+    """Return the lines of loops whose result can depend on the order of a set, as far as one file shows its type."""
+    attributes = {name for name in set_names(tree) if name.startswith("self.")}
+    without_order = {
+        node.args[0]
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Call) and getattr(node.func, "id", "") in IGNORE_ORDER and node.args
+    }
+    lines = set()
+    for scope in [tree, *(node for node in statements(tree) if isinstance(node, ast.FunctionDef))]:
+        names = attributes | (set() if scope is tree else set_names(scope))
+        for node in ast.walk(scope):
+            loops = [node.iter] if isinstance(node, ast.For) else []
+            if isinstance(node, ast.ListComp | ast.GeneratorExp | ast.DictComp) and node not in without_order:
+                loops = [generator.iter for generator in node.generators]
+            lines.update(loop.lineno for loop in loops if is_set(loop) or ast.unparse(loop) in names)
+    return sorted(lines)
+
+
+def test_a_loop_over_a_set_is_found_also_through_a_name() -> None:
+    program = """def visit(self, peers: frozenset[int], log: list[int]):
+        self.seen = late = set(log)
+        for one in peers: pass
+        for one in self.seen: pass
+        first = [one for one in late]
+        for one in log: pass
+        return sorted(one for one in late)"""
+
+    assert loops_over_sets(ast.parse(program)) == [3, 4, 5]
+
+
 def test_the_pure_zone_never_iterates_over_a_set() -> None:
     """The order of a set is the interpreter's, not ours: sort it, or keep a dict."""
     found = []
     for path in source_files():
         if path.relative_to(SOURCE).parts[0] not in PURE:
             continue
-        for node in ast.walk(tree_of(path)):
-            loops = [node.iter] if isinstance(node, ast.For) else []
-            if isinstance(node, ast.ListComp | ast.GeneratorExp | ast.DictComp):
-                loops = [generator.iter for generator in node.generators]
-            found += [f"{named(path)}:{loop.lineno}" for loop in loops if is_set(loop)]
+        found += [f"{named(path)}:{line}" for line in loops_over_sets(tree_of(path))]
 
     assert not found, "\n".join(found)
 
@@ -153,11 +204,11 @@ def test_nothing_is_left_open() -> None:
 
 def asserts(node: ast.AST, judges: set[str]) -> bool:
     for inner in ast.walk(node):
-        if isinstance(inner, ast.Assert | ast.With | ast.AsyncWith):
+        if isinstance(inner, ast.Assert) or (isinstance(inner, ast.Name) and inner.id in judges):
             return True
         if isinstance(inner, ast.Call):
             name = ast.unparse(inner.func).split(".")[-1]
-            if name in judges or re.search("assert|check|expect", name):
+            if name in judges or re.search("assert|check|expect|raises|warns", name):
                 return True
     return False
 
