@@ -4,6 +4,7 @@ import html
 import re
 import sys
 from collections.abc import Sequence
+from functools import cache
 from pathlib import Path
 from shutil import copyfile
 from typing import Final
@@ -112,6 +113,7 @@ def title_of(tokens: Sequence[Token], page: Path) -> str:
     return next((plain(tokens[i + 1]) for i, token in enumerate(tokens) if token.type == "heading_open"), page.stem)
 
 
+@cache
 def output_of(page: Path, root: Path = ROOT) -> Path:
     """Return where a page goes, relative to the target: `README.md` of the repository is the front page."""
     path = page.relative_to(root)
@@ -128,9 +130,8 @@ def up_to(page: Path, target: Path) -> str:
     return "../" * (len(page.parts) - 1) + target.as_posix()
 
 
-def redirect(tokens: Sequence[Token], page: Path, root: Path) -> None:
+def redirect(tokens: Sequence[Token], page: Path, root: Path, known: dict[Path, Path]) -> None:
     """Point links between pages to the built pages; files that are not pages are named without a link."""
-    known = {file.resolve(): output_of(file, root) for file in pages(root)}
     for token in tokens:
         for child in token.children or []:
             kind = "href" if child.type == "link_open" else "src"
@@ -168,8 +169,9 @@ def build(target: Path, root: Path = ROOT) -> int:
     titles = {page: title_of(parsed[page], page) for page in ordered}
     renderer = RendererHTML()
     options = MarkdownIt("commonmark").options
+    known = {page.resolve(): output_of(page, root) for page in parsed}
     for page, tokens in parsed.items():
-        redirect(tokens, page, root)
+        redirect(tokens, page, root, known)
         file = target / output_of(page, root)
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(

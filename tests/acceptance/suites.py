@@ -44,6 +44,8 @@ def from_index(requirement: str, sha256: str, *, sdist: bool = False) -> Path:
         form = f"--{'no' if sdist else 'only'}-binary={requirement.partition('==')[0]}"
         options = [
             "--no-deps",
+            "--no-build-isolation",  # this environment has hatchling, which reads the metadata
+            "--disable-pip-version-check",
             "--ignore-requires-python",
             "--retries=1",
             "--timeout=20",

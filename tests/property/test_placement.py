@@ -81,7 +81,14 @@ def test_owners_are_different_nodes_and_deterministic(kind: str, nodes: list, to
         assert MAKERS[kind](placed(nodes[::-1], topology)) == placement
 
 
+@pytest.fixture
+def few_probes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Plans of formulas are samples, and the model looks at their first 300 probes."""
+    monkeypatch.setattr("quorate.placement.placement.PROBE_COUNT", 512)
+
+
 @pytest.mark.slow
+@pytest.mark.usefixtures("few_probes")
 @every_kind
 @CHECK
 @given(nodes=NODES, data=st.data())

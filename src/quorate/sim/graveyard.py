@@ -28,6 +28,8 @@ CLOSE_COUNT_MAX: Final = 100
 SPARED_COUNT: Final = 3
 # A sweep visits all objects, so it waits until their number has grown by this factor.
 GROWTH: Final = 1.3
+# To measure a large heap takes longer than a short run, so it happens once in this many worlds.
+MEASURE_INTERVAL_COUNT: Final = 4
 # Within `burying` a sweep is cheap, and follows this many short runs.
 BATCH_COUNT: Final = 8
 
@@ -87,6 +89,8 @@ def bury(world: "World") -> None:
 def maybe_free() -> bool:
     """Free old worlds if the heap has grown. Complexity: amortised O(objects of these worlds)."""
     if _yard.is_burying or len(_yard.worlds) <= SPARED_COUNT or running_incarnation() is not None:
+        return False
+    if len(_yard.worlds) % MEASURE_INTERVAL_COUNT:
         return False
     block_count = sys.getallocatedblocks()
     if block_count < _yard.block_count_max:

@@ -63,9 +63,10 @@ def bodies_of_classes() -> dict[str, str]:
     found: dict[str, str] = {}
     for file in sorted(SOURCE.rglob("*.py")):
         text = file.read_text(encoding="utf-8")
+        lines = text.split("\n")
         for node in ast.parse(text).body:
             if isinstance(node, ast.ClassDef):
-                found[node.name] = found.get(node.name, "") + (ast.get_source_segment(text, node) or "")
+                found[node.name] = "\n".join([found.get(node.name, ""), *lines[node.lineno - 1 : node.end_lineno]])
     return found
 
 

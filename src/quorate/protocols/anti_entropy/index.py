@@ -160,14 +160,12 @@ class Index:
     def check(self) -> None:
         """Raise AssertionError unless the invariants hold. Complexity: O(keys + leaves)."""
         assert self.key_count == sum(map(len, self._leaves.values())), "key_count is the number of keys"
-        for number in range(LEAF_COUNT):
-            leaf = self._leaves.get(number, {})
-            assert self._leaf_xors[number] == reduce(xor, leaf.values(), 0), "a leaf's xor is the xor of its digests"
-        for block in range(LEAF_COUNT >> BLOCK_SHIFT):
-            leaves = range(block << BLOCK_SHIFT, (block + 1) << BLOCK_SHIFT)
-            assert self._block_xors[block] == reduce(xor, (self._leaf_xors[leaf] for leaf in leaves)), (
-                "a block's xor is that of its leaves"
-            )
-            count = sum(len(self._leaves.get(leaf, {})) for leaf in leaves)
-            assert self._block_counts[block] == count, "a block's count is its number of keys"
+        leaf_xors, block_xors, counts = [0] * LEAF_COUNT, [0] * len(self._block_xors), [0] * len(self._block_counts)
+        for number, leaf in self._leaves.items():
+            leaf_xors[number] = reduce(xor, leaf.values(), 0)
+            block_xors[number >> BLOCK_SHIFT] ^= leaf_xors[number]
+            counts[number >> BLOCK_SHIFT] += len(leaf)
+        assert list(self._leaf_xors) == leaf_xors, "a leaf's xor is the xor of its digests"
+        assert list(self._block_xors) == block_xors, "a block's xor is that of its leaves"
+        assert list(self._block_counts) == counts, "a block's count is its number of keys"
         assert HASH_COUNT >> LEAF_SHIFT == LEAF_COUNT, "leaves cover all hashes"

@@ -1,5 +1,6 @@
 """`quorate placement compare`: every placement in a table and two charts."""
 
+import inspect
 import sys
 import xml.etree.ElementTree as ET
 from pathlib import Path
@@ -22,8 +23,9 @@ def test_placements_are_compared_in_a_table_and_a_chart(tmp_path: Path) -> None:
     assert {name for name, _ in placements(6)} <= words
 
 
-def test_one_placement_can_be_drawn_and_none_is_refused() -> None:
+def test_one_placement_can_be_drawn_and_none_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """A name is escaped."""
+    monkeypatch.setattr(inspect.getmodule(compare_placements), "placements", lambda count: placements(count)[:1])
     row = compare_placements(node_count=3, key_count=1000)[0]
     assert "ring &lt;1&gt;" in placement_svg([row._replace(kind="ring <1>")])
     with pytest.raises(UsageError, match="there are no results to draw"):
