@@ -21,9 +21,10 @@ def test_the_cut_off_leader_serves_no_client_and_the_others_go_on() -> None:
     plan = RunPlan(design=parse_design("raft"), scenario="majority", node_count=3, timeline=SHORT, load=LOAD)
     found = run_real(plan)
     minority, majority = found.sides
-    assert minority.writes.late_share == 0.0
+    assert minority.writes.late_served == 0
     assert found.judgement.strongest == "linearizable"
     assert found.lost == []
+    expect_in_time(minority.writes.late_asked and majority.writes.late_asked, "late requests on each side")
     expect_in_time(majority.writes.late_share > 0.9 and found.acknowledged_count > 3, "the writes of the majority")
     assert make_card(plan.design, [found]).letters.under_partition == "PC"
 
@@ -34,6 +35,7 @@ def test_one_replica_serves_both_sides_and_is_stale() -> None:
     found = run_real(RunPlan(design=design, scenario="minority", node_count=3, timeline=SHORT, load=LOAD))
     assert found.lost == []
     for side in found.sides:
+        expect_in_time(side.reads.late_asked and side.writes.late_asked, "late requests on each side")
         expect_in_time(side.reads.late_share > 0.8 and side.writes.late_share > 0.8, "the requests of each side")
     assert found.staleness.stale_count > 0
     assert found.judgement.verdicts["linearizable"] == "invalid"

@@ -10,7 +10,7 @@ from typing import Any, Self
 import hiredis
 import pytest
 
-from tests.timing import expect_in_time
+from tests.timing import TIMING_REPLIES, expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -66,7 +66,9 @@ def test_expensive_commands_cost_no_leader_its_place(make_cluster: Any) -> None:
     async def main() -> list[float]:
         async with Client(cluster.nodes[1].redis) as client:
             for command in FILL:
-                assert isinstance((await client.do(command))[0], int), command[:2]
+                (answer,) = await client.do(command)
+                expect_in_time(not str(answer).startswith(TIMING_REPLIES), f"the data: {answer}")
+                assert isinstance(answer, int), command[:2]
         end = time.monotonic() + LOAD_S
 
         async def load(line: bytes, address: str) -> None:

@@ -43,6 +43,11 @@ EXTREMES += [b"-9223372036854776"]
 FLOATS = [b"0.1", b"1", b"-2.5", b"3e2", b"x", b"1e-3", b"inf", b"10.5", b"", b"0.30000000000000004"]
 
 
+def is_listening(path: Path) -> bool:
+    with socket.socket(socket.AF_UNIX) as probe:
+        return probe.connect_ex(str(path)) == 0
+
+
 @pytest.fixture(scope="module")
 def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """Start a Redis of our own, on a unix socket, without persistence."""
@@ -57,7 +62,7 @@ def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     )
     try:
         deadline = time.monotonic() + 20
-        while not path.exists():
+        while not is_listening(path):
             assert server.poll() is None and time.monotonic() < deadline, "redis-server did not start"
             time.sleep(0.01)
         yield path
