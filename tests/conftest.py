@@ -7,13 +7,14 @@ integration installs everything, so there it fails.
 import gc
 import os
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import hypothesis
 import pytest
 
 from quorate.lab.processes.programs import NotInstalled
+from quorate.sim import patched
 
 pytest_plugins = ["tests.timing"]
 
@@ -27,11 +28,11 @@ REAL_RANKS = {
     "tests/unit/": -1,
 }
 NICENESS = 5
-# Campaigns leave a large heap behind, and each run of a foreign program visits all objects.
+# Campaigns leave a large heap behind, and each run of a foreign program visits all objects. So those come first.
 RANKS = {
     "tests/unit/sim/": 0,
     "tests/contract/foreign/": 0,
-    "tests/sim/services/test_prove.py": 1,
+    "tests/regressions/": 0,
     "tests/unit/lab/": 3,
     "tests/broken/": 3,
     "tests/sim/": 4,
@@ -48,6 +49,13 @@ def pytest_configure() -> None:
     gc.set_threshold(20_000, 10, 50)  # with the default, the collector keeps scanning the large heap of the test suite
     hypothesis.settings.load_profile("ci")  # the same examples in every run, and no limits on real time
     os.environ["PATH"] = os.pathsep.join([os.environ.get("PATH", os.defpath), str(Path(sys.executable).parent)])
+
+
+@pytest.fixture(scope="module")
+def patched_once() -> Iterator[None]:
+    """Keep the simulator's patches between the worlds of a module. To install them visits every object of the suite."""
+    with patched():
+        yield
 
 
 def _leave_out_if_missing() -> Generator[None, object, object]:
@@ -69,15 +77,18 @@ def pytest_xdist_auto_num_workers() -> Generator[None, int, int]:
     return (yield) + ("PYTEST_XDIST_AUTO_NUM_WORKERS" not in os.environ)
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out tests that take minutes, unless the mark expression selects them. Run campaigns last."""
-    items.sort(key=_rank)
-    if "soak" in (config.getoption("-m") or ""):
-        return
-    long = [item for item in items if item.get_closest_marker("soak") is not None]
-    if long:
-        config.hook.pytest_deselected(items=long)
+    """Leave out tests that take minutes, unless the mark expression selects them. Put the others in order."""
+    if "soak" not in (config.getoption("-m") or ""):
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("soak") is not None])
         items[:] = [item for item in items if item.get_closest_marker("soak") is None]
+    items.sort(key=_rank)
+    # The tests that need a small heap begin the share of the second worker.
+    if (worker_count := getattr(config, "workerinput", {}).get("workercount", 1)) > 1:
+        early, others = [item for item in items if _rank(item) == 0], [item for item in items if _rank(item) != 0]
+        share = len(items) // worker_count
+        items[:] = others[:share] + early + others[share:]
 
 
 def pytest_collection_finish() -> None:

@@ -12,17 +12,19 @@ from quorate.lab.campaigns.display import CampaignDisplay, print_result
 from quorate.lab.campaigns.marks import ENOUGH_SEEDS, MARKS
 from quorate.lab.campaigns.shrink import describe, shrink_run
 from quorate.sim import Clog, Crash, FaultSchedule, Heal, Partition, Pause, Planned, Restart, Skew, Stall, Tear
+from tests.searches import search
 
 
 @pytest.mark.slow
 @pytest.mark.real
-def test_forty_seeds_of_the_correct_system_pass_at_both_levels() -> None:
+@pytest.mark.parametrize("seed_count", search((8, 20), quick_count=1))
+def test_seeds_of_the_correct_system_pass_at_both_levels(seed_count: int) -> None:
     """No bug is planted, so any failure is a bug of the project; the message contains the command that replays it."""
-    result = run_campaign(CampaignOptions(first_seed=100, seed_count=20, levels=("loop", "core"), on="local:2"))
+    result = run_campaign(CampaignOptions(first_seed=100, seed_count=seed_count, levels=("loop", "core"), on="local:2"))
 
     assert [(outcome.options.command, outcome.sentence) for outcome in result.failures] == []
-    assert result.run_count == 40
-    assert result.operations["ok"] > 2_000
+    assert result.run_count == 2 * seed_count
+    assert result.operations["ok"] > 100 * seed_count
     assert result.fault_counts["partition"] > 5
     assert result.fault_counts["checkpoint: early"] > 0, "production code offers rare events to the simulation"
     assert result.exit_status == 0
@@ -117,7 +119,8 @@ def test_every_kind_of_harm_has_words() -> None:
 
 
 @pytest.mark.slow
-def test_a_failing_run_is_shrunk_to_one_that_fails_in_the_same_way() -> None:
+@pytest.mark.parametrize("run_count", search((8, 40), quick_count=1))
+def test_a_failing_run_is_shrunk_to_one_that_fails_in_the_same_way(run_count: int) -> None:
     """The shrunk schedule is smaller and still fails."""
     failing = next(
         outcome
@@ -125,8 +128,8 @@ def test_a_failing_run_is_shrunk_to_one_that_fails_in_the_same_way() -> None:
         if outcome.is_failed
     )
 
-    smaller = shrink_run(failing, run_count_max=40)
+    smaller = shrink_run(failing, run_count_max=run_count)
 
     assert smaller.kind == failing.kind
-    assert len(smaller.applied) <= len(failing.applied)
+    assert len(smaller.applied) < len(failing.applied)
     assert run_one(smaller.options).trace_hash == smaller.trace_hash

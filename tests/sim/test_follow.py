@@ -10,11 +10,12 @@ from quorate.kernel.errors import QuorateError
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.sim import World
 from quorate.sim.env import make_env
+from tests.searches import search
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", search(range(3), quick_count=1))
 def test_a_follower_ends_with_the_state_of_the_store(seed: int) -> None:
     """Nodes crash, and are cut off for long enough to need a snapshot. Removed keys are reported too."""
     with World(seed) as world:

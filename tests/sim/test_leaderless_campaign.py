@@ -7,6 +7,7 @@ import pytest
 from quorate.kernel import milliseconds, seconds
 from quorate.lab.campaigns import Outcome, SimOptions, run_one
 from quorate.lab.campaigns.leaderless import run_leaderless
+from tests.searches import search
 
 
 def passed(seed: int, **fixed: object) -> Outcome:
@@ -24,10 +25,10 @@ def drawn(seed: int, **choices: tuple[object, ...]) -> dict[str, object]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", [1, 11, *(pytest.param(first, marks=pytest.mark.soak) for first in (21, 31))])
+@pytest.mark.parametrize("first", search(range(1, 41, 5), quick_count=1))
 def test_nothing_acknowledged_is_lost_and_replicas_converge(first: int) -> None:
-    """Ten drawn configurations, each with its own faults; a failure prints the command that replays it."""
-    for seed in range(first, first + 10):
+    """Five drawn configurations, each with its own faults; a failure prints the command that replays it."""
+    for seed in range(first, first + 5):
         outcome = run_one(SimOptions(seed=seed, level="leaderless"))
 
         assert not outcome.is_failed, f"{outcome.options.command}: {outcome.kind}: {outcome.sentence}"
@@ -35,7 +36,7 @@ def test_nothing_acknowledged_is_lost_and_replicas_converge(first: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", search(range(6), quick_count=3))
 def test_quorums_cross_whatever_the_delays_and_limits(seed: int) -> None:
     """Retries at once or late, hardly any room for hints, and values that a function merges."""
     fields = drawn(
@@ -49,7 +50,7 @@ def test_quorums_cross_whatever_the_delays_and_limits(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", search(range(6), quick_count=2))
 def test_quorums_cross_while_nodes_come_and_go(seed: int) -> None:
     """Plans are replaced and cancelled while data moves. In half of the runs only the move itself preserves copies."""
     fields = drawn(seed, stream_rate=(20, 1000), stream_part_count=(1, 2, 100))
@@ -72,14 +73,14 @@ def test_quorums_cross_while_nodes_come_and_go(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", search(range(3), quick_count=1))
 def test_replicas_converge_although_a_disk_was_lost(seed: int) -> None:
     """Dots from before the loss are not reused, although the node has forgotten them."""
     passed(seed, wipe_max=1, mix_fields={"wipe": 8}, write_level="QUORUM", has_anti_entropy=True)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", search(range(4), quick_count=2))
 def test_nothing_that_was_deleted_comes_back(seed: int) -> None:
     """Tombstones are purged continuously, by age or by agreement, while hints and replicas are late."""
     outcome = passed(

@@ -7,6 +7,7 @@ import pytest
 from quorate.kernel import NodeId, Output, milliseconds, seconds
 from quorate.protocols.swim import ALIVE, DEAD, LEFT, MESSAGES, Departed, Leave, MemberChanged, Swim, SwimConfig
 from quorate.sim import CoreCluster, CoreHost, LinkPolicy, World
+from tests.searches import search
 
 
 class Cluster:
@@ -112,12 +113,13 @@ def test_heavy_loss_slows_and_does_not_kill() -> None:
 
 
 @pytest.mark.slow
-def test_lifeguard_declares_far_fewer_healthy_members_dead_when_some_are_badly_connected() -> None:
+@pytest.mark.parametrize("seed_count", search((1, 2), quick_count=1))
+def test_lifeguard_declares_far_fewer_healthy_members_dead_when_some_are_badly_connected(seed_count: int) -> None:
     """Two of forty members lose 70 % of what they send and receive; the other 38 are healthy throughout."""
 
     def healthy_deaths(*, lifeguard: bool) -> int:
         count = 0
-        for seed in (1, 2):
+        for seed in range(1, seed_count + 1):
             cluster = Cluster(40, seed=seed, lifeguard=lifeguard)
             cluster.until(cluster.is_complete, 60)
             for bad in (7, 8):

@@ -1,13 +1,14 @@
 """Runs programs that do not use Quorate on hosts of a patched world."""
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
 import pytest
 
 from quorate.kernel import milliseconds, seconds
-from quorate.sim import World
+from quorate.sim import World, patched
 
 
 class Stage:
@@ -15,12 +16,20 @@ class Stage:
 
     def __init__(self, seed: int = 1, **options: Any) -> None:
         self.world = World(seed, patch=True, **options)
+        # The patches are expensive to install, so they stay from the first run to the end of the test.
+        self._patches = contextlib.ExitStack()
+
+    def close(self) -> None:
+        with self._patches:
+            self.world.close()
 
     def serve(self, name: str, program: Callable[..., Any], *args: Any) -> None:
+        self._patches.enter_context(patched())
         self.world.host(name).launch(program, *args)
         self.world.run_for(milliseconds(100))
 
     def call(self, name: str, program: Callable[..., Awaitable[Any]], *args: Any) -> Any:
+        self._patches.enter_context(patched())
         host = self.world.host(name)
         task = host.launch(program, *args)
 
@@ -38,7 +47,7 @@ class Stage:
 def stage() -> Iterator[Stage]:
     made = Stage()
     yield made
-    made.world.close()
+    made.close()
 
 
 @pytest.fixture
@@ -51,7 +60,7 @@ def new_stage() -> Iterator[Callable[..., Stage]]:
 
     yield make
     for one in made:
-        one.world.close()
+        one.close()
 
 
 @pytest.fixture

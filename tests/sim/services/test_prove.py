@@ -15,7 +15,7 @@ from quorate.lab.museum import WITHOUT_EPOCHS, planted
 from quorate.lab.prove import Scenario, kinds, prove
 from quorate.lab.prove.trial import INVARIANT
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
 ROOT = Path(__file__).parents[3]
 NAMES = ["book", "bill", "order", "voucher", "price", "Cart", "quote"]
 CHARGE = 'await bank.charge(job.payload, key=f"bill-{job.id}")'

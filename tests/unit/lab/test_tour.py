@@ -14,6 +14,7 @@ from quorate.kernel.errors import UsageError
 from quorate.lab import tour
 from quorate.lab.show import DEMONSTRATIONS, demonstrate
 
+pytestmark = pytest.mark.usefixtures("patched_once")
 CHAPTERS = tour.select("all")
 TOPICS = {name: topic for chapter in CHAPTERS.values() for name, topic in chapter.topics.items()}
 

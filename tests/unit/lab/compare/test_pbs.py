@@ -14,9 +14,17 @@ from quorate.lab.compare.pbs import predict, predict_fit
 from quorate.lab.load import percentile
 
 
+def figures(paper: Published, *, with_numpy: bool) -> object:
+    """Plain Python is slow. Two figures reach all its code: those for a quorum of two, and for distant replicas."""
+    is_quick = with_numpy or paper.read_quorum > 1 or FITS[paper.fit].far_ms
+    name = f"{'numpy' if with_numpy else 'python'}-{paper.fit} {paper.read_quorum}/{paper.write_quorum}"
+    return pytest.param(paper, with_numpy, id=name, marks=() if is_quick else pytest.mark.soak)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("paper", PUBLISHED, ids=lambda p: f"{p.fit} {p.read_quorum}/{p.write_quorum}")
-@pytest.mark.parametrize("with_numpy", [False, True], ids=["python", "numpy"])
+@pytest.mark.parametrize(
+    ("paper", "with_numpy"), [figures(paper, with_numpy=on) for on in (False, True) for paper in PUBLISHED]
+)
 def test_the_published_figures_are_reproduced(paper: Published, with_numpy: bool) -> None:
     """Bailis et al. 2012, section 5: LNKD-DISK with R = W = 1 is consistent at once in 43.9 % of the reads."""
     found = predict_fit(
