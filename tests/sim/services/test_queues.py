@@ -19,10 +19,11 @@ from quorate.lab.campaigns import Fleet
 from quorate.services import Client, Drop, Job
 from quorate.services.queues.schedules import Plan
 from quorate.sim import World
+from tests.searches import search
 
 pytestmark = pytest.mark.slow
 
-SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 13))]
+SEEDS = search(range(1, 13), quick_count=1)
 
 
 @pytest.fixture
