@@ -70,14 +70,14 @@ def test_zookeeper_without_sync_has_stale_reads_but_ordered_writes(tmp_path: Pat
         )
         if result.verdict == "invalid":
             break
-    assert result.verdict == "invalid"
     assert check(updates_alone(result), "kv").verdict == "valid"
     seen: dict[tuple[int, str], int] = defaultdict(int)
     for call in result.calls:
         if call.key.startswith("counter") and call.outcome == "ok":
             assert int(call.result or 0) >= seen[call.worker, call.key]
             seen[call.worker, call.key] = int(call.result or 0)
-    assert seen
+    expect_in_time(seen and result.verdict != "valid", "a read of an isolated server after a write elsewhere")
+    assert result.verdict == "invalid"
 
 
 def test_zookeeper_with_sync_stays_valid_while_its_leader_is_isolated(tmp_path: Path) -> None:
