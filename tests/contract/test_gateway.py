@@ -318,9 +318,10 @@ async def test_a_gateway_waits_for_endless_requests_only_as_long_as_its_grace(me
         request = asyncio.create_task(exchange(front, b"GET /wait HTTP/1.0\r\n\r\n"))
         await until(lambda: mesh.service.waiting_count)
         child.terminate()
-        await until(lambda: child.poll() == 0)
+        await until(lambda: child.poll() is not None)
         mesh.service.release.set()
         await request
+        assert child.poll() == 0
 
 
 @in_mesh
