@@ -2,11 +2,15 @@
 
 import asyncio
 import contextlib
+import os
+import shutil
 import tempfile
+import weakref
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from quorate.api.process_client import ProcessClient
 from quorate.client import LocalExecutor, RemoteExecutor
 from quorate.env import Env, parse_address
 from quorate.kernel import NodeId, seconds
@@ -20,13 +24,12 @@ if TYPE_CHECKING:  # `connect` does not load a server
 SCHEME = "quorate://"
 
 
-class Member(Client):
+class Member(ProcessClient):
     """A database whose node is part of this process."""
 
     def __init__(self, server: "Server") -> None:
-        super().__init__(LocalExecutor(server.node, server.node.env, server.node.tracer), server.stop)
+        super().__init__(LocalExecutor(server.node, server.node.env, server.node.tracer, is_bound=True), server.stop)
         self.server = server
-        self.may_handle_sigterm = True
 
     @property
     def node(self) -> "Node":
@@ -61,7 +64,8 @@ async def open_(
         raise UsageError('a directory is needed, or ":memory:"')
     with contextlib.ExitStack() as stack:
         if str(directory) == ":memory:":
-            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-"))
+            directory = tempfile.mkdtemp(prefix="quorate-")
+            stack.callback(weakref.finalize(stack, _remove_directory, directory, os.getpid()))
         config = Config(
             node=1,
             data=str(directory),
@@ -76,6 +80,11 @@ async def open_(
             await member.wait_until_ready()
             await finalize_alone(member.node)
             yield member
+
+
+def _remove_directory(directory: str, process_id: int) -> None:
+    if os.getpid() == process_id:  # not when a child exits
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 @contextlib.asynccontextmanager
@@ -167,8 +176,7 @@ async def connect(
         raise UsageError("certificate, key and authority are needed together")
     tls = following_context(certificate, key, authority) if authority else None
     executor = RemoteExecutor(client_env(), addresses, user=user, password=password, timeout=seconds(timeout), tls=tls)
-    async with Client(executor) as database:
-        database.may_handle_sigterm = True
+    async with ProcessClient(executor) as database:
         yield database
 
 

@@ -1,6 +1,7 @@
 """The Python API of the store, and the executors that carry its commands."""
 
 from quorate.client.audit import AuditLog
+from quorate.client.binding import abandon, fork_count
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, back_off
 from quorate.client.database import CLOSE_GRACE_S, Database, Item, Transaction, Versioned
 from quorate.client.executor import Consistency, Executor, KeyChange
@@ -48,9 +49,11 @@ __all__ = [
     "Transaction",
     "Versioned",
     "Watch",
+    "abandon",
     "back_off",
     "entry_of",
     "entry_span",
+    "fork_count",
     "format_time",
     "is_tracing",
     "operation_name",

@@ -80,6 +80,8 @@ class Database:
         # For each worker, a function that stops it within a grace time in seconds, and then removes itself.
         self.workers: dict[Callable[[float], Awaitable[None]], None] = {}
         self.on_closed: list[Callable[[], object]] = []
+        # Restart the background work of services in a child process. They are called on its event loop.
+        self.after_fork: dict[Callable[[], None], None] = {}
         # Whether the first worker should install a handler. Not in a client that shares its process with a simulator.
         self.may_handle_sigterm = False
         self._turns: Turns = {}

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from quorate.client.binding import Binding, abandon
 from quorate.client.executor import Consistency, KeyChange
 from quorate.client.tracing import is_tracing, operation_name, request_span
 from quorate.deprecated import old_code
@@ -55,13 +56,32 @@ def plain(reply: Any) -> Any:
 class LocalExecutor:
     """Runs commands on a node in this process."""
 
-    def __init__(self, node: Backend, env: Env | None = None, tracer: Tracer | None = None) -> None:
+    def __init__(
+        self, node: Backend, env: Env | None = None, tracer: Tracer | None = None, *, is_bound: bool = False
+    ) -> None:
+        # With `is_bound`, only the loop that is running now may use the node.
+        self.binding = Binding()
+        self._check = self.binding.check if is_bound else lambda: None
+        self._check()
         self._tracer = tracer
         self.node = node
         self.env: Env = env or old_code("store").env_of(node)
         self.rng = self.env.rng
         # Listeners of open watches.
         self._listeners: dict[Callable[[KeyChange | None], None], None] = {}
+
+    def leave_parent(self) -> None:
+        """Refuse all commands after fork(), because the node and its files belong to the parent. Watches fail."""
+        listeners, self._listeners = self._listeners, {}
+        abandon(self.node)
+        self.binding.loop = None
+        self.binding.refusal = (
+            "an embedded store belongs to the process that opened it, and cannot be used after fork(); "
+            "run `quorate up`, and use `connect`, which works in all processes"
+        )
+        for listener in listeners:
+            with contextlib.suppress(RuntimeError):  # the parent's loop is closed
+                listener(None)
 
     async def write(self, args: list[bytes]) -> Any:
         """Run a command through the log."""
@@ -82,6 +102,7 @@ class LocalExecutor:
         return plain(await self._ask(self.node.write if is_write else self.node.read, args))
 
     def _ask(self, send: Callable[[Command, Answer], None], args: list[bytes]) -> Awaitable[Any]:
+        self._check()
         if is_tracing():
             return self._ask_traced(send, args)
         send(Command(0, args), answer := Answer())
@@ -97,6 +118,7 @@ class LocalExecutor:
 
     async def admin(self, args: list[bytes]) -> Any:
         """Run an administrative command."""
+        self._check()
         if args == [b"STATUS"]:
             return msgspec.json.encode(self.node.info())
         if args == [b"KEYSPACES"]:
@@ -108,6 +130,7 @@ class LocalExecutor:
 
     async def watch(self, prefix: bytes, listener: Callable[[KeyChange | None], None]) -> Callable[[], None]:
         """Call a listener for every change of a key with this prefix."""
+        self._check()
 
         def on_change(change: Change) -> None:
             if change.db == 0 and change.key.startswith(prefix):

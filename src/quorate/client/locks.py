@@ -10,6 +10,7 @@ import contextlib
 from types import TracebackType
 from typing import Final
 
+from quorate.client.binding import fork_count
 from quorate.client.executor import Executor
 from quorate.client.watch import Watch
 from quorate.env import Clock
@@ -79,8 +80,8 @@ class Lock:
         self._releases = releases
         self._name = name
         self._lease = lease
-        self._holder = b"%016x" % executor.rng.getrandbits(64)
-        self._request = [b"QUORATE.TAKE", name, self._holder, b"%d" % round(lease * 1000), b"%d" % slot_count]
+        self._request = [b"QUORATE.TAKE", name, b"", b"%d" % round(lease * 1000), b"%d" % slot_count]
+        self._choose_holder()
         self._may_wait = wait
         if not wait:
             self._request.append(b"NOWAIT")
@@ -89,10 +90,21 @@ class Lock:
         # Cancels the block when the lease ends; None without a block.
         self._limit: asyncio.Timeout | None = None
 
+    def _choose_holder(self) -> None:
+        self._fork_count = fork_count()
+        self._holder = self._request[2] = b"%016x" % self._executor.rng.getrandbits(64)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether it belongs to the parent of this process, which alone may release it."""
+        return self._fork_count != fork_count()
+
     async def acquire(self) -> Held:
         """Wait for the lock, and renew it in the background until `release`."""
         if self._held is not None:
             raise UsageError("a lock object is used only once; call db.lock() again")
+        if self.is_inherited:
+            self._choose_holder()
         try:
             epoch, ends_at = await self._obtain()
         except (Exception, asyncio.CancelledError):  # not GeneratorExit: then no loop could run the release
@@ -156,6 +168,8 @@ class Lock:
 
     async def release(self) -> None:
         """Give up the lock, or the wait for it. If no node answers soon, the lease ends by itself."""
+        if self.is_inherited:
+            return
         self.stop_renewals()
         if self._held is not None:
             self._held.ends_at = 0.0
@@ -182,6 +196,8 @@ class Lock:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         assert self._limit is not None, "the block was entered"
+        if self.is_inherited:
+            return
         self.stop_renewals()
         try:
             await self._limit.__aexit__(kind, error, trace)

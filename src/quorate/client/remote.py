@@ -14,6 +14,7 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from quorate.client.binding import Binding, abandon
 from quorate.client.executor import Consistency, KeyChange
 from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
@@ -34,7 +35,6 @@ from quorate.kernel.errors import (
     Stale,
     TooLarge,
     Unreachable,
-    UsageError,
 )
 from quorate.store import ARGUMENT_BYTES_MAX, Command, named_keys, place_of
 
@@ -107,7 +107,13 @@ class RemoteExecutor:
         self._user = user
         self._password = password
         self._tls = tls
-        self._next = env.rng.randrange(len(addresses))
+        self._is_closed = False
+        self._begin()
+
+    def _begin(self) -> None:
+        """Create the state that belongs to one process."""
+        self.binding = Binding()
+        self._next = self.rng.randrange(len(self._addresses))
         self._connection: Connection | None = None
         self._connecting = asyncio.Lock()
         self._member_updates: asyncio.Task[None] | None = None
@@ -119,14 +125,21 @@ class RemoteExecutor:
         self._tenure_slots = asyncio.Semaphore(SESSION_COUNT_MAX)
         self._watches: WatchConnection | None = None
         self._connecting_watches = asyncio.Lock()
-        self._is_closed = False
-        # The event loop of the first request; connections and locks belong to it.
-        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def leave_parent(self) -> None:
+        """Begin again after fork(), with other connections, sessions and random numbers. Watches fail as lost."""
+        abandon(dict(vars(self)))
+        watches = self._watches
+        self.rng.seed()
+        self._begin()
+        if watches is not None:
+            watches.leave_parent()
 
     # -- commands --------
 
     async def write(self, args: list[bytes]) -> Any:
         """Run a command through the log, once."""
+        self.binding.check()
         deadline = self._deadline()
         slots = self._tenure_slots if args[0] in _TENURE_COMMANDS else self._slots
         try:
@@ -238,12 +251,7 @@ class RemoteExecutor:
 
     async def _connected(self, deadline: Instant) -> Connection:
         """Return the current connection, or one to the next node. Raise Unreachable, or the node's error."""
-        loop = asyncio.get_running_loop()
-        self._loop = self._loop or loop
-        if self._loop is not loop:
-            raise UsageError(
-                "this client belongs to another event loop, perhaps of a parent process; open a client in each loop"
-            )
+        self.binding.check()
         if self._connection is not None and self._connection.is_open:
             return self._connection
         async with self._connecting:
@@ -345,6 +353,7 @@ class RemoteExecutor:
 
     async def watch(self, prefix: bytes, listener: Callable[[KeyChange | None], None]) -> Callable[[], None]:
         """Call a listener for every change. All watches share one connection."""
+        self.binding.check()
         deadline = self._deadline()
         async with self._connecting_watches:
             if self._watches is None or not self._watches.connection.is_open:

@@ -1,6 +1,7 @@
 """One connection that carries all watches of a client."""
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
@@ -44,6 +45,12 @@ class WatchConnection:
             end()
             raise
         return end
+
+    def leave_parent(self) -> None:
+        """End all watches after fork(), without touching the socket."""
+        self.connection.is_open = False
+        with contextlib.suppress(RuntimeError):  # the parent's loop is closed
+            self._on_lost()
 
     def _on_push(self, items: list[Any]) -> None:
         if items and items[0] == b"quorate.change":

@@ -3,6 +3,7 @@
 import fcntl
 import json
 import os
+import weakref
 from pathlib import Path
 
 from quorate.kernel import FORMAT, NodeId
@@ -16,12 +17,18 @@ class DirectoryLock:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
+        _locks.add(self)
 
     def close(self) -> None:
         """Release the lock."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
+
+
+_locks: weakref.WeakSet[DirectoryLock] = weakref.WeakSet()
+# A child's copy of the descriptor would keep the directory locked after the parent has closed it.
+os.register_at_fork(after_in_child=lambda: [lock.close() for lock in _locks])
 
 
 def is_directory_in_use(directory: Path) -> bool:

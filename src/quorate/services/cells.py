@@ -89,7 +89,11 @@ class Cells:
         for node in self._placement.nodes:
             self._cell(str(node.name))
         self._routes: dict[str, _Route] = {}
-        directory.spawn(self._follow(), "follow the directory of cells")
+        self._start()
+        directory.after_fork[self._start] = None
+
+    def _start(self) -> None:
+        self._directory.spawn(self._follow(), "follow the directory of cells")
 
     async def locate(self, customer: str) -> str:
         """Return the cell of a customer by the cached table, which may lag behind a move. Place a new customer."""

@@ -1,11 +1,13 @@
 """The object that `quorate.open`, `join` and `connect` return."""
 
+import asyncio
 import functools
 import ssl
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, overload
 
 from quorate.client import Database, Lock, Transaction
+from quorate.kernel.errors import UsageError
 from quorate.services.actors.actor import Actor
 from quorate.services.actors.caller import Caller
 from quorate.services.actors.host import host_actors
@@ -139,6 +141,10 @@ class Client(Database):
         return None if candidate is None else candidate.decode(errors="replace")
 
     host_actors = host_actors
+
+    def blocking_view(self, loop: asyncio.AbstractEventLoop) -> Any:
+        """Return the synchronous version of this client, for a function that runs in a thread."""
+        raise UsageError("a plain `def` cannot use this asynchronous client; declare it with `async def`")
 
     def actor(self, kind: type[A], actor_id: str, *, timeout: Span = 30, tls: ssl.SSLContext | None = None) -> A:
         """Return an object whose methods call an actor. `timeout` includes the wait for a host and all retries."""

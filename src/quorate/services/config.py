@@ -48,14 +48,21 @@ class Config(Generic[T]):
         await self._read()
         if self.error is not None:
             raise self.error
+        self._follow()
+        self._db.after_fork[self._follow] = None
+        return self
+
+    def _follow(self) -> None:
+        self._reading = asyncio.Lock()
         self._task = self._db.spawn(self._watch(), f"watch {self._key}")
         self._task.add_done_callback(lambda _: self._notify())
-        return self
 
     async def close(self) -> None:
         """Stop watching. Closing the database does so too."""
+        self._db.after_fork.pop(self._follow, None)
         self._task.cancel()
-        await asyncio.wait([self._task])
+        if self._task.get_loop() is asyncio.get_running_loop():  # not the parent's, after fork()
+            await asyncio.wait([self._task])
 
     async def change(self, /, *, if_version: int | None = None, **fields: object) -> None:
         """Set some fields atomically. Raise BadPayload if they are invalid, and Conflict for another version."""

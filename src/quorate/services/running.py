@@ -20,6 +20,15 @@ RETRY_S: Final = 0.5
 # deadlock, and long ones would block name lookups. A thread starts only if no other is idle.
 _THREAD_COUNT_MAX: Final = 10_000
 
+_waiting_loop: Final[contextvars.ContextVar[asyncio.AbstractEventLoop | None]] = contextvars.ContextVar(
+    "quorate_waiting_loop", default=None
+)
+
+
+def waiting_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the loop that waits for the calling code, if that is a plain function in a thread of `run_function`."""
+    return _waiting_loop.get() if asyncio._get_running_loop() is None else None
+
 
 async def run_function(function: Callable[..., Any], /, *args: object, **options: object) -> Any:
     """Call a function of the user, in a thread if it is not asynchronous. Await its result if that is possible."""
@@ -27,6 +36,7 @@ async def run_function(function: Callable[..., Any], /, *args: object, **options
     if inspect.iscoroutinefunction(function):
         return await call()
     context = contextvars.copy_context()
+    context.run(_waiting_loop.set, asyncio.get_running_loop())
     running = asyncio.get_running_loop().run_in_executor(_threads(os.getpid()), context.run, _call, call)
     threads = worker_threads.get()
     result = await (running if threads is None else threads.outlast(running))

@@ -88,6 +88,8 @@ class Stoppable(ABC):
         Work in a thread continues in the background, and no other worker gets it meanwhile.
         """
         grace_s = to_seconds(grace, "grace")
+        if self._finish not in self.db.workers:  # it has ended, or runs in the parent of this process
+            return
         tasks = self._start_nothing_new()
         try:
             await asyncio.wait(tasks, timeout=grace_s)

@@ -4,10 +4,13 @@ import asyncio
 import functools
 import inspect
 import threading
+import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, wait
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
+from quorate.api.process_client import after_fork
+from quorate.client import abandon, fork_count
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.runtime import no_thread
 
@@ -16,45 +19,73 @@ T = TypeVar("T")
 
 
 class Loop:
-    """An event loop in a daemon thread."""
+    """An event loop in a daemon thread. After fork(), the first call of the child starts another one."""
 
     def __init__(self) -> None:
         self.is_closed = False
-        self._loop = asyncio.new_event_loop()
+        # Called in a child process, right after fork().
+        self.after_fork: Callable[[], None] = lambda: None
+        self._forget()
+        self._started()
+        _loops.add(self)
+
+    def _forget(self) -> None:
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._thread: threading.Thread | None = None
         # No call is submitted after the loop has begun to close.
         self._lock = threading.Lock()
         self._calls: dict[Future[Any], None] = {}
-        self._thread = threading.Thread(target=self._loop.run_forever, name="quorate", daemon=True)
-        try:
-            self._thread.start()
-        except RuntimeError as cause:
-            self._loop.close()
-            raise no_thread(cause) from cause
+
+    def _started(self) -> asyncio.AbstractEventLoop:
+        if self._loop is None:
+            loop = asyncio.new_event_loop()
+            thread = threading.Thread(target=loop.run_forever, name="quorate", daemon=True)
+            try:
+                thread.start()
+            except RuntimeError as cause:
+                loop.close()
+                raise no_thread(cause) from cause
+            self._loop, self._thread = loop, thread
+        return self._loop
 
     @property
     def event_loop(self) -> asyncio.AbstractEventLoop:
         """The loop itself."""
-        return self._loop
+        with self._lock:
+            return self._started()
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the calling code runs on this loop."""
+        return self._loop is not None and self._loop is asyncio._get_running_loop()
+
+    def _refuse_own_loop(self, work: Coroutine[Any, Any, Any]) -> None:
+        if self.is_current:
+            work.close()
+            raise UsageError(
+                "a synchronous call cannot be made from an `async def` that this database runs, because it would wait "
+                "for itself; declare the step or method with a plain `def`, or use `await asyncio.to_thread(…)`"
+            )
 
     def call_soon(self, function: Callable[[], object]) -> None:
         """Call a function on the loop, unless it is closed."""
         with self._lock:
             if not self.is_closed:
-                self._loop.call_soon_threadsafe(function)
+                self._started().call_soon_threadsafe(function)
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and return its result. Cancel it if the caller is interrupted.
 
         Raises:
-            UsageError: the database is closed, or was opened before this process was forked.
+            UsageError: the database is closed, or the caller runs on the loop.
             Stopped: the database was closed during the call, which may have happened.
         """
+        self._refuse_own_loop(work)
         with self._lock:
-            if self.is_closed or not self._thread.is_alive():
+            if self.is_closed:
                 work.close()
-                reason = "is closed" if self.is_closed else "belongs to the parent process; open it again after fork()"
-                raise UsageError(f"this database {reason}")
-            future = asyncio.run_coroutine_threadsafe(work, self._loop)
+                raise UsageError("this database is closed")
+            future = asyncio.run_coroutine_threadsafe(work, self._started())
             self._calls[future] = None
         try:
             return future.result()
@@ -68,11 +99,8 @@ class Loop:
 
     def close_after(self, work: Coroutine[Any, Any, None], is_held_up: Callable[[], bool], timeout_s: float) -> None:
         """Run a last coroutine, then close. If it is held up after some time, end all other calls and return."""
-        if not self._thread.is_alive():  # after fork()
-            work.close()
-            self.close()
-            return
-        last = asyncio.run_coroutine_threadsafe(work, self._loop)
+        self._refuse_own_loop(work)
+        last = asyncio.run_coroutine_threadsafe(work, self.event_loop)
         is_deferred = False
         try:
             is_deferred = not wait([last], timeout_s).done and is_held_up()
@@ -96,7 +124,7 @@ class Loop:
         """End all calls in progress, then stop the loop and its thread."""
         with self._lock:
             self.is_closed = True
-        if self._thread.is_alive():  # not after fork()
+        if self._loop is not None and self._thread is not None and self._thread.is_alive():
             asyncio.run_coroutine_threadsafe(self._end_calls(), self._loop).result()
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
@@ -107,7 +135,36 @@ class Loop:
         for call in calls:
             call.cancel()
         await asyncio.gather(*calls, return_exceptions=True)
-        await self._loop.shutdown_asyncgens()
+        await asyncio.get_running_loop().shutdown_asyncgens()
+
+
+class BorrowedLoop(Loop):
+    """The event loop of the worker that runs a function in a thread. It may belong to an asynchronous program."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.is_closed = False
+        self._forget()
+        self._loop = loop
+        self._fork_count = fork_count()
+
+    def _started(self) -> asyncio.AbstractEventLoop:
+        if self._fork_count != fork_count():
+            raise UsageError("this object belongs to a worker of the parent process, and cannot be used after fork()")
+        return super()._started()
+
+
+_loops: weakref.WeakSet[Loop] = weakref.WeakSet()
+
+
+def _leave_parent() -> None:
+    for loop in list(_loops):
+        if not loop.is_closed:
+            abandon(dict(vars(loop)))
+            loop._forget()
+            loop.after_fork()
+
+
+after_fork.append(_leave_parent)
 
 
 class Twin(Generic[T]):
@@ -159,15 +216,20 @@ def iterated(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Callabl
     @functools.wraps(method)
     def iterate(self: Any, /, *args: P.args, **options: P.kwargs) -> Iterator[T]:
         source: Any = method(self._inner, *args, **options)
+        forks = fork_count()
         try:
             while True:
+                if forks != fork_count():
+                    raise UsageError("this iteration began before fork(); begin another one in the child")
                 try:
                     item = self._loop.run(anext(source))
                 except StopAsyncIteration:
                     return
                 yield item
         finally:
-            if not self._loop.is_closed:
+            if forks != fork_count():
+                abandon(source)
+            elif not self._loop.is_closed and not self._loop.is_current:  # there, asyncio closes it
                 self._loop.run(source.aclose())
 
     return iterate

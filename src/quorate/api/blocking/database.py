@@ -1,5 +1,6 @@
 """The synchronous version of `Client`, and the functions that open it."""
 
+import asyncio
 import functools
 import inspect
 import ssl
@@ -10,7 +11,7 @@ from typing import Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 
 from quorate.api.asynchronous import connect, join, open_
 from quorate.api.blocking.audit import SyncAuditLog
-from quorate.api.blocking.bridge import Loop, blocking, finished, iterated, wrapped
+from quorate.api.blocking.bridge import BorrowedLoop, Loop, blocking, finished, iterated, wrapped
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.ranges import SyncRangeKeyspace
 from quorate.api.blocking.registry import SyncRegistration, SyncRelease, SyncService, blocking_proxy
@@ -18,8 +19,9 @@ from quorate.api.blocking.state import SyncStateServices
 from quorate.api.blocking.store import SyncKeyspace, SyncLeadership, SyncLock, SyncTransaction, SyncWatch
 from quorate.api.blocking.streams import SyncStream
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
+from quorate.api.process_client import ProcessClient
 from quorate.client import CLOSE_GRACE_S, CONFLICT_COUNT_MAX
-from quorate.kernel.errors import Conflict
+from quorate.kernel.errors import Conflict, UsageError
 from quorate.services import Actor, Client, Span, Workflow, stop_on_sigterm
 from quorate.services.workflows import AnyWorkflow, WorkflowWorker
 
@@ -43,6 +45,12 @@ class SyncDatabase(SyncStateServices):
         except BaseException:
             self._loop.close()
             raise
+        self._loop.after_fork = self._resume
+
+    def _resume(self) -> None:
+        """Keep settings, flags and services current in a child process, because reading them makes no request."""
+        if isinstance(self._inner, ProcessClient) and self._inner.after_fork:
+            self._loop.call_soon(self._inner.resume)
 
     async def _enter(self) -> Client:
         return await self._context.__aenter__()
@@ -169,6 +177,17 @@ class SyncDatabase(SyncStateServices):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+class BorrowedDatabase(SyncDatabase):
+    """The synchronous version of a client that is already open."""
+
+    def __init__(self, client: Client, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop, self._inner = BorrowedLoop(loop), client
+
+    def close(self) -> None:
+        """Raise UsageError."""
+        raise UsageError("this database belongs to the host of the actor, which closes it")
 
 
 def _open(context: Callable[P, AbstractAsyncContextManager[Client]]) -> Callable[P, SyncDatabase]:

@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
 
 from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
+from quorate.client import abandon, fork_count
 from quorate.kernel.errors import Unreachable
 from quorate.services import Client, Instance, Registration, Release, Service
 
@@ -30,8 +31,12 @@ class SyncRegistration(Twin[Registration]):
 
     def __init__(self, loop: Loop, context: AbstractAsyncContextManager[Registration]) -> None:
         self._loop, self._context = loop, context
+        self._fork_count = fork_count()
 
-    drain = blocking(Registration.drain)
+    def drain(self) -> None:
+        """Leave the registry, and wait until callers have noticed it. It does nothing in a child process."""
+        if self._fork_count == fork_count():
+            self._loop.run(self._inner.drain())
 
     @property
     def instance(self) -> Instance:
@@ -44,13 +49,16 @@ class SyncRegistration(Twin[Registration]):
         return self._inner.is_registered
 
     def __enter__(self) -> Self:
+        self._fork_count = fork_count()
         self._inner = self._loop.run(self._context.__aenter__())
         self._inner.delay_sigterm()  # the thread of the loop cannot do that
         return self
 
     def __exit__(self, *_error: object) -> None:
         try:
-            if not self._loop.is_closed:
+            if self._fork_count != fork_count():
+                abandon(self._context)
+            elif not self._loop.is_closed:
                 self._loop.run(self._context.__aexit__(None, None, None))
         finally:
             self._inner.restore_sigterm()

@@ -88,6 +88,8 @@ class SyncLock(Twin[Lock]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         assert self._held is not None, "the block was entered"
+        if self._inner.is_inherited:
+            return
         is_lost = not self._held.remaining
         self._loop.run(self._inner.release())
         if is_lost and error is None:

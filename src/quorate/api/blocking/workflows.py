@@ -2,10 +2,9 @@
 
 import asyncio
 import dataclasses
-from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-from quorate.api.blocking.bridge import Loop, Twin, blocking
+from quorate.api.blocking.bridge import BorrowedLoop, Twin, blocking
 from quorate.api.blocking.store import SyncTransaction
 from quorate.kernel.errors import UsageError
 from quorate.services import Run, workflows
@@ -41,19 +40,11 @@ class SyncWorkflowWorker(Twin[workflows.WorkflowWorker]):
     stop = blocking(workflows.WorkflowWorker.stop)
 
 
-class _WorkerLoop(Loop):
-    """The event loop of the worker that runs a step. The worker may belong to an asynchronous program."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result()
-
-
 def current_step() -> workflows.Attempt[SyncTransaction]:
     """Return the attempt of the step that calls it, which must be a plain `def`."""
     if asyncio._get_running_loop() is not None:
         raise UsageError("an `async def` step must use current_step of quorate.services.workflows")
     attempt: workflows.Attempt[Any] = workflows.current_step()
-    return dataclasses.replace(attempt, tx=SyncTransaction(_WorkerLoop(attempt.loop), attempt.tx))
+    return dataclasses.replace(
+        attempt, tx=SyncTransaction(BorrowedLoop(attempt.loop), getattr(attempt.tx, "_inner", attempt.tx))
+    )

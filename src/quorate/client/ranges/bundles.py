@@ -32,7 +32,7 @@ class Bundler:
         if kind is None:
             return None
         loop, bundle = asyncio.get_running_loop(), self._open.get(kind)
-        if bundle is None or len(bundle) == BUNDLE_COUNT_MAX:
+        if bundle is None or len(bundle) == BUNDLE_COUNT_MAX or bundle[0][1].get_loop() is not loop:  # after fork()
             bundle = self._open[kind] = []
             loop.call_soon(self._close, kind, bundle)
         future = loop.create_future()

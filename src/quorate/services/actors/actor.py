@@ -12,6 +12,7 @@ from quorate.kernel.errors import DefiniteError, UsageError
 from quorate.services.payloads import UnknownFields
 from quorate.services.registry.instance import check_label
 from quorate.services.rpc import Interface
+from quorate.services.running import waiting_loop
 from quorate.services.values import Span, check_name, check_type, decode, encode, to_seconds
 
 if TYPE_CHECKING:
@@ -32,7 +33,6 @@ class Actor:
 
     Attributes:
         id: The name of this actor.
-        db: The database of its host, for example to call other actors.
     """
 
     def __init__(self, db: "Client", actor_id: str) -> None:
@@ -40,6 +40,16 @@ class Actor:
         self.id = actor_id
         self._new_reminders: dict[str, float | None] = {}
         self._unknown_fields: dict[str, UnknownFields] = {}
+
+    @property
+    def db(self) -> "Client":
+        """The database of its host, for example to call other actors. A plain `def` gets that of `quorate.sync`."""
+        db: Client = vars(self)["db"]
+        return db if (loop := waiting_loop()) is None else typing.cast("Client", db.blocking_view(loop))
+
+    @db.setter
+    def db(self, db: "Client") -> None:
+        vars(self)["db"] = db
 
     def remind(self, name: str, after: Span | None) -> None:
         """Have `on_reminder` called later, if this call succeeds. A name has one reminder; None cancels it."""

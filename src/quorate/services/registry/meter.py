@@ -23,11 +23,16 @@ class Meter:
 
     def __init__(self, db: Database, service: str, release: Callable[[], ReleaseState | None]) -> None:
         self.release = release
-        self._db, self._service, self._loop = db, service, asyncio.get_running_loop()
+        self._db, self._service = db, service
+        self._start()
+        db.after_fork[self._start] = None
+
+    def _start(self) -> None:
+        self._loop = asyncio.get_running_loop()
         self._lock = threading.Lock()
         self._counts: dict[ReleaseState, Counter[str]] = {}
         self._has_counts = asyncio.Event()
-        db.spawn(self._report(), "report calls")
+        self._db.spawn(self._report(), "report calls")
 
     def record(self, version: str, *, calls: int = 1, errors: int = 0) -> None:
         """Count calls to a version, and those of them that failed, if a release is running. Any thread may do this."""

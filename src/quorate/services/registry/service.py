@@ -41,8 +41,18 @@ class Service:
         self._balancer = Balancer(name, lambda: self.instances, zone, self._clock, self._rng, meter)
         self._budget = Budget(per_second=10)
         self._channels: dict[ssl.SSLContext | None, Channels] = {}
-        self._loaded = db.spawn(self._catalog.loaded.wait(), "read a service")
-        db.spawn(self._catalog.run(), "follow a service")
+        self._follow()
+        db.after_fork[self._follow_in_child] = None
+
+    def _follow(self) -> None:
+        self._loaded = self._db.spawn(self._catalog.loaded.wait(), "read a service")
+        self._db.spawn(self._catalog.run(), "follow a service")
+
+    def _follow_in_child(self) -> None:
+        self._rng.seed(self._db.executor.rng.getrandbits(64))
+        if not self._catalog.loaded.is_set():
+            self._catalog.loaded = asyncio.Event()
+        self._follow()
 
     @property
     def instances(self) -> tuple[Instance, ...]:

@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any, TypeAlias
 
+from quorate.client import fork_count
+
 _Leave: TypeAlias = Callable[[int], object]
 
 
@@ -21,6 +23,7 @@ class DelayedSigterm:
     def __init__(self, delay: Callable[[], bool], leave: _Leave | None = None) -> None:
         self._delay, self._leave = delay, leave
         self._is_removed = False
+        self._fork_count = fork_count()
         self._previous: Any = None
         if _is_main_thread():
             self._previous = signal.signal(signal.SIGTERM, self) or signal.SIG_DFL
@@ -36,9 +39,10 @@ class DelayedSigterm:
         chain: list[DelayedSigterm] = []
         handler: Any = self
         while isinstance(handler, DelayedSigterm):
-            if handler._delay():
-                return
-            chain.append(handler)
+            if handler._fork_count == fork_count():  # not a handler of the parent process
+                if handler._delay():
+                    return
+                chain.append(handler)
             handler = handler._previous
         if callable(handler):
             handler(number, frame)

@@ -47,7 +47,7 @@ class Channels:
 
     async def _connect(self, address: Address) -> "_Channel":
         channel = self._channels.get(address)
-        if channel is None:
+        if channel is None or channel.failure.get_loop() is not asyncio.get_running_loop():  # after fork()
             channel = _Channel()
             self._db.spawn(self._keep(address, channel), "connection for calls")
             self._channels[address] = channel

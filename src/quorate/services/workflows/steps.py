@@ -3,12 +3,13 @@
 import asyncio
 import contextvars
 import copy
-from dataclasses import dataclass
-from typing import Any, Generic, NamedTuple, TypeVar
+import inspect
+from dataclasses import dataclass, replace
+from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 from quorate.client import Transaction
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
-from quorate.services.running import run_function
+from quorate.services.running import run_function, waiting_loop
 from quorate.services.telemetry import observe
 from quorate.services.values import decode
 from quorate.services.workflows.history import Address, Error, Event, Undo, to_data
@@ -46,11 +47,26 @@ class Attempt(Generic[Tx]):
     loop: asyncio.AbstractEventLoop
 
 
+class _ThreadTransaction:
+    """The transaction of a plain `def` step. In its thread, methods return their results instead of coroutines."""
+
+    def __init__(self, inner: Transaction) -> None:
+        self._inner = inner
+
+    def __getattr__(self, name: str) -> Any:
+        member, loop = getattr(self._inner, name), waiting_loop()
+        if loop is None or not inspect.iscoroutinefunction(member):
+            return member
+        return lambda *args, **options: asyncio.run_coroutine_threadsafe(member(*args, **options), loop).result()
+
+
 def current_step() -> Attempt[Transaction]:
-    """Return the attempt of the step that calls it."""
+    """Return the attempt of the step that calls it. A plain `def` step uses its transaction without `await`."""
     if (attempt := _current.get(None)) is None:
         raise UsageError("only a @step that a worker runs can call current_step()")
-    return attempt
+    return (
+        attempt if waiting_loop() is None else replace(attempt, tx=cast("Transaction", _ThreadTransaction(attempt.tx)))
+    )
 
 
 def key_of(run: Address, path: str) -> str:

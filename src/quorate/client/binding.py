@@ -1,0 +1,60 @@
+"""Which event loop and which process a client belongs to.
+
+After fork(), the child shares the parent's sockets, and even the kernel object with which its event loop polls them.
+Closing them through asyncio would remove them from the parent's loop. So the child never touches them again.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable
+
+from quorate.kernel.errors import UsageError
+
+_fork_count = 0
+
+
+def _count_fork() -> None:
+    global _fork_count  # noqa: PLW0603
+    _fork_count += 1
+
+
+os.register_at_fork(after_in_child=_count_fork)
+
+
+def fork_count() -> int:
+    """Return a number that is higher in a child than in its parent."""
+    return _fork_count
+
+
+def abandon(*inherited: object) -> None:
+    """Keep objects of the parent process from being finalized, even when the interpreter exits."""
+    import ctypes
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
+
+
+class Binding:
+    """Binds a client to the event loop of its first use."""
+
+    def __init__(self) -> None:
+        self.loop: asyncio.AbstractEventLoop | None = None
+        # Called on the loop, at the first use.
+        self.on_bound: Callable[[], None] | None = None
+        # Why the client cannot be used in this process; "" if it can.
+        self.refusal = ""
+
+    def check(self) -> None:
+        """Raise UsageError unless the client may be used by the code that is running."""
+        loop = asyncio._get_running_loop()
+        if loop is not None and loop is self.loop:
+            return
+        if self.refusal:
+            raise UsageError(self.refusal)
+        if loop is None or self.loop is not None:
+            raise UsageError(
+                "this client belongs to another event loop or thread; open a client in each loop, "
+                "or use quorate.sync, which all threads can share"
+            )
+        self.loop = loop
+        if self.on_bound is not None:
+            self.on_bound()
