@@ -9,7 +9,7 @@ import pytest
 
 import quorate
 import quorate.sync
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import LeaseLost, UsageError
 from quorate.runtime import free_address
 from quorate.services import Actor
 from quorate.services.workflows import Failed, current_step, step, workflow
@@ -188,3 +188,8 @@ def test_a_child_neither_removes_nor_locks_the_files_of_an_embedded_store(tmp_pa
             print(db.increment("n"))
     """
     assert run_program(source, str(tmp_path)) == ["0 True 1", "False", "1"]
+
+
+def test_a_synchronous_block_reports_that_another_client_ended_its_lease():
+    with quorate.sync.open(":memory:") as db, pytest.raises(LeaseLost), db.lock("job"):
+        db.execute("QUORATE.RELEASE", "job", db.execute("QUORATE.HOLDERS", "job")[0][0])

@@ -17,7 +17,7 @@ after_fork: Final[list[Callable[[], None]]] = []
 
 
 class ProcessClient(Client):
-    """A client that refuses other event loops, and leaves its connections, locks and workers to the parent of a fork."""
+    """A client that refuses other event loops. After fork(), its connections, locks and workers stay in the parent."""
 
     def __init__(
         self, executor: LocalExecutor | RemoteExecutor, on_close: Callable[[], Awaitable[None]] | None = None

@@ -7,6 +7,7 @@ fencing token to the resource that they change.
 
 import asyncio
 import contextlib
+import logging
 from types import TracebackType
 from typing import Final
 
@@ -17,6 +18,8 @@ from quorate.env import Clock
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Conflict, ConnectionLost, LeaseLost, QuorateError, UsageError
 from quorate.store import GRANTED_PREFIX, Hold
+
+log = logging.getLogger("quorate.locks")
 
 LEASE_S_MIN: Final = 1.0
 LEASE_S_MAX: Final = 86_400.0
@@ -38,11 +41,13 @@ class Held:
         self.ends_at = ends_at
         # The same time, but current: uvloop reads its clock only once per turn, so it misses blocking calls.
         self._clock = clock
+        # Set when it was released or lost. No renewal that was in progress can undo that.
+        self.has_ended = False
 
     @property
     def remaining(self) -> float:
         """Seconds for which this client certainly holds the lock without a renewal; 0 if it may have lost it."""
-        return max(0.0, self.ends_at - self._clock.now() / SECOND)
+        return 0.0 if self.has_ended else max(0.0, self.ends_at - self._clock.now() / SECOND)
 
     @property
     def hold(self) -> Hold:
@@ -56,7 +61,7 @@ class Lock:
     Clients get the lock in the order in which they asked for it. To limit the wait, use `asyncio.timeout`.
 
     Raises:
-        LeaseLost: Raised at the end of the block. The lease could not be renewed, so the block was cancelled.
+        LeaseLost: Raised at the end of the block. The lease ended before the block did.
     """
 
     def __init__(
@@ -86,9 +91,11 @@ class Lock:
         if not wait:
             self._request.append(b"NOWAIT")
         self._held: Held | None = None
+        self._is_lost = self._is_released = False
         self._renewal: asyncio.Task[None] | asyncio.TimerHandle | None = None
         # Cancels the block when the lease ends; None without a block.
         self._limit: asyncio.Timeout | None = None
+        self._expiry: asyncio.TimerHandle | None = None
 
     def _choose_holder(self) -> None:
         self._fork_count = fork_count()
@@ -156,10 +163,35 @@ class Lock:
             with contextlib.suppress(QuorateError, TimeoutError):
                 async with asyncio.timeout(self._lease / 3):
                     epoch, ends_at = await self._take()
-                held.ends_at = ends_at if epoch == held.fencing_token else 0.0
-                if self._limit is not None and not self._limit.expired():
-                    self._limit.reschedule(held.ends_at)
-            await asyncio.sleep(self._renewal_delay(held))
+                self._on_renewed(held, epoch, ends_at)
+            if held.remaining:
+                await asyncio.sleep(min(held.remaining, self._renewal_delay(held)))
+        self._check_lease(held)
+
+    def _on_renewed(self, held: Held, epoch: int, ends_at: float) -> None:
+        if epoch == held.fencing_token:
+            held.ends_at = max(held.ends_at, ends_at)
+        else:
+            held.has_ended = True
+
+    def _check_lease(self, held: Held) -> None:
+        """Report the loss and cancel the block if the lease has ended. Otherwise check again at its end."""
+        if self._expiry is not None:
+            self._expiry.cancel()
+        if remaining_s := held.remaining:
+            self._expiry = asyncio.get_running_loop().call_later(max(remaining_s, 0.001), self._check_lease, held)
+            return
+        held.has_ended = True
+        self.stop_renewals()
+        self._log_loss()
+        if self._limit is not None and not self._limit.expired():
+            self._limit.reschedule(0)
+
+    def _log_loss(self) -> None:
+        """Log it once, for holders that cannot be cancelled or that ignore the cancellation."""
+        if not self._is_lost:
+            self._is_lost = True
+            log.warning("the lease of %r was lost", self._name.decode(errors="replace"))
 
     def stop_renewals(self) -> None:
         """Stop renewing, so that the lease ends by itself."""
@@ -171,11 +203,17 @@ class Lock:
         if self.is_inherited:
             return
         self.stop_renewals()
-        if self._held is not None:
-            self._held.ends_at = 0.0
+        if self._expiry is not None:
+            self._expiry.cancel()
+        was_held = self._held is not None and not self._is_released
+        if self._held is not None and was_held:
+            if not self._held.remaining:
+                self._log_loss()
+            self._is_released = self._held.has_ended = True
         with contextlib.suppress(QuorateError, TimeoutError):
             async with asyncio.timeout(_RELEASE_S_MAX):
-                await self._executor.write([b"QUORATE.RELEASE", self._name, self._holder])
+                if not await self._executor.write([b"QUORATE.RELEASE", self._name, self._holder]) and was_held:
+                    self._log_loss()  # another client has ended the tenure since the last renewal
 
     def _release_later(self) -> None:
         """Release in the background, so that the caller does not wait for nodes that may be unreachable."""
@@ -187,25 +225,41 @@ class Lock:
         """Return the error for a block whose lease ended."""
         return LeaseLost(f"the lease of {self._name.decode(errors='replace')!r} ended before its block did")
 
+    def report_loss(self, error: BaseException | None) -> None:
+        """Raise LeaseLost if the lease was lost. If the block has an error of its own, add a note to that instead."""
+        if self._is_lost:
+            if error is None:
+                raise self.lease_lost()
+            error.add_note(f"LeaseLost: {self.lease_lost()}")
+
     async def __aenter__(self) -> Held:
         held = await self.acquire()
-        self._limit = await asyncio.timeout_at(held.ends_at).__aenter__()
+        self._limit = await asyncio.timeout(None).__aenter__()
+        self._check_lease(held)
         return held
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         assert self._limit is not None, "the block was entered"
+        assert self._held is not None, "the lock was acquired"
         if self.is_inherited:
             return
         self.stop_renewals()
+        if self._expiry is not None:
+            self._expiry.cancel()
         try:
             await self._limit.__aexit__(kind, error, trace)
         except TimeoutError:
             self._release_later()
             raise self.lease_lost() from None
-        try:
-            await self.release()
-        except asyncio.CancelledError:
+        if not self._held.remaining and not self._is_released:
+            self._log_loss()
             self._release_later()
-            raise
+        else:
+            try:
+                await self.release()
+            except asyncio.CancelledError:
+                self._release_later()
+                raise
+        self.report_loss(error)

@@ -164,7 +164,7 @@ class Stopped(IndefiniteError):
 
 
 class LeaseLost(IndefiniteError):
-    """The lease of a lock or leadership could not be renewed, so the block that it protects was cancelled."""
+    """The lease of a lock or leadership ended before the block that it protects."""
 
     code = "LEASELOST"
 

@@ -90,10 +90,8 @@ class SyncLock(Twin[Lock]):
         assert self._held is not None, "the block was entered"
         if self._inner.is_inherited:
             return
-        is_lost = not self._held.remaining
         self._loop.run(self._inner.release())
-        if is_lost and error is None:
-            raise self._inner.lease_lost()
+        self._inner.report_loss(error)
 
 
 class SyncLeadership(SyncLock):
