@@ -9,7 +9,7 @@ import pytest
 
 import quorate
 import quorate.sync
-from quorate.kernel.errors import LeaseLost, UsageError
+from quorate.kernel.errors import LeaseLost, LockCycle, UsageError
 from quorate.runtime import free_address
 from quorate.services import Actor
 from quorate.services.workflows import Failed, current_step, step, workflow
@@ -193,3 +193,15 @@ def test_a_child_neither_removes_nor_locks_the_files_of_an_embedded_store(tmp_pa
 def test_a_synchronous_block_reports_that_another_client_ended_its_lease():
     with quorate.sync.open(":memory:") as db, pytest.raises(LeaseLost), db.lock("job"):
         db.execute("QUORATE.RELEASE", "job", db.execute("QUORATE.HOLDERS", "job")[0][0])
+
+
+def test_a_circle_is_followed_from_a_thread_through_the_loop_into_another_thread():
+    with quorate.sync.open(":memory:") as db:
+
+        @db.once("charge", resolve="repeat")
+        def charge() -> None:
+            with db.lock("account"):
+                pass
+
+        with db.lock("account"), pytest.raises(LockCycle, match="'account' → 'account'"):
+            charge()

@@ -7,6 +7,7 @@ from quorate.client.database import CLOSE_GRACE_S, Database, Item, Transaction, 
 from quorate.client.executor import Consistency, Executor, KeyChange
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level, Siblings
 from quorate.client.local import LocalExecutor
+from quorate.client.lock_cycles import enclosing_blocks, set_enclosing_blocks
 from quorate.client.locks import Held, Lock
 from quorate.client.ranges.indexes import Catalog, Indexer, entry_of, entry_span
 from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, to_time, transactional
@@ -51,6 +52,7 @@ __all__ = [
     "Watch",
     "abandon",
     "back_off",
+    "enclosing_blocks",
     "entry_of",
     "entry_span",
     "fork_count",
@@ -58,6 +60,7 @@ __all__ = [
     "is_tracing",
     "operation_name",
     "program_span",
+    "set_enclosing_blocks",
     "to_span_context",
     "to_time",
     "transactional",

@@ -13,10 +13,11 @@ from typing import Final
 
 from quorate.client.binding import fork_count
 from quorate.client.executor import Executor
+from quorate.client.lock_cycles import enclosing_blocks, find_cycle, set_enclosing_blocks
 from quorate.client.watch import Watch
 from quorate.env import Clock
 from quorate.kernel import SECOND
-from quorate.kernel.errors import Conflict, ConnectionLost, LeaseLost, QuorateError, UsageError
+from quorate.kernel.errors import Conflict, ConnectionLost, LeaseLost, LockCycle, QuorateError, UsageError
 from quorate.store import GRANTED_PREFIX, Hold
 
 log = logging.getLogger("quorate.locks")
@@ -62,6 +63,7 @@ class Lock:
 
     Raises:
         LeaseLost: Raised at the end of the block. The lease ended before the block did.
+        LockCycle: The wait would never end, because the holder waits for a lock in whose block the caller is.
     """
 
     def __init__(
@@ -85,6 +87,7 @@ class Lock:
         self._releases = releases
         self._name = name
         self._lease = lease
+        self._is_exclusive = slot_count == 1
         self._request = [b"QUORATE.TAKE", name, b"", b"%d" % round(lease * 1000), b"%d" % slot_count]
         self._choose_holder()
         self._may_wait = wait
@@ -105,6 +108,16 @@ class Lock:
     def is_inherited(self) -> bool:
         """Whether it belongs to the parent of this process, which alone may release it."""
         return self._fork_count != fork_count()
+
+    @property
+    def holder(self) -> bytes | None:
+        """The name under which this process holds the lock; None if it does not."""
+        return self._holder if self._held is not None and self._held.remaining and not self.is_inherited else None
+
+    def enter_block(self) -> None:
+        """Note that the calling task or thread will release the lock, so its waits delay that."""
+        if self._is_exclusive:
+            set_enclosing_blocks((*enclosing_blocks(), self))
 
     async def acquire(self) -> Held:
         """Wait for the lock, and renew it in the background until `release`."""
@@ -127,13 +140,32 @@ class Lock:
     async def _obtain(self) -> tuple[int, float]:
         """Like `_take`, but wait for the lock if the caller wants that."""
         epoch, ends_at = await self._take()
-        return await self._wait() if not epoch and self._may_wait else (epoch, ends_at)
+        return await self._wait_unless_in_cycle() if not epoch and self._may_wait else (epoch, ends_at)
 
     async def _take(self) -> tuple[int, float]:
         """Ask for the lock, or renew it; return the epoch (0: others hold it) and when the lease ends."""
         asked_at = asyncio.get_running_loop().time()
         epoch: int = await self._executor.write(list(self._request))
         return epoch, asked_at + self._lease * (1 - _DRIFT_SHARE)
+
+    async def _wait_unless_in_cycle(self) -> tuple[int, float]:
+        if not self._is_exclusive or not (blocks := enclosing_blocks()):
+            return await self._wait()
+
+        async def search() -> LockCycle | None:
+            if cycle := await find_cycle(self._executor, self._name, self._holder, blocks):
+                limit.reschedule(0)
+            return cycle
+
+        try:
+            async with asyncio.timeout(None) as limit:
+                searching = asyncio.create_task(search(), name="look for a circle of locks")
+                try:
+                    return await self._wait()
+                finally:
+                    searching.cancel()
+        except TimeoutError as cause:
+            raise (searching.result() if limit.expired() else None) or cause from None
 
     async def _wait(self) -> tuple[int, float]:
         while True:
@@ -236,6 +268,7 @@ class Lock:
         held = await self.acquire()
         self._limit = await asyncio.timeout(None).__aenter__()
         self._check_lease(held)
+        self.enter_block()
         return held
 
     async def __aexit__(

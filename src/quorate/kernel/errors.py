@@ -6,7 +6,7 @@
     ├── OperationError
     │   ├── DefiniteError         did not happen and will not
     │   │   ├── Overloaded  NotLeader  Unreachable  Conflict  WrongType  TooLarge  DiskFull  Refused
-    │   │       Stale  SiblingsFound  Fenced  HistoryCollected  QueueFull  BadPayload
+    │   │       Stale  SiblingsFound  Fenced  HistoryCollected  QueueFull  BadPayload  LockCycle
     │   └── IndefiniteError       may have happened, or may still happen
     │       └── TimedOut  ConnectionLost  Stopped  LeaseLost
     └── StorageError              a node's own files are unusable; the node stops
@@ -119,6 +119,12 @@ class Fenced(DefiniteError):
     """The caller no longer holds the lock or leadership that the write required."""
 
     code = "FENCED"
+
+
+class LockCycle(DefiniteError):
+    """Locks wait for each other in a circle, so this caller stopped waiting; the message shows the circle."""
+
+    code = "LOCKCYCLE"
 
 
 class QueueFull(DefiniteError):

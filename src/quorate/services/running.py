@@ -9,6 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
+from quorate.client import enclosing_blocks, set_enclosing_blocks
 from quorate.kernel.errors import DiskFull, IndefiniteError, NotLeader, Overloaded, Unreachable
 from quorate.services.stopping import worker_threads
 
@@ -37,7 +38,8 @@ async def run_function(function: Callable[..., Any], /, *args: object, **options
         return await call()
     context = contextvars.copy_context()
     context.run(_waiting_loop.set, asyncio.get_running_loop())
-    running = asyncio.get_running_loop().run_in_executor(_threads(os.getpid()), context.run, _call, call)
+    enter = functools.partial(set_enclosing_blocks, enclosing_blocks())
+    running = asyncio.get_running_loop().run_in_executor(_threads(os.getpid()), context.run, _call, enter, call)
     threads = worker_threads.get()
     result = await (running if threads is None else threads.outlast(running))
     return await result if inspect.isawaitable(result) else result
@@ -49,7 +51,8 @@ def _threads(_process_id: int) -> ThreadPoolExecutor:
     return ThreadPoolExecutor(_THREAD_COUNT_MAX, "handler")
 
 
-def _call(function: Callable[[], object]) -> object:
+def _call(enter: Callable[[], None], function: Callable[[], object]) -> object:
+    enter()
     try:
         return function()
     except (StopIteration, SystemExit) as cause:  # the first cannot end a future, and the second would end the loop

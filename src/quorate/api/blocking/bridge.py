@@ -10,12 +10,24 @@ from concurrent.futures import CancelledError, Future, wait
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from quorate.api.process_client import after_fork
-from quorate.client import abandon, fork_count
+from quorate.client import abandon, enclosing_blocks, fork_count, set_enclosing_blocks
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.runtime import no_thread
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+
+def _inside_own_blocks(work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+    """Return the work, as part of the blocks of locks that the calling thread is in."""
+    if not (blocks := enclosing_blocks()):
+        return work
+
+    async def run() -> T:
+        set_enclosing_blocks(blocks)
+        return await work
+
+    return run()
 
 
 class Loop:
@@ -85,7 +97,7 @@ class Loop:
             if self.is_closed:
                 work.close()
                 raise UsageError("this database is closed")
-            future = asyncio.run_coroutine_threadsafe(work, self._started())
+            future = asyncio.run_coroutine_threadsafe(_inside_own_blocks(work), self._started())
             self._calls[future] = None
         try:
             return future.result()

@@ -82,6 +82,7 @@ class SyncLock(Twin[Lock]):
 
     def __enter__(self) -> Held:
         self._held = self._loop.run(self._inner.acquire())
+        self._inner.enter_block()
         return self._held
 
     def __exit__(
