@@ -4,6 +4,7 @@ import asyncio
 import subprocess
 import sys
 import textwrap
+import time
 
 import pytest
 
@@ -205,3 +206,18 @@ def test_a_circle_is_followed_from_a_thread_through_the_loop_into_another_thread
 
         with db.lock("account"), pytest.raises(LockCycle, match="'account' → 'account'"):
             charge()
+
+
+@pytest.mark.parametrize("is_embedded", [True, False])
+def test_a_blocked_loop_keeps_its_lease_and_the_log_names_the_line(is_embedded, request, caplog):
+    opened = quorate.open(":memory:") if is_embedded else quorate.connect(request.getfixturevalue("url"))
+
+    async def main():
+        async with opened as db, db.lock("job", lease=2) as held:
+            await asyncio.sleep(0.3)  # the node begins to measure the lease
+            time.sleep(2.5)
+            await asyncio.sleep(0.05)
+            await db.put("k", 1, while_held=held)
+
+    asyncio.run(main())
+    assert "time.sleep(2.5)" in caplog.text

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import os
 import shutil
 import tempfile
@@ -10,8 +11,9 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from quorate.api.lease_keeper import LeaseKeeper, renew_remotely
 from quorate.api.process_client import ProcessClient
-from quorate.client import LocalExecutor, RemoteExecutor
+from quorate.client import LocalExecutor, Lock, RemoteExecutor
 from quorate.env import Env, parse_address
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import ConfigError, Unreachable, UsageError
@@ -28,8 +30,16 @@ class Member(ProcessClient):
     """A database whose node is part of this process."""
 
     def __init__(self, server: "Server") -> None:
-        super().__init__(LocalExecutor(server.node, server.node.env, server.node.tracer, is_bound=True), server.stop)
+        executor = LocalExecutor(server.node, server.node.env, server.node.tracer, is_bound=True)
+        super().__init__(executor, LeaseKeeper(self._extend_leases), server.stop)
         self.server = server
+        server.node.context.relies_on_lease = self._keeper.holds
+
+    def _extend_leases(self, locks: list[Lock]) -> None:
+        """Extend leases if this node is the only one. Otherwise another leader may end them while it is blocked."""
+        configurations = [replica.configuration for replica in list(self.node.replicas.values())]
+        if all(one.voters == (self.node.env.node,) and not one.outgoing for one in configurations):
+            self._keeper.extend_locally(locks)
 
     @property
     def node(self) -> "Node":
@@ -176,7 +186,8 @@ async def connect(
         raise UsageError("certificate, key and authority are needed together")
     tls = following_context(certificate, key, authority) if authority else None
     executor = RemoteExecutor(client_env(), addresses, user=user, password=password, timeout=seconds(timeout), tls=tls)
-    async with ProcessClient(executor) as database:
+    keeper = LeaseKeeper(functools.partial(renew_remotely, executor, client_env))
+    async with ProcessClient(executor, keeper) as database:
         yield database
 
 

@@ -6,6 +6,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, TypeVar
 
+from quorate.api.lease_keeper import LeaseKeeper
 from quorate.client import LocalExecutor, RemoteExecutor, abandon
 from quorate.services import Client
 
@@ -20,10 +21,14 @@ class ProcessClient(Client):
     """A client that refuses other event loops. After fork(), its connections, locks and workers stay in the parent."""
 
     def __init__(
-        self, executor: LocalExecutor | RemoteExecutor, on_close: Callable[[], Awaitable[None]] | None = None
+        self,
+        executor: LocalExecutor | RemoteExecutor,
+        keeper: LeaseKeeper,
+        on_close: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         super().__init__(executor, on_close)
         self._executor = executor
+        self.keeper = self._keeper = keeper
         self.may_handle_sigterm = True
         _clients.add(self)
 
@@ -41,7 +46,10 @@ class ProcessClient(Client):
         binding = self._executor.binding
         if binding.loop is not None and binding.loop.is_running():
             binding.check()
-        await super().close()
+        try:
+            await super().close()
+        finally:
+            self._keeper.clear()
 
     def blocking_view(self, loop: asyncio.AbstractEventLoop) -> Any:
         """Return the synchronous version of this client, for a function that runs in a thread."""
@@ -59,6 +67,7 @@ class ProcessClient(Client):
         self._tasks, self.workers, self.on_closed, self._turns = {}, {}, [], {}
         abandon(list(self.releases))
         self.releases.clear()  # locks share it
+        self._keeper.forget()
         self._on_close = None
         self.may_handle_sigterm = True
         self._executor.leave_parent()

@@ -11,7 +11,7 @@ from quorate.client.audit import AuditLog
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, Turns
 from quorate.client.executor import Consistency, Executor
 from quorate.client.keyspace import Keyspace, to_bytes, to_ttl_ms
-from quorate.client.locks import Held, Lock
+from quorate.client.locks import Held, Keeper, Lock
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.watch import Watch
 from quorate.kernel.errors import (
@@ -77,6 +77,7 @@ class Database:
         self._tasks: dict[asyncio.Task[Any], None] = {}
         # Locks that are being released in the background.
         self.releases: dict[asyncio.Task[None], None] = {}
+        self.keeper: Keeper | None = None
         # For each worker, a function that stops it within a grace time in seconds, and then removes itself.
         self.workers: dict[Callable[[float], Awaitable[None]], None] = {}
         self.on_closed: list[Callable[[], object]] = []
@@ -223,11 +224,11 @@ class Database:
             lease: Seconds after which others get the lock if this client is gone. It is renewed in the background.
             wait: If False, raise Conflict if another client holds it.
         """
-        return Lock(self.executor, to_bytes(name), lease, wait=wait, releases=self.releases)
+        return Lock(self.executor, to_bytes(name), lease, wait=wait, releases=self.releases, keeper=self.keeper)
 
     def semaphore(self, name: Key, slots: int, *, lease: float = 15.0) -> Lock:
         """Return one of the places of a semaphore. At most `slots` clients hold one; all must give the same number."""
-        return Lock(self.executor, to_bytes(name), lease, slots, releases=self.releases)
+        return Lock(self.executor, to_bytes(name), lease, slots, releases=self.releases, keeper=self.keeper)
 
     def transaction(self, *, while_held: Held | None = None) -> "Transaction":
         """Return a transaction. Leaving its block applies all writes, or none if a key that it read has changed.

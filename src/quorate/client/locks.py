@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 from types import TracebackType
-from typing import Final
+from typing import Final, Protocol
 
 from quorate.client.binding import fork_count
 from quorate.client.executor import Executor
@@ -56,6 +56,16 @@ class Held:
         return Hold(self.name, self.fencing_token)
 
 
+class Keeper(Protocol):
+    """Renews locks from another thread while their event loop is blocked."""
+
+    def add(self, holder: bytes, lock: "Lock") -> None:
+        """Keep a lock of the running loop."""
+
+    def remove(self, holder: bytes) -> None:
+        """Stop keeping a lock."""
+
+
 class Lock:
     """A lock, or one of several places of a semaphore. Use it once: `async with db.lock("name") as held`.
 
@@ -75,6 +85,7 @@ class Lock:
         *,
         wait: bool = True,
         releases: dict[asyncio.Task[None], None],
+        keeper: Keeper | None = None,
     ) -> None:
         if not isinstance(lease, int | float) or not LEASE_S_MIN <= lease <= LEASE_S_MAX:
             raise UsageError(f"lease must be from {LEASE_S_MIN:g} to {LEASE_S_MAX:g} seconds, got {lease!r}")
@@ -85,8 +96,9 @@ class Lock:
         self._executor = executor
         # Releases in progress in the background; the database waits for them before it closes.
         self._releases = releases
+        self._keeper = keeper
         self._name = name
-        self._lease = lease
+        self.lease = lease
         self._is_exclusive = slot_count == 1
         self._request = [b"QUORATE.TAKE", name, b"", b"%d" % round(lease * 1000), b"%d" % slot_count]
         self._choose_holder()
@@ -135,6 +147,8 @@ class Lock:
         held = self._held = Held(self._name, epoch, ends_at, self._executor.env.clock)
         # Most locks are released before their first renewal, and a timer costs less than a task.
         self._renewal = asyncio.get_running_loop().call_later(self._renewal_delay(held), self._start_renewals, held)
+        if self._keeper is not None:
+            self._keeper.add(self._holder, self)
         return held
 
     async def _obtain(self) -> tuple[int, float]:
@@ -144,9 +158,9 @@ class Lock:
 
     async def _take(self) -> tuple[int, float]:
         """Ask for the lock, or renew it; return the epoch (0: others hold it) and when the lease ends."""
-        asked_at = asyncio.get_running_loop().time()
+        ends_at = self._end_from_now()
         epoch: int = await self._executor.write(list(self._request))
-        return epoch, asked_at + self._lease * (1 - _DRIFT_SHARE)
+        return epoch, ends_at
 
     async def _wait_unless_in_cycle(self) -> tuple[int, float]:
         if not self._is_exclusive or not (blocks := enclosing_blocks()):
@@ -179,13 +193,13 @@ class Lock:
                         if epoch:
                             return epoch, ends_at
                         with contextlib.suppress(TimeoutError):
-                            async with asyncio.timeout(self._lease / 3):
+                            async with asyncio.timeout(self.lease / 3):
                                 await anext(grants)
             await asyncio.sleep(_RETRY_S)
 
     def _renewal_delay(self, held: Held) -> float:
         """Return the time until a third of the lease has passed; a short time if it has already."""
-        return max(_RETRY_S, held.remaining - self._lease * 2 / 3)
+        return max(_RETRY_S, held.remaining - self.lease * 2 / 3)
 
     def _start_renewals(self, held: Held) -> None:
         self._renewal = asyncio.create_task(self._renew(held), name="renew a lock")
@@ -193,7 +207,7 @@ class Lock:
     async def _renew(self, held: Held) -> None:
         while held.remaining:
             with contextlib.suppress(QuorateError, TimeoutError):
-                async with asyncio.timeout(self._lease / 3):
+                async with asyncio.timeout(self.lease / 3):
                     epoch, ends_at = await self._take()
                 self._on_renewed(held, epoch, ends_at)
             if held.remaining:
@@ -205,6 +219,31 @@ class Lock:
             held.ends_at = max(held.ends_at, ends_at)
         else:
             held.has_ended = True
+
+    @property
+    def overdue_in(self) -> float:
+        """Seconds until half of the lease has passed without a renewal. For a `Keeper`, as are the next two methods."""
+        return (self._held.remaining if self._held is not None else 0.0) - self.lease / 2
+
+    def extend(self) -> None:
+        """Begin the lease again without asking the cluster, unless it has ended."""
+        ends_at = self._end_from_now()
+        if self._held is not None and self._held.remaining:
+            self._on_renewed(self._held, self._held.fencing_token, ends_at)
+
+    async def renew_through(self, executor: Executor) -> None:
+        """Try once to renew the lease, with an executor of another thread."""
+        assert self._held is not None, "the lock was acquired"
+        ends_at = self._end_from_now()
+        with contextlib.suppress(QuorateError):
+            # Without a session, because a renewal may be applied twice.
+            epoch = await executor.send(list(self._request), is_write=True)
+            self._on_renewed(self._held, epoch, ends_at)
+            if epoch != self._held.fencing_token:  # it was released or lost meanwhile, and this has asked for it again
+                await executor.send([b"QUORATE.RELEASE", self._name, self._holder], is_write=True)
+
+    def _end_from_now(self) -> float:
+        return self._executor.env.clock.now() / SECOND + self.lease * (1 - _DRIFT_SHARE)
 
     def _check_lease(self, held: Held) -> None:
         """Report the loss and cancel the block if the lease has ended. Otherwise check again at its end."""
@@ -229,6 +268,8 @@ class Lock:
         """Stop renewing, so that the lease ends by itself."""
         if self._renewal is not None:
             self._renewal.cancel()
+        if self._keeper is not None:
+            self._keeper.remove(self._holder)
 
     async def release(self) -> None:
         """Give up the lock, or the wait for it. If no node answers soon, the lease ends by itself."""

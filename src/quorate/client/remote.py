@@ -135,6 +135,11 @@ class RemoteExecutor:
         if watches is not None:
             watches.leave_parent()
 
+    def sibling(self, env: Env, timeout: Duration) -> "RemoteExecutor":
+        """Return an executor for the same cluster and user, which shares no state with this one."""
+        addresses = list(self._addresses)
+        return RemoteExecutor(env, addresses, user=self._user, password=self._password, timeout=timeout, tls=self._tls)
+
     # -- commands --------
 
     async def write(self, args: list[bytes]) -> Any:

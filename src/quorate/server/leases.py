@@ -1,6 +1,7 @@
 """Leases: the leader measures how long tenures were not renewed, and proposes their end."""
 
 import heapq
+from collections.abc import Callable
 from typing import Final
 
 from quorate.env import Clock
@@ -40,7 +41,7 @@ class Leases:
         self._ends: dict[Key, tuple[Instant, int]] = {}
         self._queue: list[tuple[Instant, int, Key]] = []
 
-    def look(self) -> None:
+    def look(self, is_relied_on: Callable[[bytes], bool] = lambda _holder: False) -> None:
         """Note renewals, and propose the end of overdue leases. Complexity: O(renewals + ends), amortized."""
         renewals, self._state.renewals = self._state.renewals, {}
         if not self._group.is_leader:
@@ -66,7 +67,8 @@ class Leases:
             if self._ends.get(key) == (end, index):
                 # The write may be refused, so try again until the state machine reports the end.
                 self._plan(key, Instant(now + _RETRY_DELAY), index)
-                self._group.write(_ending(key, index), Answer())
+                if not is_relied_on(key[1]):
+                    self._group.write(_ending(key, index), Answer())
         if len(self._queue) > 1024 + 4 * len(self._ends):  # long leases that are renewed often must not fill it
             self._queue = sorted((end, index, key) for key, (end, index) in self._ends.items())
 

@@ -89,6 +89,8 @@ class PartContext:
     fail: Callable[[QuorateError], None]
     # Called after a snapshot replaced the state of a part: watchers have missed changes.
     replaced: Callable[[], None]
+    # Whether a holder in this process still relies on its lease, which it could not renew while the loop was blocked.
+    relies_on_lease: Callable[[bytes], bool] = lambda _holder: False
 
     async def until(self, is_so: Callable[[], bool], sentence: str, *, interval_s: float = 0.02) -> None:
         """Wait for a condition. Raise TimedOut with the sentence after the request timeout."""

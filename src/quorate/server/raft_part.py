@@ -311,7 +311,7 @@ class Replica(Part):
         """Undo revoked entries, measure the leases of tenures, and continue throttled entries."""
         if not self._lock.locked():
             self._tentative.undo()
-        self._leases.look()
+        self._leases.look(self.context.relies_on_lease)
         self._throttle.look()
         if self.state.format == FirstRelease.FORMAT and self.group.is_leader:
             self._end_first_release()

@@ -21,7 +21,7 @@ class Leadership(Lock):
     """A candidate's lock. A candidate may wait for months, so it also waits through outages of the cluster."""
 
     def __init__(self, db: Database, name: str, candidate: str, lease: float) -> None:
-        super().__init__(db.executor, leader_key(name), lease, releases=db.releases)
+        super().__init__(db.executor, leader_key(name), lease, releases=db.releases, keeper=db.keeper)
         self._db = db
         self._candidate = check_name(candidate, "candidate")
         self._sigterm = contextlib.ExitStack()
