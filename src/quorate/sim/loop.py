@@ -139,8 +139,9 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
         caller, process = asyncio._get_running_loop(), self.incarnation
         if caller is self or running_incarnation() is not process or not process.is_alive:
             return
-        # Events of the kernel have neither a thread nor a task.
-        is_program = current.thread is not None or (caller is not None and asyncio.current_task() is not None)
+        # Events of the kernel have neither a thread nor a task, except for one that is in a blocking call.
+        has_task = caller is not None and asyncio.current_task() is not None and not process.is_blocked
+        is_program = current.thread is not None or has_task
         if is_program and (self._is_running or self is process.loop) and not self._host.world.has_inline_executors:
             raise refusal(RuntimeError(UNSAFE))
 
