@@ -58,7 +58,11 @@ class LeaseKeeper:
             was_running, self._is_running = self._is_running, True
         if not was_running:
             owner = (asyncio.get_running_loop(), threading.get_ident())
-            threading.Thread(target=self._run, args=owner, name="quorate leases", daemon=True).start()
+            try:
+                threading.Thread(target=self._run, args=owner, name="quorate leases", daemon=True).start()
+            except RuntimeError as cause:  # the lock itself works without it
+                self._is_running = False
+                log.warning("leases will end if the event loop is blocked: %s", cause)
 
     def remove(self, holder: bytes) -> None:
         """Stop keeping a lock."""

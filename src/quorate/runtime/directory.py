@@ -27,8 +27,15 @@ class DirectoryLock:
 
 
 _locks: weakref.WeakSet[DirectoryLock] = weakref.WeakSet()
-# A child's copy of the descriptor would keep the directory locked after the parent has closed it.
-os.register_at_fork(after_in_child=lambda: [lock.close() for lock in _locks])
+
+
+def _close_inherited_locks() -> None:
+    """Close a child's descriptors, which would keep the directories locked after the parent has closed them."""
+    for lock in _locks:
+        lock.close()
+
+
+os.register_at_fork(after_in_child=_close_inherited_locks)
 
 
 def is_directory_in_use(directory: Path) -> bool:

@@ -117,8 +117,8 @@ class SyncCells(Twin[Cells]):
 class SyncStateServices(Twin[Client]):
     """The part of `SyncDatabase` that offers these services."""
 
-    once_transaction = wrapped(Client.once_transaction, SyncTransaction)  # type: ignore[has-type]  # mypy sees an import cycle
-    invalidate = blocking(Client.invalidate)  # type: ignore[has-type]  # mypy sees an import cycle
+    once_transaction = wrapped(Client.once_transaction, SyncTransaction)
+    invalidate = blocking(Client.invalidate)
     rate_limit = wrapped(Client.rate_limit, SyncClusterRate)
 
     def cells(
