@@ -37,6 +37,7 @@ def test_a_synchronous_call_in_an_async_step_fails_only_that_step():
 
 class Till(Actor):
     def ring(self, other: str) -> int:
+        assert not self.db.is_closed
         self.db.increment("rings")
         return self.db.actor(Till, other).ring("") if other else int(self.db.get("rings"))
 

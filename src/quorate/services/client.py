@@ -44,6 +44,18 @@ def _factory(kind: Callable[Concatenate[Database, P], T]) -> Callable[Concatenat
     return create
 
 
+class AttributesOnly:
+    """Shows the attributes of a client to a thread, and refuses its methods, whose calls would do nothing there."""
+
+    def __init__(self, inner: "Client") -> None:
+        self._inner = inner
+
+    def __getattr__(self, name: str) -> Any:
+        if callable(member := getattr(self._inner, name)):
+            raise UsageError(f"a plain `def` cannot call {name}() of this client; declare it with `async def`")
+        return member
+
+
 class Client(Database):
     """The keys and values of a cluster, and the services that are built on them."""
 
@@ -143,8 +155,8 @@ class Client(Database):
     host_actors = host_actors
 
     def blocking_view(self, loop: asyncio.AbstractEventLoop) -> Any:
-        """Return the synchronous version of this client, for a function that runs in a thread."""
-        raise UsageError("a plain `def` cannot use this asynchronous client; declare it with `async def`")
+        """Return what a function in a thread may use of this client. Those of `quorate.api` offer all methods."""
+        return AttributesOnly(self)
 
     def actor(self, kind: type[A], actor_id: str, *, timeout: Span = 30, tls: ssl.SSLContext | None = None) -> A:
         """Return an object whose methods call an actor. `timeout` includes the wait for a host and all retries."""

@@ -185,6 +185,9 @@ class BorrowedDatabase(SyncDatabase):
     def __init__(self, client: Client, loop: asyncio.AbstractEventLoop) -> None:
         self._loop, self._inner = BorrowedLoop(loop), client
 
+    def __getattr__(self, name: str) -> Any:
+        return getattr(Client.blocking_view(self._inner, self._loop.event_loop), name)
+
     def close(self) -> None:
         """Raise UsageError."""
         raise UsageError("this database belongs to the host of the actor, which closes it")
