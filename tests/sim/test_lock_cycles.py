@@ -19,13 +19,15 @@ def test_exactly_one_process_of_a_circle_gets_an_error(count, fault):
     async def dine(db):
         own = next(names)
         try:
-            async with db.lock(f"own-{own}"), db.lock(f"fork-{own}"):
-                holding.append(own)
+            async with db.lock(f"own-{own}"), db.lock(f"fork-{own}") as held:
+                holding.append(held.fencing_token)
                 while len(holding) < count:
                     await asyncio.sleep(0.1)
+                await asyncio.sleep(0.05 * sorted(holding).index(held.fencing_token))  # the oldest sees it first
                 async with db.lock(f"fork-{(own + 1) % count}"):
                     outcomes.append("")
         except LockCycle as error:
+            assert held.fencing_token == max(holding)
             outcomes.append(str(error))
 
     async def main(db):
