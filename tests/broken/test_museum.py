@@ -100,7 +100,7 @@ from quorate.lab.campaigns import SimOptions, run_one
 from quorate.lab.museum import bug_named
 
 for name in ("answers-before-commit", "read-from-any-replica", "figure-8", "commits-beyond-the-message"):
-    options = SimOptions(seed=1, level=bug_named(name).level, bug=name)
+    options = SimOptions(seed=bug_named(name).first_seed, level=bug_named(name).level, bug=name)
     print(run_one(options).kind)
 print(run_one(options, is_planted=False).kind)
 """

@@ -174,6 +174,7 @@ class StaleLeaderAnswers(Group):
     caught_by=("not linearizable",),
     level="loop",
     conditions={},
+    first_seed=2,
     seeds_max=10,
 )
 class ReadFromAnyReplica(Group):
