@@ -48,12 +48,25 @@ class Till(Actor):
 def test_plain_methods_and_steps_of_an_asynchronous_program_get_synchronous_objects():
     @step(attempts=1)
     def double() -> None:
-        tx = current_step().tx
+        tx = quorate.sync.current_step().tx
         tx.put("rings", 2 * int(tx.get("rings")))
+
+    @step(attempts=1)
+    def read() -> int:
+        attempt = current_step()
+        return int(asyncio.run_coroutine_threadsafe(attempt.tx.get("rings"), attempt.loop).result())
+
+    @step(attempts=1)
+    def forget() -> None:
+        if current_step().tx.get("absent"):
+            current_step().tx.put("rings", 0)
 
     @workflow
     async def order() -> None:
         await double()
+        assert await read() == 4
+        with pytest.raises(Failed, match=r"tx.get\(\) was never awaited"):
+            await forget()
 
     async def main():
         async with quorate.open(":memory:") as db, db.host_actors(Till, drain=0):

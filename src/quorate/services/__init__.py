@@ -38,10 +38,11 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.streams.events import Event, StoredEvent
     from quorate.services.streams.stream import GroupCounts, Stream
     from quorate.services.values import Span, decode, encode, to_seconds
-    from quorate.services.workflows import Run, Undo, Workflow, step, workflow
+    from quorate.services.workflows import AnyWorkflow, Run, Undo, Workflow, WorkflowWorker, step, workflow
 
 __all__ = [
     "Actor",
+    "AnyWorkflow",
     "Cached",
     "CallCycle",
     "Catalog",
@@ -78,6 +79,7 @@ __all__ = [
     "Undo",
     "Worker",
     "Workflow",
+    "WorkflowWorker",
     "check_label",
     "decode",
     "encode",

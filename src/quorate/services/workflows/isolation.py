@@ -12,7 +12,8 @@ from typing import Any, Final, NoReturn
 from quorate.kernel.errors import UsageError
 
 _ADVICE: Final = "use sleep, first, branch and parallel of quorate.services.workflows, or move it into a @step"
-_HARMLESS: Final = ("get_debug", "is_closed", "is_running")
+# The simulator reads `incarnation` to find the host of running code.
+_HARMLESS: Final = ("get_debug", "is_closed", "is_running", "incarnation")
 
 
 def _package_of(frame: FrameType) -> str:

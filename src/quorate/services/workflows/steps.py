@@ -4,12 +4,13 @@ import asyncio
 import contextvars
 import copy
 import inspect
-from dataclasses import dataclass, replace
+from collections.abc import Coroutine
+from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 from quorate.client import Transaction
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
-from quorate.services.running import run_function, waiting_loop
+from quorate.services.running import run_function
 from quorate.services.telemetry import observe
 from quorate.services.values import decode
 from quorate.services.workflows.history import Address, Error, Event, Undo, to_data
@@ -48,25 +49,40 @@ class Attempt(Generic[Tx]):
 
 
 class _ThreadTransaction:
-    """The transaction of a plain `def` step. In its thread, methods return their results instead of coroutines."""
+    """The transaction of a plain `def` step. It notes its coroutines, which do nothing unless the loop gets them."""
 
     def __init__(self, inner: Transaction) -> None:
         self._inner = inner
+        self._calls: list[Any] = []
 
     def __getattr__(self, name: str) -> Any:
-        member, loop = getattr(self._inner, name), waiting_loop()
-        if loop is None or not inspect.iscoroutinefunction(member):
+        member = getattr(self._inner, name)
+        if not inspect.iscoroutinefunction(member):
             return member
-        return lambda *args, **options: asyncio.run_coroutine_threadsafe(member(*args, **options), loop).result()
+
+        def call(*args: object, **options: object) -> Coroutine[Any, Any, Any]:
+            self._calls.append(member(*args, **options))
+            return self._calls[-1]
+
+        return call
+
+    def require_awaited(self) -> None:
+        """Raise UsageError if a call has not run."""
+        unused = [call for call in self._calls if inspect.getcoroutinestate(call) == inspect.CORO_CREATED]
+        for call in unused:
+            call.close()
+        if unused:
+            raise UsageError(
+                f"tx.{unused[0].__name__}() was never awaited; a plain `def` step gets a transaction that needs no "
+                "`await` from quorate.sync.current_step()"
+            )
 
 
 def current_step() -> Attempt[Transaction]:
-    """Return the attempt of the step that calls it. A plain `def` step uses its transaction without `await`."""
+    """Return the attempt of the step that calls it."""
     if (attempt := _current.get(None)) is None:
         raise UsageError("only a @step that a worker runs can call current_step()")
-    return (
-        attempt if waiting_loop() is None else replace(attempt, tx=cast("Transaction", _ThreadTransaction(attempt.tx)))
-    )
+    return attempt
 
 
 def key_of(run: Address, path: str) -> str:
@@ -78,12 +94,19 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction) -> Event:
     """Run the current attempt of a call, and return its outcome."""
     step, undone = call.step, call.undoes
     original = Original(key_of(run, undone.path), undone.has_succeeded, undone._value) if undone else None
-    _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, tx, original, asyncio.get_running_loop()))
+    watched = _ThreadTransaction(tx)
+    own = tx if inspect.iscoroutinefunction(step.function) else cast("Transaction", watched)
+    _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, own, original, asyncio.get_running_loop()))
     args, options = copy.deepcopy(call.arguments)  # a replay would not repeat the step's changes to them
     try:
         with observe(f"workflow.{call.kind}", step.name):
             async with asyncio.timeout(step.timeout_s):
-                result = await run_function(step.function, *args, **options)
+                try:
+                    result = await run_function(step.function, *args, **options)
+                except Exception:
+                    watched.require_awaited()  # it is the likely cause
+                    raise
+        watched.require_awaited()
     except Exception as error:  # noqa: BLE001  (recorded as the outcome)
         log.warning("attempt %d of %s in run %r failed", call._attempt, step.name, run.id, exc_info=True)
         return failure(call, error, may_retry=isinstance(error, step.retry_on) and not isinstance(error, Undo))
