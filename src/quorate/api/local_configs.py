@@ -43,7 +43,8 @@ def write_local_configs(
     existing = [path for path in paths if path.exists()]
     if existing:
         if len(existing) != node_count or (directory / f"node-{node_count + 1}.toml").exists():
-            raise ConfigError(f"{directory} contains a cluster of another size: use the same --nodes, or another --dir")
+            size = len(list(directory.glob("node-[1-9].toml")))
+            raise ConfigError(f"{directory} contains a cluster of another size: use --nodes {size}, or another --dir")
         if any(tables.strip() not in read_text(path) for path in paths):
             raise ConfigError(f"{directory} already contains a cluster: declare keyspaces in its node-*.toml files")
         if etcd_port and not load_config(paths[0]).listen.etcd:
@@ -135,6 +136,18 @@ def require_stopped(configs: list[Config]) -> None:
     for config in configs:
         if is_directory_in_use(Path(config.data)):
             raise ConfigError(f"{config.data} is in use by another process; stop that process first")
+
+
+def pin_data(paths: list[Path], configs: list[Config]) -> None:
+    """Rewrite `data` in moved files of an earlier release. After a rollback, that release would open the original."""
+    for path, config in zip(paths, configs, strict=True):
+        text, own = read_text(path), path.with_suffix("")
+        written = str(parse_toml(text, str(path))["data"])
+        if "${" not in written and Path(written).resolve() != own.resolve() == Path(config.data).resolve():
+            text = re.sub(r"(?m)^data *=.*", f'data = "${{dir}}/{own.name}"', text, count=1)
+            checked_config(text, path, f"{path} with the new data directory")
+            _write_secret(path.with_suffix(".new"), text)
+            path.with_suffix(".new").replace(path)
 
 
 def require_free_ports(configs: list[Config], directory: Path) -> None:

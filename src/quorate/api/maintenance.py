@@ -61,7 +61,9 @@ def owned(directory: Path) -> Iterator[dict[str, object]]:
     """Lock a stopped node's directory. Raise an error if it is not one, or if its node is running."""
     identity = read_identity(directory) if directory.is_dir() else None
     if identity is None:
-        raise UsageError(f"{directory} is not a node's data directory")
+        inside = min(directory.glob("*/identity.json"), default=None)
+        advice = f"; try {inside.parent}" if inside else ""
+        raise UsageError(f"{directory} is not a node's data directory{advice}")
     try:
         lock = lock_directory(directory, node=NodeId(int(str(identity["node"]))), cluster=str(identity["cluster"]))
     except ForeignData as cause:

@@ -5,6 +5,7 @@ import contextlib
 import gc
 import logging
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -23,6 +24,7 @@ from quorate.api.lifecycle import Lifecycle, open_certificates
 from quorate.api.local_configs import (
     ADMIN_PASSWORD_FILE,
     move_ports,
+    pin_data,
     prepare_local_configs,
     require_free_ports,
     require_stopped,
@@ -199,6 +201,7 @@ def run_local_cluster(
     )
     configs = [load_config(path) for path in paths]
     require_stopped(configs)
+    pin_data(paths, configs)
     move_ports(paths, configs, first_port, etcd_port)
     configs = [load_config(path) for path in paths]
     require_free_ports(configs, directory)
@@ -299,12 +302,13 @@ def _print_addresses(configs: list[Config], directory: Path, console: "Console")
     if configs[0].listen.etcd:
         console.print(f"  etcdctl --endpoints {configs[0].listen.etcd} put greeting hello", highlight=False)
     secret = directory / ADMIN_PASSWORD_FILE
+    login = f"--admin-password {shlex.quote(f'@{secret}')}"
     if secret.exists():  # directories of version 0.1.0 have none
-        console.print(f"  administration: --admin-password @{secret}", highlight=False, soft_wrap=True)
+        console.print(f"  administration: {login}", highlight=False, soft_wrap=True)
     if (number := read_formats(Path(configs[0].data))[1]) < FORMAT:
         console.print(
             f"The cluster keeps format {number}, so that the earlier version can still run it. To get the fixes "
-            f"of format {FORMAT}: quorate rollout finalize --at {addresses[0]} --admin-password @{secret}",
+            f"of format {FORMAT}: quorate rollout finalize --at {addresses[0]} {login}",
             highlight=False,
             soft_wrap=True,
         )

@@ -95,13 +95,13 @@ def check(
 
 @contextmanager
 def _naming(path: Path | None) -> Iterator[None]:
-    """Add the file to errors that name only a line."""
+    """Add the file to errors that do not name it."""
     from quorate.check import BadHistory
 
     try:
         yield
     except BadHistory as cause:
-        if str(cause).startswith(f"line {cause.line}: "):
+        if path is not None and str(path) not in str(cause).partition(": ")[0]:
             cause.args = (f"{path}: {cause}",)
         raise
 

@@ -55,6 +55,11 @@ class _PieceHead(msgspec.Struct, array_like=True):
 _PIECE_HEADS: Codec[_PieceHead] = Codec(_PieceHead)
 
 
+async def _checkpoint_quietly(part: Part) -> None:
+    with contextlib.suppress(QuorateError):
+        await part.checkpoint()
+
+
 class Node:
     """One member of a cluster, running on an `Env`."""
 
@@ -244,9 +249,8 @@ class Node:
     async def checkpoint_quietly(self) -> None:
         """Write checkpoints before a clean shutdown, so that the next start has nothing to replay."""
         if not self.failed.done():
-            for part in self.parts.values():
-                with contextlib.suppress(QuorateError):
-                    await part.checkpoint()
+            # Together, because with many groups each turn of the loop is long.
+            await asyncio.gather(*map(_checkpoint_quietly, self.parts.values()))
 
     async def stop(self) -> None:
         """Answer pending requests and close everything."""

@@ -3,6 +3,7 @@
 import shutil
 import socket
 import subprocess
+import tomllib
 from contextlib import closing
 from pathlib import Path
 
@@ -10,7 +11,7 @@ import pytest
 from rich.console import Console
 
 from quorate.api import load_config, run_local_cluster, write_cluster, write_local_configs
-from quorate.api.local_configs import move_ports
+from quorate.api.local_configs import move_ports, pin_data
 from quorate.kernel.errors import ConfigError
 from quorate.runtime import free_address, lock_directory, make_certificates
 
@@ -50,6 +51,16 @@ def original(request, tmp_path):
 def test_a_copy_and_its_original_each_use_their_own_data(original):
     shutil.copytree(original, "copy")
     assert (data_of("data"), data_of("copy")) == ("data/node-1", "copy/node-1")
+
+
+def test_after_a_start_the_file_of_a_copy_leads_no_release_to_the_original(original):
+    shutil.copytree(original, "copy")
+    before = (original / "node-1.toml").read_text()
+    for path in (original / "node-1.toml", Path("copy/node-1.toml")):
+        pin_data([path], [load_config(path)])
+    assert (original / "node-1.toml").read_text() == before
+    assert tomllib.loads(Path("copy/node-1.toml").read_text())["data"] == "${dir}/node-1"
+    assert data_of("copy") == "copy/node-1"
 
 
 def test_a_renamed_directory_keeps_its_data_also_when_another_cluster_takes_its_place(original):

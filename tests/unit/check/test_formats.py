@@ -205,3 +205,7 @@ def test_what_only_looks_plain_takes_the_long_way(text):
             value_of(text)
     else:
         assert value_of(text) in ({"a": 1, "2": 3}, {"a": 2}, {"a/b": 1}, {"a": "b"}, {"a": 1})
+
+
+def test_symbolic_numbers_of_edn_are_values_and_not_tags():
+    assert list(parse_edn("[##NaN 1 ##-Inf #inst 2]")) == [(1, ["##NaN", 1, "##-Inf", 2])]

@@ -24,7 +24,7 @@ _TOKEN: Final = re.compile(
     |(?P<open>\#\{|[\[({])
     |(?P<close>[\])}])
     |(?P<discard>\#_)
-    |(?P<tag>\#[^\s,\[\](){}"]+)
+    |(?P<tag>\#(?!\#)[^\s,\[\](){}"]+)
     |(?P<text>"(?:[^"\\]++|\\.)*+")
     |(?P<character>\\(?:newline|return|space|tab|u[0-9a-fA-F]{4}|.))
     |(?P<atom>[^\s,\[\](){}"\\]+)""",
@@ -193,6 +193,7 @@ class _Reader:
             raise self.fault("an escape is half of a surrogate pair") from cause
 
     def _atom(self, word: str) -> Value:
+        """`##NaN` and `##Inf` stay text, so that each equals itself."""
         if word in _CONSTANTS:
             return _CONSTANTS[word]
         if _INTEGER.fullmatch(word):

@@ -193,6 +193,8 @@ def read_value(text: str | None) -> object:
         return None if text is None else msgspec.json.decode(text)
     except msgspec.DecodeError as cause:
         raise errors.UsageError(f"--initial must be JSON, such as 0 or '\"a\"', got {text}") from cause
+    except RecursionError as cause:
+        raise errors.UsageError("--initial is nested too deeply") from cause
 
 
 def read_order(path: Path) -> dict[int, tuple[int, ...]]:

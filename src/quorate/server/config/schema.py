@@ -178,6 +178,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # true for a node that is added to a running cluster: it waits until it is added instead of creating a cluster.
     join: bool = False
     # Number of Raft groups over which the keys are spread, by hash slot; fixed when the cluster is created.
+    # At most 1024. Idle groups use processor time too, and several hundred keep a core busy.
     group_count: int = 1
     # The protocol of these groups and its options, such as { by = "multipaxos", write = 2 }; fixed when the cluster is
     # created. Default: Raft. Only raft, primary-backup, chain and craq can change members.
