@@ -51,7 +51,7 @@ class ProcessClient(Client):
         finally:
             self._keeper.clear()
 
-    def blocking_view(self, loop: asyncio.AbstractEventLoop) -> Any:
+    def _blocking_view(self, loop: asyncio.AbstractEventLoop) -> Any:
         """Return the synchronous version of this client, for a function that runs in a thread."""
         from quorate.api.blocking.database import BorrowedDatabase
 

@@ -240,7 +240,7 @@ class Database:
             _check_held(while_held)
         return Transaction(self.executor, while_held)
 
-    def contender(self) -> Contender:
+    def _contender(self) -> Contender:
         """Return an object that paces the repetitions of one transaction after conflicts. For services."""
         return Contender(self.executor, self._turns)
 
@@ -254,7 +254,7 @@ class Database:
         Raises:
             Conflict: Another client changed a key during every attempt, or the body raised it 20 times.
         """
-        with self.contender() as contender:
+        with self._contender() as contender:
             while True:
                 try:
                     async with self.transaction() as attempt:

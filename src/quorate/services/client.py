@@ -154,7 +154,7 @@ class Client(Database):
 
     host_actors = host_actors
 
-    def blocking_view(self, loop: asyncio.AbstractEventLoop) -> Any:
+    def _blocking_view(self, loop: asyncio.AbstractEventLoop) -> Any:
         """Return what a function in a thread may use of this client. Those of `quorate.api` offer all methods."""
         return AttributesOnly(self)
 

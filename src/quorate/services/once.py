@@ -93,7 +93,7 @@ class Claim:
 
     async def _run_until_recorded(self, held: Held, *, is_in_doubt: bool) -> bytes:
         """Do the work and record its result, again after each conflict of its transaction."""
-        with self.db.contender() as contender:
+        with self.db._contender() as contender:
             while True:
                 work = self._work if self.may_repeat else functools.partial(self._try, held)
                 tx, result = await work(is_in_doubt=is_in_doubt)

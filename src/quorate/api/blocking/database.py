@@ -140,7 +140,7 @@ class SyncDatabase(SyncStateServices):
 
     def run(self, body: Callable[[SyncTransaction], T], *, attempt_count_max: int = CONFLICT_COUNT_MAX) -> T:
         """Run a transaction body until it commits without a conflict."""
-        contender = self._inner.contender()
+        contender = self._inner._contender()
         try:
             while True:
                 try:
@@ -185,7 +185,7 @@ class BorrowedDatabase(SyncDatabase):
         self._loop, self._inner = BorrowedLoop(loop), client
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(Client.blocking_view(self._inner, self._loop.event_loop), name)
+        return getattr(Client._blocking_view(self._inner, self._loop.event_loop), name)
 
     def close(self) -> None:
         """Raise UsageError."""

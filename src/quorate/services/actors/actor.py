@@ -45,7 +45,7 @@ class Actor:
     def db(self) -> "Client":
         """The database of its host, for example to call other actors. A plain `def` gets that of `quorate.sync`."""
         db: Client = vars(self)["db"]
-        return db if (loop := waiting_loop()) is None else typing.cast("Client", db.blocking_view(loop))
+        return db if (loop := waiting_loop()) is None else typing.cast("Client", db._blocking_view(loop))
 
     @db.setter
     def db(self, db: "Client") -> None:

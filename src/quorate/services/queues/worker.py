@@ -236,7 +236,7 @@ class _Shift:
         try:
             with (
                 observe("queue.process", self._queue.name, link=delivery.traceparent.decode()),
-                self._db.contender() as contender,
+                self._db._contender() as contender,
             ):
                 while True:
                     payload = decode(delivery.payload, self._worker.payload_type, "the payload", find_subclasses=True)

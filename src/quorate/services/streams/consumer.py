@@ -173,7 +173,7 @@ class _Reader:
     async def _deliver(self, record: Record, held: Held) -> None:
         """Run the handler until it succeeds or drops the event, or the partition goes to another consumer."""
         for attempt in itertools.count(1):
-            with self._db.contender() as contender:
+            with self._db._contender() as contender:
                 error = await self._attempt(record, held, attempt, contender)
             if error is not None:
                 where = (record.position, self.partition, self._consumer.title)

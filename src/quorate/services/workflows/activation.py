@@ -260,7 +260,7 @@ class Activation:
 
         task = asyncio.create_task(attempt(), name=f"step {call.name}", context=call.context.copy())
         task.add_done_callback(lambda _: self._ended.put_nowait(call))
-        contender = conflicted.contender if conflicted else self._db.contender()
+        contender = conflicted.contender if conflicted else self._db._contender()
         running = self._attempts[call] = _Running(task, self._transaction(), contender)
         if self._is_interrupted:
             task.cancel(INTERRUPT)
