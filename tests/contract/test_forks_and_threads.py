@@ -235,3 +235,20 @@ def test_a_blocked_loop_keeps_its_lease_and_the_log_names_the_line(is_embedded, 
 
     asyncio.run(main())
     assert "time.sleep(2.5)" in caplog.text
+
+
+def test_each_watch_of_an_embedded_store_gets_the_changes_of_its_prefix_until_it_ends():
+    async def main():
+        async with quorate.open(":memory:") as db:
+            seen = [[] for _ in range(5)]
+            ends = [
+                await db.executor.watch(prefix, lambda change, keys=keys: change and keys.append(change.key))
+                for prefix, keys in zip((b"", b"a", b"a", b"ab", b"b"), seen, strict=True)
+            ]
+            for key, ended in (("a", [1, 1]), ("ab", [0, 2, 4]), ("abc", [3]), ("abcd", [])):
+                await db.put(key, "1")
+                for number in ended:
+                    ends[number]()
+            assert seen == [[b"a", b"ab"], [b"a"], [b"a", b"ab"], [b"ab", b"abc"], []]
+
+    asyncio.run(main())

@@ -69,6 +69,8 @@ class LocalExecutor:
         self.rng = self.env.rng
         # Listeners of open watches.
         self._listeners: dict[Callable[[KeyChange | None], None], None] = {}
+        # The same by length of prefix and prefix, so that a change costs nothing for the watches of other keys.
+        self._watches: dict[int, dict[bytes, dict[object, Callable[[KeyChange | None], None]]]] = {}
 
     def leave_parent(self) -> None:
         """Refuse all commands after fork(), because the node and its files belong to the parent. Watches fail."""
@@ -132,23 +134,31 @@ class LocalExecutor:
         """Call a listener for every change of a key with this prefix."""
         self._check()
 
-        def on_change(change: Change) -> None:
-            if change.db == 0 and change.key.startswith(prefix):
-                listener(KeyChange(change.key, change.kind, change.revision))
-
         def on_missed() -> None:
             listener(None)
 
         self.node.on_missed[on_missed] = None
-        self.node.watch(on_change)
+        self.node.watch(self._on_change)
+        self._watches.setdefault(len(prefix), {}).setdefault(prefix, {})[on_missed] = listener
         self._listeners[listener] = None
 
         def end() -> None:
             self._listeners.pop(listener, None)
             self.node.on_missed.pop(on_missed, None)
-            self.node.unwatch(on_change)
+            prefixes = self._watches.get(len(prefix), {})
+            if prefixes.get(prefix, {}).pop(on_missed, None) is not None and not prefixes[prefix]:
+                del prefixes[prefix]
+                if not prefixes:
+                    del self._watches[len(prefix)]
+            if not self._watches:
+                self.node.unwatch(self._on_change)
 
         return end
+
+    def _on_change(self, change: Change) -> None:
+        for length, prefixes in list(self._watches.items()) if change.db == 0 else ():
+            for listener in list(prefixes.get(change.key[:length], {}).values()):
+                listener(KeyChange(change.key, change.kind, change.revision))
 
     async def close(self) -> None:
         """End all watches. The owner of the node closes it."""
