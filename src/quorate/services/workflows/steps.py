@@ -4,7 +4,6 @@ import asyncio
 import contextvars
 import copy
 import inspect
-from collections.abc import Coroutine
 from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, TypeVar, cast
 
@@ -60,7 +59,7 @@ class _ThreadTransaction:
         if not inspect.iscoroutinefunction(member):
             return member
 
-        def call(*args: object, **options: object) -> Coroutine[Any, Any, Any]:
+        def call(*args: object, **options: object) -> Any:
             self._calls.append(member(*args, **options))
             return self._calls[-1]
 
