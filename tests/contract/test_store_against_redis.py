@@ -18,8 +18,10 @@ from quorate.store import (
     Command,
     KeyedRows,
     KeyValueStore,
+    Limits,
     MemoryBase,
     NilArray,
+    PageLimits,
     Pairs,
     ReplyError,
     ReplySet,
@@ -29,6 +31,7 @@ from quorate.store import (
 
 pytestmark = pytest.mark.real
 
+TINY_PAGES = PageLimits(whole_count_max=1, cell_count_max=4)
 KEYS = [b"a", b"b", b"c", b"d"]
 FIELDS = [b"f1", b"f2", b"f3", b"1", b"22"]
 VALUES = [b"", b"x", b"hello world", b"10", b"-3", b"3.5", b"0", b"\x00\xff", b"9223372036854775807", b"abcabc"]
@@ -534,9 +537,9 @@ def run(
     protocol: int,
     first: Sequence[list[bytes]] = (),
 ) -> None:
-    """Give both sides one sequence; stop at the first difference."""
+    """Give Redis, a store and a store with tiny pages one sequence; stop at the first difference."""
     rng = random.Random(seed)
-    store = KeyValueStore(MemoryBase())
+    stores = [KeyValueStore(MemoryBase()), KeyValueStore(MemoryBase(), Limits(pages=TINY_PAGES))]
     peer.call([b"FLUSHALL"])
     history: list[list[bytes]] = []
     for index in range(1, len(first) + 250):
@@ -544,9 +547,10 @@ def run(
         history.append(args)
         theirs = normal(args, peer.call(args))
         wall_ms = time.time_ns() // 1_000_000
-        (reply,) = store.apply(LogIndex(index), wall_ms, [Command(0, args)])
-        ours = normal(args, shaped(reply, protocol))
-        assert ours == theirs, f"seed {seed}: " + "\n".join(map(repr, history[-8:]))
+        for store in stores:
+            (reply,) = store.apply(LogIndex(index), wall_ms, [Command(0, args)])
+            ours = normal(args, shaped(reply, protocol))
+            assert ours == theirs, f"seed {seed}, {store.limits.pages}: " + "\n".join(map(repr, history[-8:]))
 
 
 @pytest.mark.slow

@@ -41,6 +41,7 @@ from quorate.storage import (
     inspect_lmdb,
     state_format,
 )
+from quorate.store import audit_pages
 
 # How a process ends by its own fault. The kernel and operators end it with other signals.
 _CRASH_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
@@ -113,8 +114,12 @@ def examine(directory: Path, console: Console) -> bool:
                 _require_sound(path)
                 with contextlib.closing(_open_base(path, has_pairs=False)) as base:
                     state = open_state(base)
+                    problems = audit_pages(state)
                 counts = state.key_count
                 console.print(f"group {group}: checkpoint at index {state.applied_index}, {counts:,} keys")
+                for problem in problems:
+                    is_sound = False
+                    console.print(f"[red]group {group}: {escape(problem)}[/]", soft_wrap=True)
                 records = logged.get(group, [])
                 replayable(group, records, written_by(records), mark_of(state), state.applied_index)
             except QuorateError as cause:

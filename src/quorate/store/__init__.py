@@ -37,7 +37,7 @@ from quorate.store.commands.tenures import GRANTED_PREFIX, LAST_EPOCH, all_tenur
 from quorate.store.commands.transactions import Hold, Watch, named_keys, needs_space, transaction, transaction_parts
 from quorate.store.first_release.replay import FirstRelease
 from quorate.store.glob import Glob
-from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
+from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits, PageLimits
 from quorate.store.lua.calls import SHARD_MARK
 from quorate.store.queues import messages as queue_messages
 from quorate.store.reply import (
@@ -63,6 +63,7 @@ from quorate.store.slots import SLOT_COUNT, place_of, slot_of
 from quorate.store.state.log_time import PROVISIONAL, SET_BACK, STAMP_MS_MASK, STEP_MS_MIN
 from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
 from quorate.store.state.ordered_keys import Cursors, keys_in_order, prefix_end
+from quorate.store.state.page_audit import audit_pages, pages_of
 from quorate.store.state.space import Change
 from quorate.store.state.values import is_lasting
 
@@ -110,6 +111,7 @@ __all__ = [
     "NeedsLog",
     "NilArray",
     "NodeInfo",
+    "PageLimits",
     "Pairs",
     "PeerInfo",
     "Reply",
@@ -123,6 +125,7 @@ __all__ = [
     "access",
     "all_keys",
     "all_tenures",
+    "audit_pages",
     "find",
     "format_double",
     "is_lasting",
@@ -135,6 +138,7 @@ __all__ = [
     "named_keys",
     "needs_format",
     "needs_space",
+    "pages_of",
     "place_of",
     "prefix_end",
     "queue_counts",

@@ -32,6 +32,26 @@ SCRIPT_COUNT_MAX: Final = 500
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PageLimits:
+    """When a collection is stored in pages, and how. They decide the stored rows, so all replicas need the same."""
+
+    # A write that leaves more elements or bytes than this in a whole collection converts it for good.
+    whole_count_max: int = 512
+    whole_bytes_max: int = 16 * 1024
+    # Elements or children of a page, at least 4 / its bytes: two pages of LMDB. A larger element has a page of its own.
+    cell_count_max: int = 128
+    bytes_max: int = 8_000
+    # Bytes that a command may read from a collection in one pass.
+    read_bytes_max: int = 160 * 1024 * 1024
+    # Pages of removed collections that are erased at the start of a log entry.
+    sweep_count: int = 256
+
+    def is_large(self, count: int, size_bytes: int) -> bool:
+        """Return whether a collection with this many elements and bytes belongs in pages."""
+        return count > self.whole_count_max or (size_bytes > self.whole_bytes_max and count > 1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
     """Limits of one store. A command that exceeds one is refused with TOOLARGE and changes nothing."""
 
@@ -46,11 +66,14 @@ class Limits:
     key_bytes_max: int = 480
     # Bytes of a string, or of one element, field or member of a collection.
     value_bytes_max: int = 1536 * 1024
-    # Elements of one collection. A collection is written as a whole, so this bounds the longest step of a checkpoint.
+    # None: collections are always stored whole, as they are before format 3.
+    pages: PageLimits | None = PageLimits()
+    # The next four bound what a checkpoint writes in one step. With pages, their defaults do not apply.
+    # Elements of one collection.
     element_count_max: int = 250_000
     # Bytes of all strings in one list, hash, set or sorted set, from format 2 on.
     collection_bytes_max: int = 128 * 1024 * 1024
-    # Bytes of the entries of one stream / its pending entries, consumers and groups. They bound that step too.
+    # Bytes of the entries of one stream / its pending entries, consumers and groups.
     stream_bytes_max: int = 32 * 1024 * 1024
     stream_record_count_max: int = 100_000
     # Total cost of one command or transaction (see above), so that it blocks the node for at most about 50 ms. Must be

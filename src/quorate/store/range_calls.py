@@ -29,7 +29,7 @@ Plain: TypeAlias = bytes | list[bytes] | set[bytes] | dict[bytes, bytes] | dict[
 
 ROW_BYTES_MAX: Final = ARGUMENT_BYTES_MAX - 256
 """Bytes of a key and its stored value, so that one request can restore them from a backup."""
-_LIMITS: Final = Limits(database_count=1)
+_LIMITS: Final = Limits(database_count=1, pages=None)
 _VERSIONS: Final = b"QUORATE.VERSIONS"
 # The commands that use nothing but the values of their keys: all of these modules, and some others.
 _MODULES: Final = (

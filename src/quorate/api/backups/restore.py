@@ -53,7 +53,7 @@ from quorate.server import (
     write_record,
 )
 from quorate.storage import Base, LMDBBase, MemoryBase
-from quorate.store import STEP_MS_MIN, etcd, is_lasting, prefix_end
+from quorate.store import STEP_MS_MIN, etcd, is_lasting, pages_of, prefix_end
 
 Report = Callable[[str], None]
 
@@ -185,8 +185,12 @@ async def _found_group(
 
 def _group_digest(base: Base) -> Digest:
     """Return the digest of the keys that a node without clients does not change."""
-    digest = Digest(pair for pair in base.scan(b"", bytes([SYSTEM_DB])) if is_lasting(pair[1]))
-    state = open_state(base)
+    digest, state = Digest(), open_state(base)
+    for pair in base.scan(b"", bytes([SYSTEM_DB])):
+        if is_lasting(pair[1]):
+            digest.add(pair)
+            for page in pages_of(state, pair[1]):
+                digest.add(page)
     history = etcd.History(state.spaces[SYSTEM_DB])
     for pair in base.scan(_ETCD_KEYS, prefix_end(_ETCD_KEYS)):
         if (version := history.get(pair[0].removeprefix(_ETCD_KEYS))) and not version.lease:

@@ -1,16 +1,20 @@
 """Shared by the commands: key positions, limits, counts, expiry options, ranges, random selection, and cursors."""
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import zip_longest
-from typing import Any, Final
+from typing import Any, Final, Protocol, TypeVar
 from zlib import crc32
 
 from quorate.store.commands.numbers import INT_MAX, integer, syntax_error
 from quorate.store.glob import PATTERN_BYTES_MAX, Glob, check_cost
-from quorate.store.limits import BYTES_PER_ELEMENT, ORDERED
+from quorate.store.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED, Limits
+from quorate.store.pages.names import CURSORS, Names
 from quorate.store.reply import CommandError
 from quorate.store.state.space import Space
 from quorate.store.state.values import Hash, List, Set, SortedSet, value_bytes
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 # First key, last key, step.
 ONE: Final = (1, 1, 1)
@@ -19,13 +23,20 @@ ALL: Final = (1, -1, 1)
 PAIRS: Final = (1, -1, 2)
 
 # Maximum number of elements in one step of a scan, whatever COUNT says, and maximum number of steps of a scan of a
-# collection, because each step costs O(size of the collection).
+# whole collection, because each step costs O(size of the collection).
 SCAN_COUNT_MAX: Final = 10_000
 SCAN_STEP_COUNT_MAX: Final = 100
+_SCAN_BYTES: Final = 4 * 1024 * 1024
 # A collection of up to this size is scanned in a single step.
 SCAN_WHOLE_COUNT: Final = 128
 PATTERN_BYTE: Final = 40
 """What a byte of a pattern counts in `KeyValueStore.spend`: it takes up to 8 µs to translate."""
+_DEFAULTS: Final = Limits()
+
+
+def is_lifted(space: Space, name: str) -> bool:
+    """Return whether a limit on whole collections does not apply: it has its default, and large ones are paged."""
+    return space.store.is_paging and getattr(space.store.limits, name) == getattr(_DEFAULTS, name)
 
 
 def check_size(space: Space, size_bytes: int) -> None:
@@ -53,7 +64,7 @@ def check_elements(space: Space, elements: Iterable[bytes], count: int) -> None:
     for element in elements:
         if len(element) > size_max:
             check_size(space, len(element))
-    if count > space.store.limits.element_count_max:
+    if count > space.store.limits.element_count_max and not is_lifted(space, "element_count_max"):
         raise CommandError(
             "TOOLARGE", f"collection would have more than {space.store.limits.element_count_max} elements"
         )
@@ -71,7 +82,7 @@ def check_growth(space: Space, key: bytes, grown_bytes: int) -> int:
     if entry is not None and grown_bytes > 0 and space.store.format >= 2:
         if entry.size_bytes is None:
             entry.size_bytes = value_bytes(entry.value)
-        if entry.size_bytes + grown_bytes > limit:
+        if entry.size_bytes + grown_bytes > limit and not is_lifted(space, "collection_bytes_max"):
             raise CommandError("TOOLARGE", f"collection would have more than {limit} bytes; use several keys")
     return grown_bytes
 
@@ -93,8 +104,9 @@ def store_collection(
     space.store.spend(cost)
     if elements:
         value = kind(elements)
-        space.store.spend_created(value_bytes(value))
-        space.put(key, value)
+        size_bytes = value_bytes(value)
+        space.store.spend_created(size_bytes)
+        space.put(key, space.store.pages.fitted(value, size_bytes))
     else:
         space.delete(key)
     return len(elements)
@@ -197,6 +209,18 @@ def draw(space: Space, count: int, bound: int) -> list[int]:
     return [stream.below(bound) for _ in range(-count)]
 
 
+class _Indexed(Protocol[T_co]):
+    def __len__(self) -> int: ...
+    def __iter__(self) -> Iterator[T_co]: ...
+    def __getitem__(self, position: int, /) -> T_co: ...
+
+
+def draw_from(space: Space, count: int, elements: _Indexed[T]) -> list[T]:
+    """Return the elements at the positions of `draw`."""
+    positions = draw(space, count, len(elements))
+    return list(elements) if count >= len(elements) else [elements[position] for position in positions]
+
+
 def glob_of(pattern: bytes) -> Glob:
     """Compile a pattern; raise CommandError if it is too long."""
     return Glob(_checked_pattern(pattern))
@@ -267,7 +291,8 @@ class ScanOptions:
         if name_count <= SCAN_WHOLE_COUNT:
             return b"0", self.matching(list(names), spend)
         width = max((self.count << 32) // name_count, (1 << 32) // SCAN_STEP_COUNT_MAX)
-        low, high = self.cursor, self.cursor + width
+        low = 0 if self.cursor in CURSORS else self.cursor  # a whole collection has replaced a paged one
+        high = low + width
         found = self.matching([name for name in names if low <= crc32(name) < high], spend)
         return (b"0" if high >= 1 << 32 else b"%d" % high), found
 
@@ -275,10 +300,14 @@ class ScanOptions:
 def scan_collection(space: Space, args: list[bytes], kind: type[Hash | Set | SortedSet]) -> tuple[bytes, list[bytes]]:
     """Return the next cursor and the fields or members of this step of HSCAN, SSCAN or ZSCAN."""
     _cursor(args[2])  # Redis checks it before it accesses the key, and the options only if the key exists
-    value = space.value(args[1], kind)
+    value: Hash | Set | SortedSet | Names = space.value(args[1], kind)
     if not value:
         return b"0", []
     options = ScanOptions(args, 2)
+    if isinstance(value, Names):
+        space.store.spend(options.element_count + 2 * LOOKED_UP * min(options.count, len(value)))
+        cursor, names = value.scan(options.cursor, options.count, _SCAN_BYTES)
+        return b"%d" % cursor, options.matching(names, space.store.spend)
     # The first release stored larger collections, and a scan is the way to read them.
     is_capped = space.store.is_querying or space.store.format >= 3
     length = min(len(value), space.store.limits.element_count_max) if is_capped else len(value)

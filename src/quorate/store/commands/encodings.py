@@ -6,13 +6,25 @@ The actual storage is independent of it. Some clients and test suites need the r
 from typing import Final
 
 from quorate.store.commands.numbers import INT_MAX, INT_MIN, is_integer
+from quorate.store.pages.head import Head
+from quorate.store.pages.lists import PagedList
+from quorate.store.pages.names import PagedHash, PagedSet
+from quorate.store.pages.sorted_sets import PagedSortedSet
+from quorate.store.pages.streams import PagedStream
 from quorate.store.state.streams import Stream
-from quorate.store.state.values import Hash, List, Set, SortedSet, Value
+from quorate.store.state.values import KINDS, Hash, List, Set, SortedSet, Value
 
 _EMBEDDED_BYTES_MAX: Final = 44
 _PACKED_COUNT_MAX: Final = 128
 _PACKED_BYTES_MAX: Final = 64
 _INTSET_COUNT_MAX: Final = 512
+_LARGE: Final = {
+    "hash": b"hashtable",
+    "list": b"quicklist",
+    "set": b"hashtable",
+    "zset": b"skiplist",
+    "stream": b"stream",
+}
 
 
 def _is_number(text: bytes) -> bool:
@@ -24,23 +36,26 @@ def encoding_of(value: Value) -> bytes:
 
     Complexity: O(elements), at most 512 of them.
     """
+    if isinstance(value, Head) and value.size_bytes > 2 * _PACKED_COUNT_MAX * _PACKED_BYTES_MAX:
+        return _LARGE[KINDS[type(value)].name]
     match value:
         case bytes():
             if _is_number(value):
                 return b"int"
             return b"embstr" if len(value) <= _EMBEDDED_BYTES_MAX else b"raw"
-        case List():
+        case List() | PagedList():
             return b"quicklist"
-        case Stream():
+        case Stream() | PagedStream():
             return b"stream"
-        case Set():
+        case Set() | PagedSet():
             is_small = len(value) <= _INTSET_COUNT_MAX and all(_is_number(member) for member in value)
             return b"intset" if is_small else b"hashtable"
-        case Hash():
+        case Hash() | PagedHash():
             parts = [part for pair in value.items() for part in pair] if len(value) <= _PACKED_COUNT_MAX else None
             large = b"hashtable"
-        case SortedSet():
-            parts = list(value.scores) if len(value) <= _PACKED_COUNT_MAX else None
+        case _:
+            assert isinstance(value, SortedSet | PagedSortedSet), "a key does not hold a page"
+            parts = list(value) if len(value) <= _PACKED_COUNT_MAX else None
             large = b"skiplist"
     is_packed = parts is not None and all(len(part) <= _PACKED_BYTES_MAX for part in parts)
     return b"listpack" if is_packed else large

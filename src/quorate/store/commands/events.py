@@ -62,7 +62,7 @@ def _extend(space: Space, log: bytes, first: int, events: list[bytes], keep_ms: 
     segment = space.mutable(log + _OPEN, Stream)
     for position, data in enumerate(events, first):
         segment.add((position, 0), data)
-    space.save(log + _OPEN, segment)
+    space.save(log + _OPEN, segment, may_page=False)
 
 
 @command(

@@ -1,5 +1,6 @@
 """Hashes: maps of fields to values."""
 
+from collections.abc import Callable
 from typing import cast
 
 from quorate.store.command import command
@@ -7,6 +8,7 @@ from quorate.store.commands.arguments import ONE, check_elements, check_growth, 
 from quorate.store.commands.long_double import add, extended, printed
 from quorate.store.commands.numbers import INT_MAX, INT_MIN, arity_error, integer
 from quorate.store.limits import LOOKED_UP
+from quorate.store.pages.names import PagedHash
 from quorate.store.reply import OK, CommandError, Pairs, Reply
 from quorate.store.state.space import Space
 from quorate.store.state.values import Hash
@@ -21,7 +23,8 @@ def _hset(space: Space, args: list[bytes]) -> Reply:
     check_elements(space, args[2:], old_count + len(args) // 2 - 1)
     fields, grown_bytes = dict(zip(args[2::2], args[3::2], strict=True)), 0
     for field, new in fields.items():
-        grown_bytes += len(new) + (-len(value[field]) if field in value else len(field))
+        old = value.get(field)
+        grown_bytes += len(new) + (len(field) if old is None else -len(old))
     check_growth(space, args[1], grown_bytes)
     space.keep(value, args[2::2])
     value.update(fields)
@@ -95,7 +98,8 @@ def _hvals(space: Space, args: list[bytes]) -> Reply:
 
 @command("HGETALL key: returns a map", 2, "readonly", ONE)
 def _hgetall(space: Space, args: list[bytes]) -> Reply:
-    return cast("dict[Reply, Reply]", dict(_whole(space, args[1])))
+    value = _whole(space, args[1])
+    return cast("dict[Reply, Reply]", dict(value.items() if value.is_paged else value))
 
 
 @command("HINCRBY key field increment", 4, "write denyoom fast", ONE)
@@ -124,11 +128,15 @@ def _hrandfield(space: Space, args: list[bytes]) -> Reply:
     value = space.value(args[1], Hash)
     if not value:
         return None if count is None else []
-    fields = list(value)
-    space.store.spend(len(fields) // 16)
+    field_at: Callable[[int], bytes]
+    if isinstance(head := cast("object", value), PagedHash) and (count or 0) < len(value):
+        field_at = head.name_at
+    else:
+        space.store.spend(len(value) if value.is_paged else len(value) // 16)
+        field_at = list(value).__getitem__
     if count is None:
-        return fields[space.store.stream().below(len(fields))]
-    drawn = [fields[position] for position in draw(space, count, len(fields))]
+        return field_at(space.store.stream().below(len(value)))
+    drawn = list(map(field_at, draw(space, count, len(value))))
     return Pairs([(field, value[field]) for field in drawn]) if len(args) == 4 else list(drawn)
 
 

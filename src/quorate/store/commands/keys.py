@@ -8,6 +8,8 @@ from quorate.store.commands.arguments import ALL, ONE, PATTERN_BYTE, TWO, ScanOp
 from quorate.store.commands.encodings import encoding_of
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED
+from quorate.store.pages.head import Head
+from quorate.store.pages.page import CELL_BYTES
 from quorate.store.reply import OK, CommandError, Reply, ReplyError, SimpleString, printable, wrong_arity
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end, random_key
 from quorate.store.state.space import Space
@@ -82,6 +84,12 @@ def _copy(space: Space, args: list[bytes]) -> Reply:
     entry = space.find(args[1])
     if entry is None or (not replaces and target.find(args[2]) is not None):
         return 0
+    if isinstance(entry.value, Head):
+        check_key(space, args[2])
+        space.store.spend(sum(tree.count for tree in entry.value.trees()) // 4)
+        space.store.spend_created(entry.value.size_bytes)
+        target.put(args[2], entry.value.copy_to(space.store.pages.new_file()), entry.expires_ms)
+        return 1
     if isinstance(entry.value, Stream):
         space.store.spend(ORDERED * (len(entry.value.blocks) + entry.value.record_count))
     elif not isinstance(entry.value, bytes):
@@ -176,6 +184,8 @@ def _memory(space: Space, args: list[bytes]) -> Reply:
     entry = space.find(args[2])
     if entry is None:
         return None
+    if isinstance(entry.value, Head):
+        return len(args[2]) + sum(tree.size_bytes + CELL_BYTES * tree.count for tree in entry.value.trees())
     space.store.spend(0 if isinstance(entry.value, bytes) else len(entry.value) // 2)
     space.store.spend_since_2(value_bytes(entry.value) // BYTES_PER_ELEMENT)
     size_bytes = len(args[2]) + len(encode_entry(entry))

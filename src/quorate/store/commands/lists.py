@@ -1,9 +1,9 @@
 """Lists: ordered elements with fast access at both ends."""
 
-from collections.abc import Callable
 from itertools import islice
 
 from quorate.store.command import command
+from quorate.store.commands import paged_lists
 from quorate.store.commands.arguments import (
     ONE,
     TWO,
@@ -37,18 +37,18 @@ def _push(space: Space, args: list[bytes], *, is_left: bool, must_exist: bool = 
     return len(value)
 
 
-def _repeat(take: Callable[[], bytes], count: int) -> list[bytes]:
-    return [take() for _ in range(count)]
+def _undo_add(value: List, count: int, is_left: bool) -> None:  # noqa: FBT001
+    value.take(count, is_left=is_left)
 
 
 def _add(space: Space, value: List, elements: list[bytes], *, is_left: bool) -> None:
     (value.extendleft if is_left else value.extend)(elements)
-    space.on_undo(_repeat, value.popleft if is_left else value.pop, len(elements))
+    space.on_undo_of(value, _undo_add, value, len(elements), is_left)
 
 
 def _remove(space: Space, value: List, count: int, *, is_left: bool) -> list[bytes]:
-    taken = _repeat(value.popleft if is_left else value.pop, count)
-    space.on_undo(value.extendleft if is_left else value.extend, reversed(taken))
+    taken = value.take(count, is_left=is_left)
+    space.on_undo_of(value, value.extendleft if is_left else value.extend, reversed(taken))
     return taken
 
 
@@ -106,8 +106,8 @@ def _lrange(space: Space, args: list[bytes]) -> Reply:
     value = space.value(args[1], List)
     first, stop = clamp(start, end, len(value))
     space.store.spend(stop - first)
-    space.store.spend(min(first, len(value)) // SKIPPED_PER_ELEMENT)
-    return list(islice(value, first, stop))
+    space.store.spend(0 if value.is_paged else min(first, len(value)) // SKIPPED_PER_ELEMENT)
+    return list(value.span(first, stop))
 
 
 @command("LINDEX key index", 3, "readonly", ONE)
@@ -116,7 +116,7 @@ def _lindex(space: Space, args: list[bytes]) -> Reply:
     if not value:
         return None
     position = integer(args[2])
-    space.store.spend(len(value) // 1_024)
+    space.store.spend(0 if value.is_paged else len(value) // 1_024)
     return value[position] if -len(value) <= position < len(value) else None
 
 
@@ -129,10 +129,10 @@ def _lset(space: Space, args: list[bytes]) -> Reply:
     if not -len(value) <= position < len(value):
         raise CommandError("ERR", "index out of range")
     check_elements(space, args[3:], 0)
-    space.store.spend(len(value) // 1_024)
+    space.store.spend(0 if value.is_paged else len(value) // 1_024)
     old = value[position]
     grown_bytes = check_growth(space, args[1], len(args[3]) - len(old))
-    space.on_undo(value.__setitem__, position, old)
+    space.on_undo_of(value, value.__setitem__, position, old)
     value[position] = args[3]
     space.save(args[1], value, grown_bytes)
     return OK
@@ -145,6 +145,10 @@ def _ltrim(space: Space, args: list[bytes]) -> Reply:
     if not value:
         return OK
     first, stop = clamp(start, end, len(value))
+    if value.is_paged:
+        paged_lists.trim(value, first, stop)
+        space.save(args[1], value)
+        return OK
     removed_count = len(value) - (stop - first)
     space.store.spend(removed_count // SKIPPED_PER_ELEMENT)
     if removed_count > len(value) // 2:
@@ -156,6 +160,16 @@ def _ltrim(space: Space, args: list[bytes]) -> Reply:
     return OK
 
 
+def _position_of(space: Space, value: List, element: bytes) -> int | None:
+    if value.is_paged:
+        return next(paged_lists.matches(space, value, element, len(value), 1), None)
+    space.store.spend(len(value) // SKIPPED_PER_ELEMENT)
+    try:
+        return value.index(element)
+    except ValueError:
+        return None
+
+
 @command("LINSERT key BEFORE | AFTER pivot element", 5, "write denyoom", ONE)
 def _linsert(space: Space, args: list[bytes]) -> Reply:
     word = args[2].upper()
@@ -165,14 +179,14 @@ def _linsert(space: Space, args: list[bytes]) -> Reply:
     if not value:
         return 0
     check_elements(space, args[4:], len(value) + 1)
-    space.store.spend(len(value) // SKIPPED_PER_ELEMENT)
-    try:
-        position = value.index(args[3]) + (word == b"AFTER")
-    except ValueError:
+    position = _position_of(space, value, args[3])
+    if position is None:
         return -1
+    position += word == b"AFTER"
     grown_bytes = check_growth(space, args[1], len(args[4]))
     value.insert(position, args[4])
-    space.on_undo(value.__delitem__, position)
+    if not value.is_paged:
+        space.on_undo(value.__delitem__, position)
     space.save(args[1], value, grown_bytes)
     return len(value)
 
@@ -181,6 +195,10 @@ def _linsert(space: Space, args: list[bytes]) -> Reply:
 def _lrem(space: Space, args: list[bytes]) -> Reply:
     count = integer(args[2])
     value = space.mutable(args[1], List)
+    if value.is_paged:
+        if removed_count := paged_lists.remove(space, value, args[3], count):
+            space.save(args[1], value)
+        return removed_count
     space.store.spend(len(value) // 4)
     left = abs(count) or len(value)
     kept: list[bytes] = []
@@ -200,20 +218,17 @@ def _lrem(space: Space, args: list[bytes]) -> Reply:
 def _lpos(space: Space, args: list[bytes]) -> Reply:
     rank, count, length_max = _lpos_options(args)
     value = space.value(args[1], List)
-    space.store.spend(min(length_max or len(value), len(value)) // 4)
-    wanted = 1 if count is None else count or len(value)
-    found: list[Reply] = []
-    skip = abs(rank) - 1
-    elements = enumerate(value) if rank > 0 else zip(range(len(value) - 1, -1, -1), reversed(value), strict=True)
-    for position, element in islice(elements, length_max or len(value)):
-        if element != args[2]:
-            continue
-        if skip:
-            skip -= 1
-            continue
-        found.append(position)
-        if len(found) == wanted:
-            break
+    length = min(length_max or len(value), len(value))
+    if value.is_paged:
+        positions = paged_lists.matches(space, value, args[2], length, 1 if rank > 0 else -1)
+    else:
+        space.store.spend(length // 4)
+        elements = enumerate(value) if rank > 0 else zip(range(len(value) - 1, -1, -1), reversed(value), strict=True)
+        positions = (position for position, element in islice(elements, length) if element == args[2])
+    skipped = min(abs(rank) - 1, length)
+    found: list[Reply] = list(
+        islice(positions, skipped, skipped + (1 if count is None else min(count or length, length)))
+    )
     if count is None:
         return found[0] if found else None
     return found

@@ -64,7 +64,7 @@ def _load(space: Space, source: bytes, *, keeps: bool) -> bytes:
             names.append(name)
             if len(names) > SCRIPT_COUNT_MAX:
                 table.delete(_PREFIX + names.popleft())
-            table.save(_NAMES, names)
+            table.save(_NAMES, names, may_page=False)
             table.put(_PREFIX + name, source)
     return name
 

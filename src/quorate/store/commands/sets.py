@@ -12,7 +12,7 @@ from quorate.store.commands.arguments import (
     check_elements,
     check_growth,
     check_key,
-    draw,
+    draw_from,
     limit_of,
     number_of_keys,
     pop_count,
@@ -107,7 +107,7 @@ def _spop(space: Space, args: list[bytes]) -> Reply:
     for _ in range(1 if count is None else count):
         drawn.append(value[stream.below(len(value))])
         value.discard(drawn[-1])
-        space.on_undo(value.add, drawn[-1])
+        space.on_undo_of(value, value.add, drawn[-1])
     space.save(args[1], value, -bytes_of(drawn))
     return drawn[0] if count is None else ReplySet(drawn)
 
@@ -124,7 +124,7 @@ def _srandmember(space: Space, args: list[bytes]) -> Reply:
         return None if count is None else []
     if count is None:
         return value[space.store.stream().below(len(value))]
-    return [value[position] for position in draw(space, count, len(value))]
+    return [*draw_from(space, count, value)]
 
 
 @command("SSCAN key cursor [MATCH pattern] [COUNT count]", -3, "readonly", ONE)

@@ -5,12 +5,15 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorate.store.command import command
-from quorate.store.commands.arguments import ONE, bytes_of, store_collection
+from quorate.store.commands.arguments import ONE, store_collection
 from quorate.store.commands.numbers import integer, real, syntax_error
 from quorate.store.limits import BYTES_PER_ELEMENT, ORDERED
+from quorate.store.pages.lists import PagedList
+from quorate.store.pages.names import PagedHash, PagedSet
+from quorate.store.pages.sorted_sets import PagedSortedSet
 from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space, WrongTypeError
-from quorate.store.state.values import Hash, List, Set, SortedSet
+from quorate.store.state.values import Hash, List, Set, SortedSet, value_bytes
 
 
 @dataclass(slots=True)
@@ -64,10 +67,10 @@ def _elements(space: Space, key: bytes) -> list[bytes]:
     value = None if entry is None else entry.value
     if value is None:
         return []
-    if not isinstance(value, List | Set | SortedSet):
+    if not isinstance(value, List | Set | SortedSet | PagedList | PagedSet | PagedSortedSet):
         raise WrongTypeError
     space.store.spend(ORDERED * len(value))
-    space.store.spend_since_2(ORDERED * bytes_of(value) // BYTES_PER_ELEMENT)
+    space.store.spend_since_2(ORDERED * value_bytes(value) // BYTES_PER_ELEMENT)
     return list(value)
 
 
@@ -85,7 +88,7 @@ def _look_up(space: Space, pattern: bytes, element: bytes) -> bytes | None:
     if entry is None:
         return None
     if is_field:
-        found = entry.value.get(hash_field) if isinstance(entry.value, Hash) else None
+        found = entry.value.get(hash_field) if isinstance(entry.value, Hash | PagedHash) else None
     else:
         found = entry.value if isinstance(entry.value, bytes) else None
     space.store.spend_since_2(len(found or b"") // BYTES_PER_ELEMENT)
@@ -129,7 +132,7 @@ def _sort(space: Space, args: list[bytes], *, takes_store: bool) -> Reply:
     options = _parse(args, takes_store=takes_store)
     elements = _elements(space, args[1])
     entry = space.find(args[1])
-    is_set = entry is not None and isinstance(entry.value, Set)
+    is_set = entry is not None and isinstance(entry.value, Set | PagedSet)
     if options.has_no_order and is_set and options.target is not None:
         # Sets are unordered, so Redis sorts the stored result by element.
         options.by, options.is_alphabetic = None, True

@@ -9,6 +9,8 @@ from quorate.store.command import command
 from quorate.store.commands.arguments import ONE, limit_of, store_collection
 from quorate.store.commands.numbers import integer, real, syntax_error
 from quorate.store.limits import LOOKED_UP
+from quorate.store.pages.names import PagedSet
+from quorate.store.pages.sorted_sets import PagedSortedSet
 from quorate.store.reply import CommandError, Pairs, Reply
 from quorate.store.state.space import Space, WrongTypeError
 from quorate.store.state.values import Set, SortedSet
@@ -31,9 +33,11 @@ def _read(space: Space, key: bytes) -> Scores:
     value = None if entry is None else entry.value
     if value is None:
         return {}
-    if not isinstance(value, SortedSet | Set):
+    if not isinstance(value, SortedSet | Set | PagedSortedSet | PagedSet):
         raise WrongTypeError
     space.store.spend(2 * LOOKED_UP * len(value))
+    if isinstance(value, PagedSortedSet):
+        return {member: score for score, member in value.order}
     return value.scores if isinstance(value, SortedSet) else dict.fromkeys(value, 1.0)
 
 

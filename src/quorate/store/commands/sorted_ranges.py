@@ -12,7 +12,7 @@ from quorate.store.commands.numbers import hexadecimal, integer, syntax_error
 from quorate.store.limits import LOOKED_UP
 from quorate.store.reply import CommandError, Pairs, Reply
 from quorate.store.state.space import Space
-from quorate.store.state.values import SortedSet
+from quorate.store.state.values import SortedSet, value_bytes
 
 Kind = Literal["rank", "score", "lex"]
 # Returns the positions [first, stop) of a range in a sorted set.
@@ -145,7 +145,7 @@ class _Range:
             first = min(first + self.offset, stop)
             stop = stop if self.count < 0 else min(stop, first + self.count)
         space.store.spend(LOOKED_UP * (stop - first))
-        pairs = list(value.order[first:stop])
+        pairs = list(value.order.islice(first, stop)) if value.is_paged else value.order[first:stop]
         return pairs[::-1] if self.is_reverse else pairs
 
 
@@ -243,8 +243,21 @@ def _zremrange(space: Space, args: list[bytes], *, bounds: Callable[[bytes, byte
     first, stop = positions(value)
     if stop <= first:
         return 0
+    if value.is_paged and 2 * (stop - first) > len(value):
+        _keep_only(space, args[1], value, first, stop)
+        return stop - first
     space.store.spend(LOOKED_UP * (stop - first))
     taken = value.cut(first, stop)
-    space.on_undo(value.extend, taken)
+    space.on_undo_of(value, value.extend, taken)
     space.save(args[1], value, -sum(len(member) for _, member in taken))
     return stop - first
+
+
+def _keep_only(space: Space, key: bytes, value: SortedSet, first: int, stop: int) -> None:
+    """Remove most of a paged sorted set, at the cost of what remains."""
+    space.store.spend(LOOKED_UP * (len(value) - (stop - first)))
+    kept = SortedSet([*value.order.islice(0, first), *value.order.islice(stop, len(value))])
+    if kept:
+        space.put(key, space.store.pages.fitted(kept, value_bytes(kept)), None)
+    else:
+        space.remove(key)

@@ -8,8 +8,8 @@ from quorate.store.commands.arguments import (
     bytes_of,
     check_elements,
     check_growth,
-    draw,
     draw_count,
+    draw_from,
     pop_count,
     pop_options,
     scan_collection,
@@ -136,7 +136,7 @@ def _take(space: Space, key: bytes, value: SortedSet, count: int, *, is_min: boo
     """Remove up to `count` members from one end of a sorted set; return them with their scores."""
     count = min(count, len(value))
     taken = value.cut(0, count) if is_min else value.cut(len(value) - count, len(value))[::-1]
-    space.on_undo(value.extend, taken)
+    space.on_undo_of(value, value.extend, taken)
     space.save(key, value, -sum(len(member) for _, member in taken))
     return [(member, score) for score, member in taken]
 
@@ -180,7 +180,7 @@ def _zrandmember(space: Space, args: list[bytes]) -> Reply:
     if count is None:
         _, member = order[space.store.stream().below(len(order))]
         return bytes(member)
-    drawn = [order[position] for position in draw(space, count, len(order))]
+    drawn = draw_from(space, count, order)
     if len(args) == 4:
         return Pairs([(member, score) for score, member in drawn])
     return [member for _, member in drawn]

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeAlias
 
 from quorate.store.command import command
+from quorate.store.commands.arguments import is_lifted
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.limits import BYTES_PER_ELEMENT, ORDERED
 from quorate.store.reply import CommandError, Reply, ReplyError, SimpleString, printable, wrong_arity
@@ -95,7 +96,9 @@ def check_room(space: Space, stream: Stream, name: bytes, count: int) -> None:
     if len(name) > limits.key_bytes_max:
         raise CommandError("TOOLARGE", f"name is longer than {limits.key_bytes_max} bytes")
     space.store.spend(len(stream.groups))
-    if count and stream.record_count + count > limits.stream_record_count_max:
+    # Groups are in the head of a paged stream, so their number stays limited.
+    record_count = len(stream.groups) if is_lifted(space, "stream_record_count_max") else stream.record_count
+    if count and record_count + count > limits.stream_record_count_max:
         raise CommandError(
             "TOOLARGE",
             f"stream would have more than {limits.stream_record_count_max} pending entries, consumers and groups; "

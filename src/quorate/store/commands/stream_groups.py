@@ -1,7 +1,7 @@
 """Consumer groups of streams. Each command builds its reply first, because a refused command must change nothing."""
 
 from itertools import islice
-from typing import Final
+from typing import Final, cast
 
 from quorate.store.command import command
 from quorate.store.commands.arguments import ONE
@@ -24,6 +24,7 @@ from quorate.store.commands.stream_arguments import (
     subcommand_error,
 )
 from quorate.store.limits import LOOKED_UP
+from quorate.store.pages.streams import PagedGroup, PagedStream
 from quorate.store.reply import NIL_ARRAY, OK, CommandError, KeyedRows, Reply, printable
 from quorate.store.state.space import Space
 from quorate.store.state.streams import ID_MIN, Delivery, EntryId, Group, Stream, after
@@ -62,7 +63,7 @@ def _create(space: Space, args: list[bytes]) -> Reply:
     if args[3] in stream.groups:
         raise CommandError("BUSYGROUP", "Consumer Group name already exists")
     check_room(space, stream, args[3], 1)
-    stream.groups[args[3]] = Group(last_id, read_count)
+    stream.create_group(args[3], last_id, read_count)
     space.save(args[2], stream)
     return OK
 
@@ -79,8 +80,9 @@ def _set_id(space: Space, args: list[bytes]) -> Reply:
 
 def _destroy(space: Space, args: list[bytes]) -> Reply:
     stream = existing(space, args[2], _NO_KEY)
-    if stream.groups.pop(args[3], None) is None:
+    if args[3] not in stream.groups:
         return 0
+    stream.destroy_group(args[3])
     space.save(args[2], stream)
     return 1
 
@@ -101,6 +103,12 @@ def _delete_consumer(space: Space, args: list[bytes]) -> Reply:
     group = named_group(stream, args)
     if args[4] not in group.consumers:
         return 0
+    if isinstance(paged := cast("object", group), PagedGroup):
+        count = paged.pending_count(args[4])
+        space.store.spend(0 if count == len(paged.owners) else LOOKED_UP * count)
+        paged.remove_consumer(args[4])
+        space.save(args[2], stream)
+        return count
     pending = group.consumers[args[4]].pending
     space.store.spend(LOOKED_UP * len(pending))
     for entry_id in pending:
@@ -186,7 +194,7 @@ def _advance(stream: Stream, group: Group, entry_id: EntryId) -> None:
 @command("QUORATE.XREADY key id group: returns 1 if a read after this ID, or `>`, need not wait", 4, "readonly", ONE)
 def _xready(space: Space, args: list[bytes]) -> Reply:
     entry = space.find(args[1])
-    stream = entry.value if entry is not None and isinstance(entry.value, Stream) else Stream()
+    stream = entry.value if entry is not None and isinstance(entry.value, Stream | PagedStream) else Stream()
     if args[2] != b">":
         return int(parse_id(args[2]) < stream.newest_id)
     return int(args[3] not in stream.groups or stream.groups[args[3]].last_id < stream.newest_id)

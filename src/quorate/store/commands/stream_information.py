@@ -91,8 +91,8 @@ def _about_stream(space: Space, args: list[bytes]) -> Reply:
     stream = existing(space, args[2])
     about: dict[Reply, Reply] = {
         b"length": len(stream),
-        b"radix-tree-keys": len(stream.blocks),
-        b"radix-tree-nodes": len(stream.blocks) + 1,
+        b"radix-tree-keys": stream.block_count,
+        b"radix-tree-nodes": stream.block_count + 1,
         b"last-generated-id": show(stream.last_id),
         b"max-deleted-entry-id": show(stream.deleted_id),
         b"entries-added": stream.added_count,

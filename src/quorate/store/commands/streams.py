@@ -1,10 +1,9 @@
 """Streams: adding, reading and removing entries. New IDs use log time."""
 
-from bisect import bisect_left
 from itertools import islice, zip_longest
 
 from quorate.store.command import command
-from quorate.store.commands.arguments import ONE, check_key, check_size
+from quorate.store.commands.arguments import ONE, check_key, check_size, is_lifted
 from quorate.store.commands.numbers import arity_error, integer, syntax_error
 from quorate.store.commands.stream_arguments import (
     SEARCHED,
@@ -72,29 +71,22 @@ class _Trim:
         if self._limit is not None and not self._is_approximate:
             raise CommandError("ERR", "syntax error, LIMIT cannot be used without the special ~ option")
 
-    def excess(self, stream: Stream) -> tuple[int, int]:
-        """Return how many blocks to remove, and how many entries of the next one."""
-        bound, removed_count = self._bound, 0
-        if bound is None:
-            return 0, 0
-        limit = _APPROXIMATE_LIMIT if self._is_approximate and self._limit is None else self._limit
-        for number, block in enumerate(stream.blocks):
-            if isinstance(bound, int):
-                count = max(0, len(stream) - removed_count - bound)
-            else:
-                count = len(block) if block[-1] < bound else bisect_left(block, bound)
-            removed_count += len(block)
-            if count < len(block) or (limit and removed_count > limit):
-                return number, 0 if self._is_approximate else count
-        return len(stream.blocks), 0
+    @property
+    def _count_max(self) -> int | None:
+        return _APPROXIMATE_LIMIT if self._is_approximate and self._limit is None else self._limit
+
+    def freed_bytes(self, stream: Stream) -> int:
+        """Return the size of the blocks that `apply` would remove; 0 for a paged stream."""
+        if self._bound is None or stream.is_paged:
+            return 0
+        block_count, _ = stream.excess(self._bound, self._count_max, is_approximate=self._is_approximate)
+        return sum(block.size_bytes for block in stream.blocks[:block_count])
 
     def apply(self, stream: Stream) -> int:
-        """Trim a stream; return the number of removed entries. Complexity: O(removed blocks)."""
+        """Trim a stream; return the number of removed entries."""
         old_count = len(stream)
-        block_count, entry_count = self.excess(stream)
-        stream.remove_blocks(0, block_count)
-        if entry_count:
-            stream.remove_entries(0, 0, entry_count)
+        if self._bound is not None:
+            stream.trim(self._bound, self._count_max, is_approximate=self._is_approximate)
         return old_count - len(stream)
 
 
@@ -132,7 +124,7 @@ def _xadd(space: Space, args: list[bytes]) -> Reply:
     check_size(space, len(data))
     bytes_max = space.store.limits.stream_bytes_max
     missing_bytes = stream.size_bytes + len(data) - bytes_max
-    if missing_bytes > 0 and missing_bytes > sum(block.size_bytes for block in stream.blocks[: trim.excess(stream)[0]]):
+    if missing_bytes > 0 and not is_lifted(space, "stream_bytes_max") and missing_bytes > trim.freed_bytes(stream):
         raise CommandError("TOOLARGE", f"stream would be larger than {bytes_max} bytes; use XTRIM or MAXLEN")
     stream.add(max(low, after(stream.last_id)), data)
     trim.apply(stream)

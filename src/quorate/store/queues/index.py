@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, Generic, TypeVar
 
-from quorate.store.state.space import Space
+from quorate.store.state.space import Space, WrongTypeError
 from quorate.store.state.values import Hash, List
 
 PAGE_ITEM_COUNT_MAX: Final = 256
@@ -23,10 +23,12 @@ class Edits(dict[bytes, V], Generic[V]):
 
     def __missing__(self, name: bytes) -> V:
         value = self[name] = self._space.mutable(self._prefix + name, self._kind)
+        if value.is_paged:
+            raise WrongTypeError
         if self._space.store.undo is not None:
             self._space.on_undo(value.replace, value.copy())
         # Also now: if the command fails halfway, memory must not differ from the next checkpoint.
-        self._space.save(self._prefix + name, value)
+        self._space.save(self._prefix + name, value, may_page=False)
         return value
 
     def read(self, name: bytes) -> V:
@@ -36,7 +38,7 @@ class Edits(dict[bytes, V], Generic[V]):
     def save(self) -> None:
         """Store new collections and remove empty ones."""
         for name, value in self.items():
-            self._space.save(self._prefix + name, value)
+            self._space.save(self._prefix + name, value, may_page=False)
 
 
 class Index:

@@ -14,7 +14,7 @@ class Cache:
     """Clean values in the order in which they became clean; the oldest are evicted first."""
 
     def __init__(self, spaces: "list[Space]", bytes_max: int) -> None:
-        self._spaces = spaces
+        self._spaces = {space.db: space for space in spaces}
         self._bytes_max = bytes_max
         # An OrderedDict, because finding the first key of a plain dict is slow after many deletions at the front.
         self._sizes: OrderedDict[tuple[int, bytes], int] = OrderedDict()

@@ -36,7 +36,7 @@ def _expiry_key(due_ms: int, db: int, key: bytes) -> bytes:
 
 def _freeze(store: "KeyValueStore") -> Meta:
     """Set the changed keys aside; return the current metadata, with replies not packed yet."""
-    for space in store.spaces:
+    for space in store.all_spaces:
         assert space.frozen is None, "one checkpoint at a time"
         space.frozen, space.dirty = space.dirty, {}
         space.frozen_table = space.table
@@ -169,7 +169,7 @@ async def write_checkpoint(store: "KeyValueStore") -> LogIndex:
     meta = _freeze(store)
     changes: dict[bytes, bytes | None] = {}
     try:
-        for space in store.spaces:
+        for space in store.all_spaces:
             await _encode(space, changes)
         packed = []
         for client, sequence, reply in meta.sessions:
@@ -179,14 +179,14 @@ async def write_checkpoint(store: "KeyValueStore") -> LogIndex:
         meta.sessions = packed
         await store.base.checkpoint(changes, encode_meta(meta))
     except BaseException:
-        for space in store.spaces:
+        for space in store.all_spaces:
             _unfreeze(space)
         raise
-    for space in store.spaces:
+    for space in store.all_spaces:
         # Before the next await: flushed keys are deleted from the base, so the base can be read again.
         space.rested_due = space.flushing.spared(space.rested_due)
         space.flushing = Flushed.NOTHING
-    for space in store.spaces:
+    for space in store.all_spaces:
         await _thaw(space)
     return LogIndex(meta.applied_index)
 

@@ -23,6 +23,7 @@ from quorate.store.state.evicted_sessions import may_begin, note_evicted
 from quorate.store.state.expiry_index import Expiries
 from quorate.store.state.log_time import STAMP_MS_MASK, LogTime, continue_sweep
 from quorate.store.state.ordered_keys import Cursors
+from quorate.store.state.page_space import PageSpace
 from quorate.store.state.removals import Removals
 from quorate.store.state.sessions import Sessions
 from quorate.store.state.space import Change, NeedsLogError, Space
@@ -68,7 +69,9 @@ class KeyValueStore:
             StorageError: the checkpoint cannot be read.
         """
         self.limits = limits or Limits()
-        assert 0 < self.limits.database_count < 255, "a database fits into a byte, and 255 marks the expiry index"
+        assert 0 < self.limits.database_count < 255, (
+            "a database fits into a byte, 254 marks pages and 255 the expiry index"
+        )
         # Called for every change, if set; must not access the store.
         self.on_change: Callable[[Change], None] | None = None
         # Called with channel and message when a script publishes; the same rule applies.
@@ -115,7 +118,9 @@ class KeyValueStore:
         self._is_admitted = False
         self.spaces = [Space(self, db) for db in range(self.limits.database_count)]
         self.expiries = Expiries(self.spaces)
-        self.cache = Cache(self.spaces, self.limits.cache_bytes_max)
+        self.pages = PageSpace(self)
+        self.all_spaces = [*self.spaces, self.pages]
+        self.cache = Cache(self.all_spaces, self.limits.cache_bytes_max)
         # Flushed tables, which `tidy` frees step by step.
         self.waste: list[dict[bytes, Any]] = []
         self.sessions = Sessions(self.limits.session_count_max, on_evict=partial(note_evicted, self))
@@ -128,6 +133,7 @@ class KeyValueStore:
         self.host_bytes = b""
         self._draw_count = 0
         read_checkpoint(self)
+        self.pages.open()
         self.on_format(self.format)
 
     def set_initial_format(self, number: int) -> None:
@@ -166,6 +172,8 @@ class KeyValueStore:
             continue_sweep(self)
         if self.expiries.heap:
             self._remove_due()
+        if self.pages.has_work:
+            self.pages.sweep()
         return self.proceed(commands)
 
     def proceed(self, commands: Sequence[Command]) -> list[Reply]:
@@ -364,13 +372,21 @@ class KeyValueStore:
                 self.waste.pop()
 
     def next_expiry_ms(self) -> int | None:
-        """Return when the next key expires, ms since 1970, to propose a TICK then; None if no key expires."""
-        due_ms = self.time_ms if self.log_time.sweeps else self.expiries.next_ms()  # a sweep may expire any key
+        """Return when the next key expires, ms since 1970, to propose a TICK then; None if no key expires.
+
+        That is now while a sweep of log time, which may expire any key, or of unused pages is in progress.
+        """
+        due_ms = self.time_ms if self.log_time.sweeps or self.pages.has_work else self.expiries.next_ms()
         return None if due_ms is None else self.log_time.to_date(due_ms)
 
     def needs_entry(self, stamp: int) -> bool:
         """Return whether log time needs a TICK with this stamp, although no key is due."""
         return self.format >= 3 and self.log_time.needs_entry(stamp, self.time_ms)
+
+    @property
+    def is_paging(self) -> bool:
+        """Whether large collections are moved to pages."""
+        return self.format >= 3 and self.limits.pages is not None
 
     @property
     def date_ms(self) -> int:

@@ -9,10 +9,23 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeVar
 import msgspec
 
 from quorate.store.limits import LOADED_BYTES_PER_ELEMENT
+from quorate.store.pages.head import Head
 from quorate.store.reply import WRONG_TYPE, CommandError
 from quorate.store.runs import RUN_COUNT, Runs
 from quorate.store.state.streams import Group, Stream
-from quorate.store.state.values import Entry, Hash, Set, SortedSet, V, Value, decode_entry, encode_entry
+from quorate.store.state.values import (
+    PAGED,
+    Entry,
+    Hash,
+    Set,
+    SortedSet,
+    V,
+    Value,
+    Whole,
+    decode_entry,
+    encode_entry,
+    value_bytes,
+)
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore
@@ -120,32 +133,39 @@ class Space:
             return None
         return entry
 
+    def peek(self, key: bytes) -> Entry[Value] | None:
+        """Return the entry of a key, even if it has expired."""
+        return self.table[key] if key in self.table else self._load(key)
+
     def find_as(self, key: bytes, kind: type[V]) -> Entry[V] | None:
         """Return the entry of a key, or None; raise WrongTypeError if the value has another type."""
         entry = self.find(key)
-        if entry is not None and type(entry.value) is not kind:
+        if entry is not None and type(entry.value) is not kind and type(entry.value) is not PAGED.get(kind):
             raise WrongTypeError
         return entry  # type: ignore[return-value]  # `cast` is a call, and this is a hot path
 
     def value(self, key: bytes, kind: type[V]) -> V:
-        """Return the value of a key, an empty one if there is no such key; raise WrongTypeError for another type."""
+        """Return the value of a key, an empty one if there is no such key; raise WrongTypeError for another type.
+
+        For a large collection this is the head that stands in for `kind`.
+        """
         entry = self.find(key)
         if entry is None:
-            return kind()
-        if type(entry.value) is not kind:
+            return kind()  # type: ignore[call-arg]  # `kind` is never a head or a page
+        if type(entry.value) is not kind and type(entry.value) is not PAGED.get(kind):
             raise WrongTypeError
-        return entry.value
+        return entry.value  # type: ignore[return-value]  # as in `find_as`
 
     def mutable(self, key: bytes, kind: type[V]) -> V:
         """Like `value`, for a collection that the caller modifies in place and then passes to `save`.
 
-        The caller must record its modifications with `keep` or `on_undo`; of a stream only the pending entries.
+        The caller must record its modifications with `keep` or `on_undo_of`; of a stream only the pending entries.
         """
         value = self.value(key, kind)
         if self.frozen is not None and key in self.frozen:
             self.encode_frozen(key)
         undo = self.store.undo
-        if undo is not None and isinstance(value, Stream) and id(value) not in undo.streams:
+        if undo is not None and isinstance(value, Stream | Head) and id(value) not in undo.streams:
             undo.streams.add(id(value))
             undo.steps.append(value.restorer())
         return value
@@ -155,9 +175,14 @@ class Space:
         if self.store.undo is not None:
             self.store.undo.steps.append(partial(step, *args))
 
+    def on_undo_of(self, value: Whole, step: Callable[..., object], *args: object) -> None:
+        """Like `on_undo`, for a modification of a collection. A paged one is restored without it."""
+        if self.store.undo is not None and not value.is_paged:
+            self.store.undo.steps.append(partial(step, *args))
+
     def keep(self, value: Hash | Set | SortedSet | Group, members: Iterable[Any]) -> None:
         """Record the state of members that are about to change, if a transaction or script is running."""
-        if self.store.undo is not None:
+        if self.store.undo is not None and not value.is_paged:
             self.store.undo.steps += map(value.restorer, members)
 
     def _keep_entry(self, key: bytes) -> None:
@@ -174,24 +199,35 @@ class Space:
         self.table[key] = entry
         self._set_due(key, 0 if entry is None else entry.expires_ms)
 
-    def save(self, key: bytes, value: V, grown_bytes: int | None = None) -> None:
+    def save(self, key: bytes, value: Whole, grown_bytes: int | None = None, *, may_page: bool = True) -> None:
         """Record that a value from `mutable` was modified; remove the key if the value is empty.
 
-        `grown_bytes` is the exact change of its `value_bytes`. Without it, the next insertion counts all elements.
+        `grown_bytes` is the exact change of its `value_bytes`. Without it, all elements are counted.
+        Unless `may_page` is false, a value that has become large is moved to pages, so the caller must be done with it.
         """
         entry = self.table.get(key)
         if entry is None:
             if value:
-                self.put(key, value)
+                self.put(key, self.store.pages.fitted(value, value_bytes(value)) if may_page else value)
         elif value:
             if self.store.undo is not None:
                 self._keep_entry(key)
             if entry.size_bytes is not None:
                 entry.size_bytes = None if grown_bytes is None else entry.size_bytes + grown_bytes
+            if may_page and not value.is_paged and self.store.is_paging:
+                self._fit(key, entry, value)
             entry.version = self.store.revision + 1
             self.note_change(key, "put")
         else:
             self.remove(key)
+
+    def _fit(self, key: bytes, entry: Entry[Value], value: Whole) -> None:
+        if entry.size_bytes is None:
+            entry.size_bytes = value_bytes(value)
+        fitted = self.store.pages.fitted(value, entry.size_bytes)
+        if isinstance(fitted, Head):
+            entry.value, entry.size_bytes = fitted, None
+            self.store.pages.own(self.db, key, fitted)
 
     def put(self, key: bytes, value: Value, expires_ms: int | None = 0, size_bytes: int | None = None) -> None:
         """Set the value of a key.
@@ -217,6 +253,10 @@ class Space:
             self.encode_frozen(key)
         if self.store.undo is not None:
             self._keep_entry(key)
+        if old is not None and type(old.value) is not bytes and isinstance(old.value, Head):
+            self.store.pages.release(old.value)
+        if type(value) is not bytes and isinstance(value, Head):
+            self.store.pages.own(self.db, key, value)
         self.table[key] = Entry(value, self.store.revision + 1, expires_ms, size_bytes)
         if expires_ms or (old is not None and old.expires_ms):
             self._set_due(key, expires_ms)
@@ -244,6 +284,8 @@ class Space:
             self.encode_frozen(key)
         if self.store.undo is not None:
             self._keep_entry(key)
+        if type(old.value) is not bytes and isinstance(old.value, Head):
+            self.store.pages.release(old.value)
         self.store.removals.note(key, old.version)
         self.table[key] = None
         self.count -= 1
@@ -282,6 +324,7 @@ class Space:
             self.on_undo(self._restore_all, copy(self), len(store.waste))
         if self.count:
             store.removals.note_all(store.revision)
+            store.pages.release_all(self.db)
         if self.table is not self.frozen_table:
             store.waste.append(self.table)
         # Spared keys stay in memory unless the base has them. They get new entries, because a checkpoint in progress
@@ -339,6 +382,8 @@ class Space:
         if data is None:
             return None
         entry = decode_entry(data)
+        if type(entry.value) is not bytes and isinstance(entry.value, Head):
+            entry.value.bind(self.store.pages.for_heads)
         self.store.element_count += len(data) // LOADED_BYTES_PER_ELEMENT
         self.table[key] = entry
         self.store.cache.note_clean(self.db, key, len(data))

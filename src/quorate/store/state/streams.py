@@ -7,7 +7,7 @@ its whole block is empty.
 import struct
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
-from typing import Any, Final, NamedTuple, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Self, TypeAlias
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -19,8 +19,8 @@ PART_MAX: Final = (1 << 64) - 1
 ID_MIN: Final = (0, 0)
 ID_MAX: Final = (PART_MAX, PART_MAX)
 # The defaults of Redis. Clients notice them, because trimming with `~` removes only whole blocks.
-_BLOCK_ENTRY_COUNT: Final = 100
-_BLOCK_BYTES: Final = 4_096
+BLOCK_ENTRY_COUNT: Final = 100
+BLOCK_BYTES: Final = 4_096
 # The ID of an entry, and where its fields start and end in the data of its block.
 _SLOT: Final = struct.Struct(">QQII")
 
@@ -50,6 +50,11 @@ class Block(msgspec.Struct, frozen=True, gc=False):
         """The size in memory and on disk."""
         return len(self.slots) + len(self.data)
 
+    def entries(self) -> Iterator[tuple[EntryId, bytes]]:
+        """Yield the IDs and encoded fields."""
+        for time_ms, sequence, start, end in _SLOT.iter_unpack(self.slots):
+            yield (time_ms, sequence), self.data[start:end]
+
 
 class Delivery(NamedTuple):
     """When a pending entry was last delivered, and how often."""
@@ -71,6 +76,8 @@ class Consumer(msgspec.Struct, array_like=True):
 
 class Group(msgspec.Struct, array_like=True, dict=True):
     """A consumer group. Invariant: `owners` maps exactly the pending entries of all consumers to their names."""
+
+    is_paged: ClassVar[bool] = False
 
     last_id: EntryId
     # How many entries were ever added up to `last_id`; None: unknown.
@@ -118,8 +125,39 @@ class Group(msgspec.Struct, array_like=True, dict=True):
         return True
 
 
-class Stream(msgspec.Struct, array_like=True, dict=True):
+class Counters:
+    """What follows from the counters of a stream, whole or paged."""
+
+    __slots__ = ()
+
+    if TYPE_CHECKING:
+        last_id: EntryId
+        deleted_id: EntryId
+        added_count: int
+
+        def __len__(self) -> int: ...
+
+        @property
+        def first_id(self) -> EntryId:
+            """The ID of the oldest entry."""
+
+    def has_gap_from(self, entry_id: EntryId) -> bool:
+        """Return whether XDEL has left a gap among the entries, at this ID or after it."""
+        return entry_id <= self.deleted_id and ID_MIN < self.first_id <= self.deleted_id
+
+    def count_up_to(self, entry_id: EntryId) -> int | None:
+        """Return how many entries were ever added up to an ID, if the counters tell that."""
+        if not self.added_count or entry_id == self.last_id or (not len(self) and entry_id < self.last_id):
+            return self.added_count
+        if entry_id <= self.first_id and self.deleted_id < self.first_id:
+            return self.added_count - len(self) + (entry_id == self.first_id)
+        return None
+
+
+class Stream(msgspec.Struct, Counters, array_like=True, dict=True):
     """A stream. Unlike other collections it continues to exist when it is empty, so it is always true."""
+
+    is_paged: ClassVar[bool] = False
 
     last_id: EntryId = ID_MIN
     # The highest ID that XDEL has removed.
@@ -183,12 +221,25 @@ class Stream(msgspec.Struct, array_like=True, dict=True):
         """The number of groups, consumers and pending entries. Complexity: O(groups)."""
         return sum(1 + len(group.consumers) + len(group.owners) for group in self.groups.values())
 
+    @property
+    def block_count(self) -> int:
+        """The number of blocks."""
+        return len(self.blocks)
+
+    def create_group(self, name: bytes, last_id: EntryId, read_count: int | None) -> None:
+        """Add a group without consumers."""
+        self.groups[name] = Group(last_id, read_count)
+
+    def destroy_group(self, name: bytes) -> None:
+        """Remove an existing group."""
+        del self.groups[name]
+
     def add(self, entry_id: EntryId, data: bytes) -> None:
         """Append an entry with the result of `encode_fields`."""
         assert entry_id > self.last_id, "IDs grow"
-        if not self.room_count or len(self.blocks[-1].data) + len(data) > _BLOCK_BYTES:
+        if not self.room_count or len(self.blocks[-1].data) + len(data) > BLOCK_BYTES:
             self.blocks.append(Block(b"", b""))
-            self.room_count = _BLOCK_ENTRY_COUNT
+            self.room_count = BLOCK_ENTRY_COUNT
         block = self.blocks[-1]
         slot = _SLOT.pack(*entry_id, len(block.data), len(block.data) + len(data))
         self.blocks[-1] = Block(block.slots + slot, block.data + data)
@@ -250,14 +301,28 @@ class Stream(msgspec.Struct, array_like=True, dict=True):
             self.size_bytes -= block.size_bytes
         del self.blocks[start:stop]
 
-    def has_gap_from(self, entry_id: EntryId) -> bool:
-        """Return whether XDEL has left a gap among the entries, at this ID or after it."""
-        return entry_id <= self.deleted_id and ID_MIN < self.first_id <= self.deleted_id
+    def excess(self, bound: int | EntryId, limit: int | None, *, is_approximate: bool) -> tuple[int, int]:
+        """Return how many blocks `trim` removes, and how many entries of the next one.
 
-    def count_up_to(self, entry_id: EntryId) -> int | None:
-        """Return how many entries were ever added up to an ID, if the counters tell that."""
-        if not self.added_count or entry_id == self.last_id or (not self.blocks and entry_id < self.last_id):
-            return self.added_count
-        if entry_id <= self.first_id and self.deleted_id < self.first_id:
-            return self.added_count - self.entry_count + (entry_id == self.first_id)
-        return None
+        Args:
+            bound: the number of entries to keep, or the first ID to keep.
+            limit: the most entries to remove, if it is not 0 or None.
+            is_approximate: whether to remove only whole blocks.
+        """
+        removed_count = 0
+        for number, block in enumerate(self.blocks):
+            if isinstance(bound, int):
+                count = max(0, len(self) - removed_count - bound)
+            else:
+                count = len(block) if block[-1] < bound else bisect_left(block, bound)
+            removed_count += len(block)
+            if count < len(block) or (limit and removed_count > limit):
+                return number, 0 if is_approximate else count
+        return len(self.blocks), 0
+
+    def trim(self, bound: int | EntryId, limit: int | None, *, is_approximate: bool) -> None:
+        """Remove the oldest entries. Complexity: O(removed blocks)."""
+        block_count, entry_count = self.excess(bound, limit, is_approximate=is_approximate)
+        self.remove_blocks(0, block_count)
+        if entry_count:
+            self.remove_entries(0, 0, entry_count)

@@ -1,8 +1,9 @@
 """The undo log of a transaction or script: it takes back their changes in time proportional to those changes.
 
 `Space` records changes of keys. A command that modifies a collection in place records that itself, with `Space.keep`
-or `Space.on_undo`. Values, versions and expiry times are restored. The revision of the store is not, and the order
-within a hash or set may differ, in the same way on every replica.
+or `Space.on_undo_of`; a paged one is restored from copies of its pages. Values, versions and expiry times are
+restored. The revision of the store is not, and the order within a hash or set may differ, in the same way on every
+replica.
 """
 
 from collections.abc import Callable
@@ -18,8 +19,10 @@ class Undo:
 
     def __init__(self, store: "KeyValueStore") -> None:
         self.steps: list[Callable[[], object]] = []
-        # Identities of the streams whose outline is among the steps.
+        # Identities of the streams and heads whose outline is among the steps.
         self.streams: set[int] = set()
+        # Rows of the page space whose first state is among the steps.
+        self.pages: set[bytes] = set()
         self._store = store
         self._reports: list[Callable[[], object]] = []
         self._outer = store.undo, store.on_change, store.on_publish, store.renewals

@@ -3,14 +3,14 @@
 Storage format: type and format version (1 byte: high nibble version, currently 1; low nibble type), expiry in ms since
 1970 (8 bytes, 0: never), version of the key (8 bytes), all big endian. Then the payload: the bytes of a string, or a
 flat MessagePack list (hash: field, value, …; list and set: members in order; sorted set: score, member, … by rank;
-stream: see `Stream.dump`).
+stream: see `Stream.dump`). The payload of a head or a page is its fields, as MessagePack.
 """
 
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import chain, count
+from itertools import chain, count, islice
 from operator import itemgetter
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
@@ -18,6 +18,12 @@ import msgspec
 from sortedcontainers import SortedList
 
 from quorate.kernel import errors
+from quorate.store.pages.head import Head
+from quorate.store.pages.lists import PagedList
+from quorate.store.pages.names import PagedHash, PagedSet
+from quorate.store.pages.page import Page, PageFile
+from quorate.store.pages.sorted_sets import PagedSortedSet
+from quorate.store.pages.streams import PagedStream
 from quorate.store.state.streams import Stream
 
 
@@ -25,6 +31,7 @@ class Hash(dict[bytes, bytes]):
     """Fields and values, in the order in which the fields were first set."""
 
     __slots__ = ()
+    is_paged = False
 
     def restorer(self, field: bytes) -> Callable[[], object]:
         """Return a function that restores the current state of a field."""
@@ -40,6 +47,16 @@ class List(deque[bytes]):
     """Elements from head to tail."""
 
     __slots__ = ()
+    is_paged = False
+
+    def span(self, first: int, stop: int) -> Iterator[bytes]:
+        """Return the elements at positions [first, stop)."""
+        return islice(self, first, stop)
+
+    def take(self, count: int, *, is_left: bool) -> list[bytes]:
+        """Remove elements from one end, and return them in that order."""
+        take = self.popleft if is_left else self.pop
+        return [take() for _ in range(count)]
 
     def replace(self, elements: Iterable[bytes]) -> None:
         """Replace all elements."""
@@ -54,6 +71,7 @@ class Set:
     """
 
     __slots__ = ("_members", "_positions")
+    is_paged = False
 
     def __init__(self, members: Iterable[bytes] = ()) -> None:
         self._members: list[bytes] = list(dict.fromkeys(members))
@@ -107,6 +125,7 @@ class SortedSet:
     """Members with scores, in the order of (score, member)."""
 
     __slots__ = ("order", "scores")
+    is_paged = False
 
     def __init__(self, pairs: Iterable[tuple[float, bytes]] = ()) -> None:
         """Create from (score, member) pairs with distinct members."""
@@ -156,7 +175,8 @@ class SortedSet:
         return taken
 
 
-Value: TypeAlias = bytes | Hash | List | Set | SortedSet | Stream
+Whole: TypeAlias = Hash | List | Set | SortedSet | Stream
+Value: TypeAlias = bytes | Whole | Head | Page
 V = TypeVar("V", bound=Value)
 
 
@@ -186,10 +206,14 @@ class Kind(NamedTuple):
     """The name of a type in replies, and how its values are stored."""
 
     name: str
-    # Convert a collection to a list that MessagePack can encode, and back.
-    dump: Callable[[Any], list[Any]] = list
-    load: Callable[[list[Any]], Any] = list
+    # Convert a collection to what MessagePack can encode, and back.
+    dump: Callable[[Any], Any] = list
+    load: Callable[[Any], Any] = list
     decoder: msgspec.msgpack.Decoder[Any] = _FLAT
+
+
+def _as_struct(name: str, kind: type[msgspec.Struct]) -> Kind:
+    return Kind(name, lambda value: value, lambda value: value, msgspec.msgpack.Decoder(kind))
 
 
 KINDS: Final[dict[type[object], Kind]] = {
@@ -201,25 +225,62 @@ KINDS: Final[dict[type[object], Kind]] = {
         "zset", lambda value: list(chain.from_iterable(value.order)), lambda parts: SortedSet(_in_pairs(parts)), _SCORED
     ),
     Stream: Kind("stream", Stream.dump, Stream.load),
+    PagedHash: _as_struct("hash", PagedHash),
+    PagedList: _as_struct("list", PagedList),
+    PagedSet: _as_struct("set", PagedSet),
+    PagedSortedSet: _as_struct("zset", PagedSortedSet),
+    PagedStream: _as_struct("stream", PagedStream),
+    Page: _as_struct("page", Page),
 }
 """All types. The position in this table is stored with each value, so new types come last."""
 
+PAGED: Final[dict[type[object], type[Head]]] = {
+    Hash: PagedHash,
+    List: PagedList,
+    Set: PagedSet,
+    SortedSet: PagedSortedSet,
+    Stream: PagedStream,
+}
+"""The type that stands in for a large collection."""
+
 _NUMBERS: Final = {kind: number for number, kind in enumerate(KINDS)}
+_HEAD_NUMBERS: Final = [_NUMBERS[kind] for kind in PAGED.values()]
 _BY_NUMBER: Final = list(KINDS.values())
 
 
 def value_bytes(value: Value) -> int:
-    """Return the total length of the strings in a value. Complexity: O(elements)."""
+    """Return the total length of the strings in a value. Complexity: O(elements); O(1) in pages."""
     if isinstance(value, bytes):
         return len(value)
+    if isinstance(value, Head | Page):
+        return value.size_bytes
     if isinstance(value, Stream):
         names = chain(value.groups, *(group.consumers for group in value.groups.values()))
         return value.size_bytes + sum(map(len, names))
     return sum(map(len, chain(value, value.values()) if isinstance(value, Hash) else value))
 
 
+def paged(file: PageFile, value: Whole) -> Head:
+    """Write a whole collection to an empty file; return its head."""
+    match value:
+        case Hash():
+            (fields := PagedHash(file).bind(file.store)).update(value)
+            return fields
+        case List():
+            (elements := PagedList(file).bind(file.store)).extend(value)
+            return elements
+        case Set():
+            (members := PagedSet(file).bind(file.store)).update(value)
+            return members
+        case SortedSet():
+            (scored := PagedSortedSet(file).bind(file.store)).extend(value.order)
+            return scored
+        case Stream():
+            return PagedStream.of(file, value)
+
+
 def copy_value(value: Value) -> Value:
-    """Return a copy that shares no mutable state."""
+    """Return a copy of a string or whole collection that shares no mutable state."""
     if isinstance(value, bytes):
         return value
     kind = KINDS[type(value)]
@@ -263,6 +324,11 @@ def decode_entry(data: bytes, *, has_elements: bool = True) -> Entry[Value]:
         return Entry(kind.load(kind.decoder.decode(memoryview(data)[_HEADER.size :])), version, expires_ms)
     except (msgspec.DecodeError, ValueError, TypeError) as cause:
         raise errors.Corrupt(f"cannot decode a stored value: {cause}") from cause
+
+
+def is_head(data: bytes) -> bool:
+    """Return whether a stored value is the head of a paged collection."""
+    return data[0] & 15 in _HEAD_NUMBERS
 
 
 def is_lasting(data: bytes | None) -> bool:

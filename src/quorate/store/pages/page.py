@@ -1,0 +1,104 @@
+"""A page of a tree, and the pages of one collection."""
+
+from typing import Final, Protocol, Self
+
+import msgspec
+
+from quorate.store.limits import PageLimits
+
+NUMBER_BYTES: Final = 6
+# What MessagePack adds to a key and its value, at most for all but very long ones.
+CELL_BYTES: Final = 6
+
+
+class Page(msgspec.Struct, array_like=True, gc=False):
+    """A node of a counted B+tree. `keys` and `values` have the same length; so have the other lists of an inner page.
+
+    The values of an inner page are the numbers of its children, and a key is the lower bound of its child. The first
+    key of an inner page has no meaning.
+    """
+
+    # 0 for a leaf.
+    height: int
+    keys: list[bytes]
+    values: list[bytes]
+    # Elements below this page, and the bytes of their keys and values.
+    count: int = 0
+    size_bytes: int = 0
+    # The same for each child.
+    counts: list[int] = []
+    sizes: list[int] = []
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    def part(self, start: int = 0, stop: int | None = None) -> Self:
+        """Return a new page with some consecutive cells of this one."""
+        page = type(self)(self.height, self.keys[start:stop], self.values[start:stop])
+        page.counts, page.sizes = self.counts[start:stop], self.sizes[start:stop]
+        page.recount()
+        return page
+
+    def copy(self) -> Self:
+        """Return an equal page that shares no list with this one."""
+        keys, values, counts, sizes = self.keys[:], self.values[:], self.counts[:], self.sizes[:]
+        return type(self)(self.height, keys, values, self.count, self.size_bytes, counts, sizes)
+
+    def recount(self) -> None:
+        """Compute `count` and `size_bytes` from the cells."""
+        if self.height:
+            self.count, self.size_bytes = sum(self.counts), sum(self.sizes)
+        else:
+            self.count, self.size_bytes = len(self.keys), sum(map(len, self.keys)) + sum(map(len, self.values))
+
+    def remove(self, start: int, stop: int | None) -> None:
+        """Remove cells; the caller corrects `count` and `size_bytes`."""
+        del self.keys[start:stop], self.values[start:stop], self.counts[start:stop], self.sizes[start:stop]
+
+    @property
+    def own_bytes(self) -> int:
+        """About how long the page is when it is stored."""
+        if self.height:
+            return sum(map(len, self.keys)) + (NUMBER_BYTES + 2 * CELL_BYTES) * len(self.keys)
+        return self.size_bytes + CELL_BYTES * len(self.keys)
+
+
+class PageStore(Protocol):
+    """Where pages are kept. A page's name is the id of its collection followed by its number."""
+
+    limits: PageLimits
+
+    def read(self, name: bytes) -> Page:
+        """Return a page that the caller does not change. Raise Corrupt if it is missing."""
+
+    def change(self, name: bytes) -> Page:
+        """Return a page that the caller changes in place, before the current command ends."""
+
+    def create(self, name: bytes, page: Page) -> None:
+        """Add a page; the caller may change it until the current command ends."""
+
+    def drop(self, name: bytes) -> None:
+        """Remove one page."""
+
+    def drop_later(self, name: bytes) -> None:
+        """Remove an inner page and all pages below it, in the background."""
+
+
+class PageFile(msgspec.Struct, array_like=True, dict=True):
+    """The pages of one collection."""
+
+    id: bytes
+    # The database whose owner row names the collection.
+    db: int = 0
+    next_number: int = 0
+
+    def bind(self, store: PageStore) -> None:
+        """Set where the pages are; this is not stored."""
+        self.store = store
+
+    def create(self, page: Page) -> bytes:
+        """Add a page and return its number. Numbers are never used again."""
+        number = self.next_number.to_bytes(NUMBER_BYTES)
+        self.next_number += 1
+        self.store.create(self.id + number, page)
+        return number

@@ -1,0 +1,143 @@
+"""A sorted set in pages: one tree from members to scores, and one whose keys are a score followed by a member."""
+
+import struct
+from collections.abc import Iterable, Iterator
+from operator import itemgetter
+from typing import Final, TypeAlias
+
+import msgspec
+
+from quorate.store.pages.names import Names, key_of
+from quorate.store.pages.tree import Tree
+
+_Pair: TypeAlias = tuple[float, bytes]
+_DOUBLE: Final = struct.Struct(">d")
+_INVERTED: Final = bytes(range(255, -1, -1))
+_SCORE_BYTES: Final = 1 + _DOUBLE.size
+
+
+def _packed(score: float) -> bytes:
+    """Return bytes that are ordered as the scores are. A negative zero becomes positive."""
+    return b"\1" + _DOUBLE.pack(score + 0.0) if score >= 0 else b"\0" + _DOUBLE.pack(score).translate(_INVERTED)
+
+
+def _score(data: bytes) -> float:
+    score: float = _DOUBLE.unpack_from(data if data[0] else data[:_SCORE_BYTES].translate(_INVERTED), 1)[0]
+    return score
+
+
+def _pair(key: bytes) -> _Pair:
+    return _score(key), key[_SCORE_BYTES:]
+
+
+class Order:
+    """Stands in for `SortedSet.order`. A cell is a score with a member, or a score alone, which is before those."""
+
+    def __init__(self, tree: Tree) -> None:
+        self._tree = tree
+
+    def __len__(self) -> int:
+        return self._tree.count
+
+    def __iter__(self) -> Iterator[_Pair]:
+        return self.islice(0, len(self))
+
+    def __getitem__(self, position: int) -> _Pair:
+        return _pair(self._tree.at(position)[0])
+
+    def islice(self, first: int, stop: int) -> Iterator[_Pair]:
+        """Return the pairs at positions [first, stop)."""
+        return map(_pair, self._tree.keys(first, stop))
+
+    def bisect_left(self, cell: tuple[float] | _Pair) -> int:
+        """Return the number of pairs before a cell."""
+        return self._tree.rank(_packed(cell[0]) + b"".join(cell[1:]))
+
+    def bisect_right(self, pair: _Pair) -> int:
+        """Return the number of pairs up to and including this one."""
+        return self.bisect_left((pair[0], pair[1] + b"\0"))
+
+    def index(self, pair: _Pair) -> int:
+        """Return the position of an existing pair."""
+        return self.bisect_left(pair)
+
+
+class Scores:
+    """Stands in for `SortedSet.scores`."""
+
+    def __init__(self, tree: Tree) -> None:
+        self._tree = tree
+
+    def __contains__(self, member: bytes) -> bool:
+        return self._tree.get(key_of(member)) is not None
+
+    def __getitem__(self, member: bytes) -> float:
+        score = self.get(member)
+        if score is None:
+            raise KeyError(member)
+        return score
+
+    def get(self, member: bytes) -> float | None:
+        """Return the score of a member, or None."""
+        data = self._tree.get(key_of(member))
+        return None if data is None else _score(data)
+
+
+class PagedSortedSet(Names):
+    """Stands in for `SortedSet`."""
+
+    ranks: Tree = msgspec.field(default_factory=Tree)
+
+    def trees(self) -> list[Tree]:
+        """Return all trees."""
+        return [self.names, self.ranks]
+
+    @property
+    def size_bytes(self) -> int:
+        """The total length of the members."""
+        return self.ranks.size_bytes - _SCORE_BYTES * self.ranks.count
+
+    @property
+    def order(self) -> Order:
+        """The (score, member) pairs in order."""
+        return Order(self.ranks)
+
+    @property
+    def scores(self) -> Scores:
+        """The scores by member."""
+        return Scores(self.names)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return (key[_SCORE_BYTES:] for key in self.ranks.keys(0, len(self)))
+
+    def set(self, member: bytes, score: float) -> None:
+        """Set the score of a new or existing member."""
+        key, new = key_of(member), _packed(score)
+        old = self.names.get(key)
+        if old != new:
+            self.names.write([(key, new)])
+            self.ranks.write([(new + member, b"")])
+            if old is not None:
+                self.ranks.write([(old + member, None)])
+
+    def discard(self, member: bytes) -> bool:
+        """Remove a member; return whether it was there."""
+        key = key_of(member)
+        old = self.names.get(key)
+        if old is not None:
+            self.names.write([(key, None)])
+            self.ranks.write([(old + member, None)])
+        return old is not None
+
+    def extend(self, pairs: Iterable[_Pair]) -> None:
+        """Add new members, which are given in the order of their ranks."""
+        packed = [(_packed(score), member) for score, member in pairs]
+        self.names.write(sorted(((key_of(member), score) for score, member in packed), key=itemgetter(0)))
+        self.ranks.write([(score + member, b"") for score, member in packed])
+
+    def cut(self, first: int, stop: int) -> list[_Pair]:
+        """Remove the members at positions [first, stop); return them with their scores, in order."""
+        taken = list(self.order.islice(first, stop))
+        self.ranks.cut(first, stop)
+        self.names.write([(key, None) for key in sorted(key_of(member) for _, member in taken)])
+        return taken
