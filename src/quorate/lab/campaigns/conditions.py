@@ -69,6 +69,8 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True):
     has_random_faults: bool = True
     # Byzantine nodes, unless the options give a number (core level).
     liar_count: int = 0
+    # Pages hold four elements, and a client checks its collections (loop level).
+    has_tiny_pages: bool = False
 
     @property
     def atlas(self) -> Atlas:
@@ -132,6 +134,8 @@ def draw_conditions(
         "large_values": dice.chance(0.2),
         "group_count": dice.between(2, 3) if dice.chance(0.2) else 1,
         "exercises": exercises,
+        "has_tiny_pages": choices.stream("pages").chance(0.3)
+        and not (promises.may_lose_writes or promises.has_stale_reads),
     }
     for name, value in fixed.items():
         if name in _PARTS:

@@ -27,7 +27,7 @@ from quorate.protocols.raft import HardState
 from quorate.replication import Sink
 from quorate.server import Replica
 from quorate.storage import Base
-from quorate.store import Command, KeyValueStore
+from quorate.store import Command, KeyValueStore, PageLimits, audit_pages
 
 Effect = tuple[int, int, int, int]
 """The effect of an entry: checksum of the replies, revision, log time, number of keys."""
@@ -103,8 +103,13 @@ class Watcher:
                 continue
             self._break(Failed("divergence", f"group {group} at rest differs between nodes {first} and {node}: {what}"))
 
-    def watched(self, session_count_max: int = 0) -> type[Replica]:
-        """Return the production replica class, wrapped for checks. 0: the default size of the session table."""
+    def audit(self, group: GroupId, state: KeyValueStore) -> None:
+        """Check that no page has leaked or is missing."""
+        if problems := audit_pages(state, is_deep=True):
+            self._break(Failed("invariant", f"group {group}: {problems[0]}"))
+
+    def watched(self, session_count_max: int = 0, pages: PageLimits | None = None) -> type[Replica]:
+        """Return the production replica class, wrapped for checks. 0 and None: the default limits."""
         watcher = self
 
         class Watched(Replica):
@@ -114,6 +119,10 @@ class Watcher:
                 state = super().make_state(base)
                 if session_count_max:
                     _limit_sessions(state, session_count_max)
+                if pages is not None:
+                    # A cache for a few pages, so that most are read from the checkpoint.
+                    state.limits = dataclasses.replace(state.limits, pages=pages, cache_bytes_max=8_000)
+                    state.reload()
                 inner = state.apply
 
                 def apply(index: LogIndex, time_ms: int, commands: Sequence[Command]) -> list[Any]:

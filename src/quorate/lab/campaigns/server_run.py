@@ -23,6 +23,7 @@ from quorate.lab.campaigns.exercises import Sessions, make_exercises
 from quorate.lab.campaigns.invariants import Watcher
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
 from quorate.lab.campaigns.outcome import conclude, require_linearizable
+from quorate.lab.campaigns.paged_collections import TINY_PAGES, PagedCollections
 from quorate.lab.campaigns.views import await_full_views
 from quorate.lab.load import Bucket, Intent, Recorder, Worker, Workload, final_reads
 from quorate.lab.systems import Client
@@ -64,7 +65,10 @@ class LoopRun:
         self.cluster = SimCluster(
             world,
             node_count=conditions.node_count,
-            replica_class=self.watcher.watched(Sessions.TABLE_COUNT_MAX if "sessions" in conditions.exercises else 0),
+            replica_class=self.watcher.watched(
+                Sessions.TABLE_COUNT_MAX if "sessions" in conditions.exercises else 0,
+                TINY_PAGES if conditions.has_tiny_pages else None,
+            ),
             storage=Storage(
                 checkpoint_entry_count=conditions.checkpoint_entry_count,
                 trailing_entry_count=conditions.trailing_entry_count,
@@ -100,6 +104,8 @@ class LoopRun:
             self.nemesis.follow(FaultSchedule.drawn(dice, sorted(hosts), options.time, conditions.mix))
         self.lab = make_env(world.lab)
         self.exercises = make_exercises(conditions.exercises, self.lab, world.choices.random("exercises"))
+        if conditions.has_tiny_pages:
+            self.exercises.append(PagedCollections(self.lab, world.choices.random("collections")))
 
     def _keyspaces(self) -> dict[str, Keyspace]:
         return {}
@@ -265,6 +271,7 @@ class LoopRun:
             else:
                 raise Failed("no progress", f"group {group}: healthy nodes do not apply the same entries: {indexes}")
             self.watcher.compare(group, {node: replica.base for node, replica in replicas.items()})
+            self.watcher.audit(group, next(iter(replicas.values())).state)
         callbacks = self.world.scheduler.step_count
         await asyncio.sleep(1)
         callbacks = (self.world.scheduler.step_count - callbacks) // (len(servers) * self.conditions.group_count)
@@ -296,7 +303,9 @@ def run_loop(
     began = time.process_time()
     marks.reset()
     world = World(options.seed, tcp=TCPPolicy(retransmit_max=SECOND), trace=trace, buggify=True)
-    conditions = draw_conditions(world.choices, AIM_NAMES, dict(fixed or {}), options.node_count, options.design)
+    # A run with fixed conditions looks for one thing, and another client would only slow it down.
+    fixed = {} if fixed is None else {"has_tiny_pages": False, **fixed}
+    conditions = draw_conditions(world.choices, AIM_NAMES, fixed, options.node_count, options.design)
     world.links.policy, world.disk_policy = conditions.link, conditions.disk
     with _silence(), _yields_take_time(world.choices.stream("yields")), world:
         run = kind(options, world, conditions, is_traced=trace)
