@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorate.store import Command, KeyValueStore, Limits, MemoryBase, PageLimits, ReplyError, audit_pages
+from quorate.store import Command, KeyValueStore, Limits, MemoryBase, PageLimits, ReplyError, audit_pages, transaction
 from quorate.store.state.page_space import OWNER, PAGE
 
 TINY = Limits(pages=PageLimits(whole_count_max=3, cell_count_max=4, sweep_count=5))
@@ -176,3 +176,21 @@ def test_leaked_and_missing_pages_are_found(drive):
     assert audit({names[0]: None}) == ["key 'k' of database 0: 1 pages are missing"]
     assert audit({b"\0k": None}) == [f"{len(names)} pages have leaked; they belonged to key 'k' of database 0"]
     assert audit({stored(driven, OWNER)[0]: None}) == [f"{len(names)} pages have leaked; they have no owner"]
+
+
+def test_an_undone_move_leaves_no_trace(drive):
+    driven = drive(TINY)
+    fill(driven, "list", 40)
+    commands = [driven.command("MOVE k 1"), driven.command("INCRBY other text")]
+    assert isinstance(driven.send(transaction(0, [], commands, is_atomic=True)), ReplyError)
+    assert driven.do("DEL k") == 1
+    sweep(driven)
+    assert not stored(driven)
+
+
+def test_a_claimed_entry_is_pending_only_for_its_new_consumer(drive):
+    driven = drive(TINY)
+    fill(driven, "stream", 10)
+    for line in ("XGROUP CREATE k g 0", "XREADGROUP GROUP g old STREAMS k >", "XAUTOCLAIM k g new 0 0 COUNT 4"):
+        driven.do(line)
+    assert driven.do("XPENDING k g") == [10, b"1-0", b"1-9", [[b"new", b"4"], [b"old", b"6"]]]

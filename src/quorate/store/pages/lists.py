@@ -53,6 +53,6 @@ class PagedList(Head):
     def take(self, count: int, *, is_left: bool) -> list[bytes]:
         """Remove elements from one end, and return them in that order."""
         first = 0 if is_left else len(self) - count
-        taken = list(self.elements.values(first, first + count, 1 if is_left else -1))
+        taken = [self[first]] if count == 1 else list(self.elements.values(first, first + count, 1 if is_left else -1))
         self.elements.cut(first, first + count)
         return taken

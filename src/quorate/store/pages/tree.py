@@ -16,7 +16,7 @@ from typing import TypeAlias
 import msgspec
 
 from quorate.store.pages.balance import Edge, fit, fit_root, is_too_large
-from quorate.store.pages.page import Page, PageFile
+from quorate.store.pages.page import CELL_BYTES, Page, PageFile
 from quorate.store.reply import CommandError
 
 _Path: TypeAlias = list[tuple[Page, int]]
@@ -133,19 +133,26 @@ class Tree(msgspec.Struct, array_like=True, dict=True):
 
     def _settle(self, path: _Path, page: Page, edge: Edge) -> None:
         """Update the pages above a changed one."""
-        has_new_cells = True
+        limits = self.file.store.limits
+        # Most changes leave a leaf neither small nor too large, and then only totals change.
+        may_not_fit = bool(
+            page.height
+            or page.count > limits.cell_count_max
+            or page.size_bytes + CELL_BYTES * page.count > limits.bytes_max
+            or (4 * page.count <= limits.cell_count_max if edge is Edge.NONE else not page.count)
+        )
         for parent, index in reversed(path):
-            if has_new_cells:
+            if may_not_fit:
                 length = len(parent.keys)
                 fit(self.file, parent, index, page, edge)
-                has_new_cells = len(parent.keys) != length
+                may_not_fit = len(parent.keys) != length
             else:
                 parent.count += page.count - parent.counts[index]
                 parent.size_bytes += page.size_bytes - parent.sizes[index]
                 parent.counts[index], parent.sizes[index] = page.count, page.size_bytes
             page = parent
         self.count, self.size_bytes = page.count, page.size_bytes
-        if has_new_cells:
+        if may_not_fit:
             self.root = fit_root(self.file, self.root, page, edge)
 
     def write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
@@ -206,9 +213,10 @@ class Tree(msgspec.Struct, array_like=True, dict=True):
         """Remove the elements at positions [first, stop). Only the pages at both ends of that range are read."""
         assert 0 <= first <= stop <= self.count, "the positions exist"
         if first < stop:
-            page, edge = self._changed_root(), self._edge(first, stop)
-            self._cut(page, first, stop, edge)
-            self._settle([], page, edge)
+            edge = self._edge(first, stop)
+            path, page, index = self._path_to(first) if stop == first + 1 else ([], self._changed_root(), first)
+            self._cut(page, index, index + stop - first, edge)
+            self._settle(path, page, edge)
 
     def _cut(self, page: Page, first: int, stop: int, edge: Edge) -> None:
         if not page.height:

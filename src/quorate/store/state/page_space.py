@@ -83,7 +83,8 @@ class PageSpace(Space):
 
     def change(self, name: bytes) -> Page:
         """Return a page that the caller changes in place."""
-        page, undo = self.read(name), self.store.undo
+        entry, undo = self.table.get(name), self.store.undo
+        page: Page = self.read(name) if entry is None else entry.value  # type: ignore[assignment]  # as in `read`
         if undo is not None and name not in undo.pages:
             page = page.copy()
             self._write(name, page)
@@ -149,8 +150,10 @@ class PageSpace(Space):
         return file
 
     def fitted(self, value: Whole, size_bytes: int) -> Whole | Head:
-        """Return a collection with this `value_bytes`, in pages if it is large."""
-        count = max(len(value), value.record_count) if isinstance(value, Stream) else len(value)
+        """Return a collection with this `value_bytes`, in pages if it is large. A stream knows its size."""
+        count = len(value)
+        if isinstance(value, Stream):
+            count, size_bytes = max(count, value.record_count) if value.groups else count, value.size_bytes
         if self.limits.is_large(count, size_bytes) and self.store.is_paging:
             return paged(self.new_file(), value)
         return value

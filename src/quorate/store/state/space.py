@@ -214,7 +214,11 @@ class Space:
                 self._keep_entry(key)
             if entry.size_bytes is not None:
                 entry.size_bytes = None if grown_bytes is None else entry.size_bytes + grown_bytes
-            if may_page and not value.is_paged and self.store.is_paging:
+            limits, size_bytes = self.store.pages.limits, entry.size_bytes
+            may_be_large = (
+                size_bytes is None or size_bytes > limits.whole_bytes_max or len(value) > limits.whole_count_max
+            )
+            if may_be_large and may_page and not value.is_paged and self.store.is_paging:
                 self._fit(key, entry, value)
             entry.version = self.store.revision + 1
             self.note_change(key, "put")
@@ -222,9 +226,9 @@ class Space:
             self.remove(key)
 
     def _fit(self, key: bytes, entry: Entry[Value], value: Whole) -> None:
-        if entry.size_bytes is None:
+        if entry.size_bytes is None and type(value) is not Stream:
             entry.size_bytes = value_bytes(value)
-        fitted = self.store.pages.fitted(value, entry.size_bytes)
+        fitted = self.store.pages.fitted(value, entry.size_bytes or 0)
         if isinstance(fitted, Head):
             entry.value, entry.size_bytes = fitted, None
             self.store.pages.own(self.db, key, fitted)
