@@ -69,6 +69,20 @@ def builds(trees: list[Path], clients: int = 64, rounds: int = 7, seconds: float
 
 
 @app.command()
+def collections(
+    kinds: Annotated[list[str] | None, typer.Argument(help="list, hash, set, zset, stream; none: all.")] = None,
+    size: Annotated[list[int] | None, typer.Option(help="Elements; repeat it. Default: 10,000 and 1,000,000.")] = None,
+) -> None:
+    """Benchmark one change of a collection at several sizes."""
+    from benchmarks.paged_collections import SHAPES, measure_collections
+
+    if unknown := [kind for kind in kinds or () if kind not in SHAPES]:
+        raise typer.BadParameter(f"unknown type {unknown[0]!r} (known: {', '.join(SHAPES)})")
+    for line in measure_collections(kinds or list(SHAPES), size or [10_000, 1_000_000]):
+        typer.echo(line)
+
+
+@app.command()
 def tracing(clients: int = 64, rounds: int = 5, seconds: float = 2.0) -> None:
     """Compare writes without tracing and with 1 % sampling."""
     from benchmarks.tracing import compare_tracing
