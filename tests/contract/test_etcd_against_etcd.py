@@ -143,3 +143,42 @@ def test_random_requests_get_the_responses_of_etcd(run_system: Any, seed: int, c
             compare([ours.door(NodeId(1)), theirs.door(NodeId(1))], seed, count)
 
     asyncio.run(main())
+
+
+def test_locks_and_elections_get_the_responses_of_etcd(run_system: Any) -> None:
+    name, key, value = (b64encode(text).decode() for text in (b"n", b"n/1a", b"v"))
+    leader = {"name": name, "key": key, "rev": 4, "lease": 26}
+    steps = [
+        ("lease/grant", {"ID": 26, "TTL": 9000}),
+        ("lock/lock", {"name": name, "lease": 7}),
+        *[("lock/lock", {"name": name, "lease": 26})] * 2,
+        *[("lock/unlock", {"key": key})] * 2,
+        ("lock/unlock", {}),
+        ("election/leader", {"name": name}),
+        ("election/campaign", {"name": name, "lease": 26, "value": name}),
+        ("election/campaign", {"name": name, "lease": 26, "value": value}),
+        ("election/proclaim", {"leader": leader, "value": key}),
+        ("election/proclaim", {"leader": leader | {"rev": 3}, "value": value}),
+        ("election/proclaim", {"value": value}),
+        ("election/leader", {"name": name}),
+        ("election/observe", {"name": name}),
+        ("election/resign", {}),
+        ("election/resign", {"leader": leader | {"rev": 3}}),
+        ("election/resign", {"leader": leader}),
+        ("election/proclaim", {"leader": leader, "value": value}),
+        ("kv/range", {"key": ZERO, "range_end": ZERO}),
+    ]
+
+    def post(address: Address, path: str, body: Any) -> tuple[int, Any]:
+        with contextlib.closing(HTTPConnection(*address, timeout=120)) as connection:
+            connection.request("POST", f"/v3/{path}", json.dumps(body))
+            response = connection.getresponse()
+            return response.status, json.loads(response.readline(), object_hook=comparable)
+
+    async def main() -> None:
+        systems = EtcdPortSystem(), EtcdSystem()
+        async with run_system(systems[0]), run_system(systems[1]):
+            ours, theirs = ([(step, post(one.door(NodeId(1)), *step)) for step in steps] for one in systems)
+            assert [pair for pair in zip(ours, theirs, strict=True) if pair[0] != pair[1]] == []
+
+    asyncio.run(main())

@@ -44,7 +44,7 @@ class Client:
 
     def open(self, name: str) -> Any:
         method = METHODS[name]
-        path = f"/etcdserverpb.{method.service}/{name}"
+        path = f"/{method.full_service}/{name}"
         return self.channel.request(
             path, Cardinality.STREAM_STREAM, method.request, method.response, metadata=self.metadata
         )

@@ -15,7 +15,9 @@ REQUEST_BYTES_MAX: Final = 1536 << 10
 HEAD_BYTES_MAX: Final = 8 << 10
 BATCH_COUNT_MAX: Final = 256
 """Requests that `Call.receive` returns together."""
-STREAMING: Final = ("Watch", "LeaseKeepAlive")
+STREAMING: Final = ("Watch", "LeaseKeepAlive", "Observe")
+LASTING: Final = (*STREAMING, "Lock", "Campaign")
+"""Calls that may wait without a limit."""
 # Its task, headers and other objects.
 _CALL_BYTES: Final = 16 << 10
 
@@ -30,7 +32,7 @@ class Call(ABC):
 
     Args:
         connection: The connection of the client.
-        name: A key of `METHODS`; "version" or "health"; or else the unknown path, which starts with a slash.
+        name: A key of `METHODS`; "version" or a key of `PROBES`; or else the unknown path, which starts with a slash.
         headers: By name in lower case.
     """
 
@@ -38,6 +40,8 @@ class Call(ABC):
         self.connection = connection
         self.name = name
         self.headers = headers
+        # Of a request over HTTP/1.1.
+        self.target = ""
         # Set when its token has been checked.
         self.user, self.is_authorized = "", False
         self.span: Span | None = None

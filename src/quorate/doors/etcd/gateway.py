@@ -1,4 +1,4 @@
-"""The JSON gateway: the same methods as POST requests of HTTP/1.1, and `/version` and `/health`."""
+"""The JSON gateway: the same methods as POST requests of HTTP/1.1, and `/version` and the probes of health."""
 
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
@@ -8,6 +8,7 @@ import msgspec
 
 from quorate.doors.etcd.call import BATCH_COUNT_MAX, REQUEST_BYTES_MAX, STREAMING, Call, too_large
 from quorate.doors.etcd.codec import Decoder, to_json
+from quorate.doors.etcd.probes import PROBES, Report
 from quorate.doors.http import BoundedHttp
 from quorate.store import etcd
 
@@ -21,8 +22,9 @@ _NAMES: Final = {
     if method.path
     for version in ("v3", "v3beta")
     for prefix in ("", "kv/" if method.service == "Lease" else "")
-} | {"GET /version": "version", "GET /health": "health"}
+} | {f"GET /{name}": name for name in ("version", *PROBES)}
 _STATUS: Final = {
+    etcd.Code.UNKNOWN: 500,
     etcd.Code.NOT_FOUND: 404,
     etcd.Code.PERMISSION_DENIED: 403,
     etcd.Code.RESOURCE_EXHAUSTED: 429,
@@ -42,6 +44,7 @@ class _Exchange(Call):
         verb, path = request.method.decode(), request.target.decode("latin-1").partition("?")[0]
         headers = {name.removeprefix(b"grpc-metadata-"): value for name, value in request.headers}
         super().__init__(session.connection, _NAMES.get(f"{verb} {path}") or f"/{path[1:100]} with {verb}", headers)
+        self.target = request.target.decode("latin-1")
         self._session = session
         self._has_body = verb != "HEAD"
         self._has_begun = False
@@ -59,17 +62,22 @@ class _Exchange(Call):
         return [decoder.json(shape, content) for content in contents]
 
     def _write(self, status: int, content: object) -> None:
-        body = msgspec.json.encode(content) + b"\n"
+        body = content.encode() if isinstance(content, str) else msgspec.json.encode(content) + b"\n"
+        kind = "text/plain; charset=utf-8" if isinstance(content, str) else "application/json"
         if not self._has_begun:
             self._has_begun = True
             length = [] if self.name in STREAMING else [("Content-Length", str(len(body)))]
-            headers = [("Content-Type", "application/json"), *length]
+            headers = [("Content-Type", kind), *length]
             self._session.send(h11.Response(status_code=status, headers=headers, reason=HTTPStatus(status).phrase))
         if self._has_body:
             self._session.send(h11.Data(body))
 
     def send(self, response: Any) -> None:
-        if not self.is_closed:
+        if self.is_closed:
+            return
+        if isinstance(response, Report):
+            self._write(*response)
+        else:
             content = response if isinstance(response, dict) else to_json(response)
             self._write(200, {"result": content} if self.name in STREAMING else content)
 

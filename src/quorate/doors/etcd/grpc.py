@@ -32,7 +32,7 @@ _WINDOW_BYTES: Final = 4 << 20
 _FIRST_WINDOW_BYTES, _WINDOW_BYTES_MAX = 65_535, (1 << 31) - 1
 _SIZES: Final = {PRIORITY: 5, RESET: 4, PING: 8, WINDOW_UPDATE: 4}
 _HEAD: Final = struct.Struct(">IBI")
-_NAMES: Final = {f"/etcdserverpb.{one.service}/{name}".encode(): name for name, one in etcd.METHODS.items() if one.path}
+_NAMES: Final = {f"/{one.full_service}/{name}".encode(): name for name, one in etcd.METHODS.items() if one.path}
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes | bytearray = b"") -> bytes:

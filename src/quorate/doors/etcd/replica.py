@@ -83,15 +83,18 @@ class Replica:
     ) -> Any:
         """Return the response of the state machine, or raise EtcdError. Without a client, everything is allowed."""
         command = etcd.command_of(self.db, name, request, client, is_read=is_read)
-        reply = await self._read_local(command) if name == "Range" and request.serializable else None
-        if reply is None:
-            answer = Answer()
-            with span.submitting() if span else nullcontext():
-                (self.group.read if is_read else self.group.write)(command, answer)
-            try:
-                reply = await answer.result()
-            except QuorateError:
-                reply = answer.reply
+        while True:
+            reply = await self._read_local(command) if name == "Range" and request.serializable else None
+            if reply is None:
+                answer = Answer()
+                with span.submitting() if span else nullcontext():
+                    (self.group.read if is_read else self.group.write)(command, answer)
+                try:
+                    reply = await answer.result()
+                except QuorateError:
+                    reply = answer.reply
+            if not (isinstance(reply, ReplyError) and reply.code == etcd.AGAIN):
+                break
         if isinstance(reply, ReplyError):
             if isinstance(from_code(reply.code, reply.text), IndefiniteError):
                 raise etcd.EtcdError(Code.UNAVAILABLE, "request timed out")

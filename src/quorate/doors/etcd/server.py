@@ -9,7 +9,7 @@ from itertools import count
 from typing import Final, cast
 
 from quorate.doors.access import Users
-from quorate.doors.etcd.call import STREAMING, Call
+from quorate.doors.etcd.call import LASTING, Call
 from quorate.doors.etcd.gateway import GatewaySession
 from quorate.doors.etcd.grpc import PREFACE, GRPCSession
 from quorate.doors.etcd.logins import Logins
@@ -63,12 +63,12 @@ class EtcdServer:
         if self._listener is not None:
             self._listener.close()
         self.replica.node.unwatch(self.service.watches.on_change)
-        pending = [task for one in self.connections for call, task in one.running.items() if call.name not in STREAMING]
+        pending = [task for one in self.connections for call, task in one.running.items() if call.name not in LASTING]
         for connection in list(self.connections):
             if isinstance(connection.session, GRPCSession):
                 connection.session.go_away()
             # Without this status, etcd's client gives up a watch instead of continuing it on another node.
-            for call in [call for call in connection.running if call.name in STREAMING]:
+            for call in [call for call in connection.running if call.name in LASTING]:
                 call.finish(etcd.EtcdError(etcd.Code.UNAVAILABLE, "server stopped"))
         if self.connections:
             await asyncio.wait([*pending, asyncio.create_task(asyncio.sleep(_GOAWAY_S))], timeout=1)

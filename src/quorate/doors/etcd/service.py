@@ -1,10 +1,13 @@
 """Answers calls."""
 
 import asyncio
+from functools import partial
 from typing import Any, Final
 
 from quorate.doors.etcd.call import STREAMING, Call
+from quorate.doors.etcd.locks import Contender
 from quorate.doors.etcd.logins import Logins
+from quorate.doors.etcd.probes import PROBES, probe
 from quorate.doors.etcd.replica import NO_LEADER, NO_SPACE, OVERLOADED, Replica
 from quorate.doors.etcd.watches import Watches
 from quorate.env import TraceContext
@@ -60,48 +63,47 @@ class Service:
             raise etcd.EtcdError(*NO_LEADER)
         if call.name == "version":
             call.send({"etcdserver": API_VERSION, "etcdcluster": API_VERSION})
-        elif call.name == "health":
-            if self._replica.group.leader is None or self._replica.group.write_refusal:
-                raise etcd.EtcdError(*(NO_SPACE if self._replica.group.write_refusal else NO_LEADER))
-            await self._replica.barrier()
-            call.send({"health": "true", "reason": ""})
+        elif call.name in PROBES:
+            call.send(await probe(self._replica, call.name, call.target))
         elif call.name not in etcd.METHODS:
             raise etcd.EtcdError(Code.UNIMPLEMENTED, f"Quorate does not implement {call.name}; see docs/etcd.md")
-        elif call.name not in STREAMING:
+        elif call.name not in STREAMING or call.name == "Observe":
             if (tracer := self._replica.tracer) and (parent := call.headers.get(b"traceparent")):
                 context = TraceContext.parse(parent, call.headers.get(b"tracestate", b""))
-                call.span = tracer.serve(f"etcdserverpb.{etcd.METHODS[call.name].service}/{call.name}", context)
+                call.span = tracer.serve(f"{etcd.METHODS[call.name].full_service}/{call.name}", context)
             requests = await call.receive()
             if len(requests) != 1:
                 raise etcd.EtcdError(Code.INVALID_ARGUMENT, f"expected one request, got {len(requests)}")
-            call.send(await self._answer(call, requests[0]))
+            call.send(await self._answer(call, call.name, requests[0]))
         elif call.name == "Watch":
             await self.watches.serve(call)
         else:
             # A client renews all its leases on one stream, so they must not wait for each other.
             while requests := await call.receive():
-                for response in await asyncio.gather(*(self._answer(call, request) for request in requests)):
+                for response in await asyncio.gather(*(self._answer(call, call.name, request) for request in requests)):
                     call.send(response)
 
-    async def _answer(self, call: Call, request: Any) -> Any:
-        replica, method = self._replica, etcd.METHODS[call.name]
-        if call.name == "Authenticate":
+    async def _answer(self, call: Call, name: str, request: Any) -> Any:
+        replica, method = self._replica, etcd.METHODS[name]
+        if name == "Authenticate":
             return await self._logins.authenticate(call, request)
+        if method.service in ("Lock", "Election"):
+            return await Contender(call, partial(self._answer, call), self.watches).answer(request)
         if method.function is None:
-            return self._describe(call.name, request)
+            return self._describe(name, request)
         if method.service == "Auth" and not method.is_read:
             return await self._change_accounts(call, request)
-        is_read, needs_space = method.is_read, call.name == "LeaseGrant"
+        is_read, needs_space = method.is_read, name == "LeaseGrant"
         if type(request) in (m.Range, m.Put, m.Delete, m.Txn):
             etcd.check_request(request)
             kinds = set(map(type, etcd.operations_of(request)))
             is_read, needs_space = kinds.isdisjoint((m.Put, m.Delete)), m.Put in kinds
-        elif call.name == "LeaseGrant":
+        elif name == "LeaseGrant":
             request.ID = request.ID or replica.env.rng.randrange(1, 1 << 63)
         await self._logins.authorize(call)  # the state machine decides, but strangers must not fill the log
         if needs_space and replica.group.write_refusal:  # the group exempts the system database
             raise etcd.EtcdError(*NO_SPACE)
-        return await replica.ask(call.name, request, self._logins.credentials(call), is_read=is_read, span=call.span)
+        return await replica.ask(name, request, self._logins.credentials(call), is_read=is_read, span=call.span)
 
     async def _change_accounts(self, call: Call, request: Any) -> Any:
         users = self._logins.users

@@ -9,12 +9,13 @@ Source: etcd 3.5, "etcd API" and "Data model". Deviations: docs/etcd.md.
 from quorate.store.etcd import messages
 from quorate.store.etcd.auth import Credentials, Rights, accounts_of, rights_of
 from quorate.store.etcd.calls import CLIENT_URL, METHODS, command_of, execute
-from quorate.store.etcd.errors import Code, EtcdError
+from quorate.store.etcd.errors import AGAIN, Code, EtcdError
 from quorate.store.etcd.history import History, Span, span_of
 from quorate.store.etcd.keys import check_request, operations_of
 from quorate.store.etcd.leases import all_leases
 
 __all__ = [
+    "AGAIN",
     "CLIENT_URL",
     "METHODS",
     "Code",

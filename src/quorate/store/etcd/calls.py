@@ -46,6 +46,12 @@ class Method(NamedTuple):
     function: Callable[[History, Rights, Any], Any] | None = None
     is_read: bool = False
 
+    @property
+    def full_service(self) -> str:
+        """The name of its service with the package."""
+        package = f"v3{self.service.lower()}pb" if self.service in ("Lock", "Election") else "etcdserverpb"
+        return f"{package}.{self.service}"
+
 
 def _auth(name: str, path: str, request: Any, response: Any = None) -> dict[str, Method]:
     function = partial(auth.describe if response else auth.change, name)
@@ -67,6 +73,13 @@ METHODS: Final = {
     "MemberList": Method("Cluster", "cluster/member/list", m.Empty, m.Members),
     "Status": Method("Maintenance", "maintenance/status", m.Empty, m.Status),
     "Alarm": Method("Maintenance", "maintenance/alarm", m.AlarmRequest, m.Alarms),
+    "Lock": Method("Lock", "lock/lock", m.Lock, m.LockResponse),
+    "Unlock": Method("Lock", "lock/unlock", m.Unlock, m.Done),
+    "Campaign": Method("Election", "election/campaign", m.Lock, m.CampaignResponse),
+    "Proclaim": Method("Election", "election/proclaim", m.Proclaim, m.Done),
+    "Resign": Method("Election", "election/resign", m.Proclaim, m.Done),
+    "Leader": Method("Election", "election/leader", m.Lock, m.LeaderResponse),
+    "Observe": Method("Election", "election/observe", m.Lock, m.LeaderResponse),
     "Authenticate": Method("Auth", "auth/authenticate", m.User, m.Token),
     **_auth("AuthEnable", "enable", m.Empty),
     **_auth("AuthDisable", "disable", m.Empty),

@@ -12,7 +12,8 @@ once. The records of all revisions from `State.oldest` on exist.
 from collections.abc import Iterator
 from heapq import merge
 from itertools import groupby
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
+from weakref import WeakKeyDictionary
 
 import msgspec
 from msgspec.msgpack import Decoder, encode
@@ -29,7 +30,7 @@ HISTORY_BYTES_MAX: Final = 64 << 20
 _CHANGE_BYTES: Final = 512
 _COLLECT_KEY_COUNT: Final = 500
 _CURRENT, _DELETED, _CHANGED = b"etcd:k", b"etcd:d", b"etcd:r"
-_ABOVE_ALL_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
+ABOVE_ALL_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
 
 
 class Span(NamedTuple):
@@ -47,7 +48,7 @@ class Span(NamedTuple):
 def span_of(request: m.Range | m.Put | m.Delete | m.Compare | m.WatchCreate | m.Permission | m.Role) -> Span:
     """Return the keys of a message: one if it has no `range_end`, and all from `key` on if that is a zero byte."""
     end = getattr(request, "range_end", b"")
-    return Span(request.key, _ABOVE_ALL_KEYS if end == b"\0" else end or request.key + b"\0")
+    return Span(request.key, ABOVE_ALL_KEYS if end == b"\0" else end or request.key + b"\0")
 
 
 class State(msgspec.Struct, array_like=True):
@@ -64,6 +65,20 @@ class State(msgspec.Struct, array_like=True):
 _STATES, _VERSIONS, _KEYS = Decoder(State), Decoder(m.KeyValue), Decoder(list[bytes])
 
 
+class Observer(Protocol):
+    """Follows the creation and deletion of keys."""
+
+    # It has seen all changes up to here.
+    revision: int
+
+    def note(self, key: bytes, change: int) -> None:
+        """Handle a key that was created (1) or deleted (-1)."""
+
+
+OBSERVERS: Final[WeakKeyDictionary[Space, Observer]] = WeakKeyDictionary()
+"""An observer refers to no space, so it ends with its state, for example when a snapshot replaces that."""
+
+
 def _past(key: bytes, revision: int) -> bytes:
     return b"etcd:v" + len(key).to_bytes(2) + key + revision.to_bytes(8)
 
@@ -76,6 +91,10 @@ class History:
         self._stored = space.value(ETCD_STATE, bytes)
         self.state = _STATES.decode(self._stored) if self._stored else State()
         self._changed: list[bytes] = []
+        # The keys that it has created (1) or deleted (-1).
+        self._counted: list[tuple[bytes, int]] = []
+        # See `counts.py`.
+        self.work_count = 0
 
     def header(self) -> m.Header:
         """Return a header with the current revision."""
@@ -116,6 +135,14 @@ class History:
         found = self._version(name) if name else None
         return found if found and found.mod_revision <= revision else None
 
+    def exists(self, key: bytes) -> bool:
+        """Return whether a key exists now."""
+        return self.space.find(_CURRENT + key) is not None
+
+    def existed_before(self, key: bytes, revision: int) -> bool:
+        """Return whether a key existed before a revision that changed it."""
+        return self.space.find(_past(key, revision)) is not None
+
     def changed_keys(self, revision: int) -> list[bytes]:
         """Return the keys that a revision changed."""
         data = self.space.value(_CHANGED + revision.to_bytes(8), bytes)
@@ -129,6 +156,8 @@ class History:
     def put(self, key: bytes, value: bytes, lease: int, old: m.KeyValue | None) -> None:
         """Replace `old`, the current version of a key."""
         revision = self._retire(key)
+        if old is None:
+            self._counted.append((key, 1))
         created, version = (old.create_revision, old.version + 1) if old else (revision, 1)
         self.space.put(_CURRENT + key, encode(m.KeyValue(key, created, revision, version, value, lease)))
 
@@ -136,6 +165,7 @@ class History:
         """Delete an existing key."""
         self.space.put(_DELETED + key, self._retire(key).to_bytes(8))
         self.space.delete(_CURRENT + key)
+        self._counted.append((key, -1))
 
     def _retire(self, key: bytes) -> int:
         """Keep the current version of a key that is about to change; return the revision of the change."""
@@ -152,6 +182,11 @@ class History:
         if self._changed:
             self.space.put(_CHANGED + self.state.revision.to_bytes(8), encode(self._changed))
             self.collect(self.state.revision, kept_bytes=HISTORY_BYTES_MAX)
+            observer = OBSERVERS.get(self.space)
+            if observer and observer.revision == self.state.revision - 1 and self.space.store.undo is None:
+                observer.revision += 1
+                for key, change in self._counted:
+                    observer.note(key, change)
         if (data := encode(self.state)) != self._stored:
             self.space.put(ETCD_STATE, data)
 

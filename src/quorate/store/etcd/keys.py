@@ -2,11 +2,13 @@
 
 import operator
 from collections.abc import Iterator
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from quorate.store.etcd import leases
 from quorate.store.etcd import messages as m
 from quorate.store.etcd.auth import Rights
+from quorate.store.etcd.counts import BLOCK_KEY_COUNT, Counts
 from quorate.store.etcd.errors import Code, EtcdError
 from quorate.store.etcd.history import KEY_BYTES_MAX, History, Span, span_of
 from quorate.store.state.undo import Undo
@@ -142,7 +144,13 @@ def _run_branch(history: History, branch: _Branch) -> m.TxnResponse:
 
 def _read(history: History, span: Span, revision: int = 0, limit: int | None = None) -> tuple[list[m.KeyValue], int]:
     """Return the first versions in a span, and the number of all."""
-    found, count, spend = [], 0, history.space.store.spend
+    store = history.space.store
+    # Applied commands count key by key, because their cost must be the same on every replica.
+    is_page = store.is_querying and limit is not None
+    if is_page and next(islice(history.keys(span, revision), BLOCK_KEY_COUNT, None), None):
+        keys, count = Counts.of(history).select(history, span, revision)
+        return [_version(history, key, revision) for key in islice(keys, min(limit or 0, count))], count
+    found, count, spend = [], 0, store.spend
     for key in history.keys(span, revision):
         spend(_LISTED)
         is_wanted = limit is None or count < limit
@@ -155,6 +163,13 @@ def _read(history: History, span: Span, revision: int = 0, limit: int | None = N
                 found.append(version)
         count += 1
     return found, count
+
+
+def _version(history: History, key: bytes, revision: int) -> m.KeyValue:
+    version = history.get(key, revision)
+    assert version is not None, "the key existed at this revision"
+    history.space.store.spend(_LISTED + _READ + len(version.value) // _BYTES_PER_ELEMENT)
+    return version
 
 
 def _range(history: History, request: m.Range) -> m.RangeResponse:

@@ -383,3 +383,51 @@ class Login(Message):
     digest: bytes = b""
     is_administrator: bool = False
     expires_ms: int = 0
+
+
+class Lock(Message):
+    """A request for a lock, or for the leadership of an election with a value. Leader and Observe have only a name."""
+
+    name: bytes = b""
+    lease: int = 0
+    value: bytes = b""
+
+
+class LockResponse(Done):
+    """The key that holds a lock."""
+
+    key: bytes = b""
+
+
+class Unlock(Message):
+    """A request to release a lock."""
+
+    key: bytes = b""
+
+
+class LeaderKey(Message):
+    """The key that holds a leadership, and the revision that created it."""
+
+    name: bytes = b""
+    key: bytes = b""
+    rev: int = 0
+    lease: int = 0
+
+
+class CampaignResponse(Done):
+    """The leadership that was won."""
+
+    leader: LeaderKey | None = None
+
+
+class Proclaim(Message):
+    """A request of a leader to change its value, or to resign."""
+
+    leader: LeaderKey | None = None
+    value: bytes = b""
+
+
+class LeaderResponse(Done):
+    """The key and value of a leader."""
+
+    kv: KeyValue | None = None
