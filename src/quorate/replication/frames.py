@@ -50,6 +50,8 @@ class Kind(IntEnum):
     # Nodes compare their clocks; see `trusted_clock.py`.
     CLOCK_QUESTION = 13
     CLOCK_ANSWER = 14
+    # A page of a scan in a leaderless keyspace, or the question for it; see `server/leaderless/key_listing.py`.
+    LISTING = 20
 
 
 def frame(kind: int, payload: bytes) -> bytes:

@@ -161,7 +161,7 @@ class Node:
             self.parts[AUDIT_GROUP] = self.audit = AuditPart(context, self._make_base(AUDIT_GROUP))
             self._lanes = self.audit.lanes
         else:
-            for kind in (Kind.FORWARD, Kind.FORWARD_RESULT, Kind.SNAPSHOT, Kind.TRACE):
+            for kind in (Kind.FORWARD, Kind.FORWARD_RESULT, Kind.SNAPSHOT, Kind.TRACE, Kind.LISTING):
                 self.links.on_frame(kind, partial(self._on_frame, kind))
             self.links.on_frame(Kind.PUBLISH, self._on_published)
         self.links.on_lost(self._on_lost)

@@ -17,7 +17,7 @@ from quorate.protocols.leaderless.config import LeaderlessConfig, Purge, ReadRep
 from quorate.protocols.leaderless.core import Leaderless
 from quorate.protocols.leaderless.invariants import InvariantBroken, NodesHistory, check_nodes, contains
 from quorate.protocols.leaderless.lastwriter import LastWriterWins
-from quorate.protocols.leaderless.levels import needs_of
+from quorate.protocols.leaderless.levels import Need, needs_of
 from quorate.protocols.leaderless.messages import MESSAGES, Bundle, Write
 from quorate.protocols.leaderless.outputs import Answered, CellChanged, Failed, Settled
 from quorate.protocols.leaderless.records import (
@@ -66,6 +66,7 @@ __all__ = [
     "Leaderless",
     "LeaderlessConfig",
     "MergeFunction",
+    "Need",
     "NodesHistory",
     "Numbered",
     "PeerDown",

@@ -26,15 +26,17 @@ from quorate.protocols.leaderless import (
     PeerUp,
     Reconfigure,
     Settled,
+    Stored,
     Tick,
     Topology,
     canonical,
     rule_named,
 )
 from quorate.protocols.multi_leader import own_topology
-from quorate.replication import LEADERLESS_MESSAGES, TURN_TIME, Gathering, Host, LeaderlessNode
+from quorate.replication import LEADERLESS_MESSAGES, TURN_TIME, Gathering, Host, Kind, LeaderlessNode
 from quorate.server.config import STICKY, Keyspace
 from quorate.server.leaderless.backup_shares import cells_of
+from quorate.server.leaderless.key_listing import KeyListing
 from quorate.server.leaderless.layout import Unwritten, decoded, records_at_rest
 from quorate.server.leaderless.machine_config import load_merges, machine_config
 from quorate.server.leaderless.repair import TIMEOUT_MS, TIMEOUT_MS_MAX, Repair
@@ -75,6 +77,7 @@ class LeaderlessReplica(KeyspacePart):
         self.jobs.now, self.jobs.on_ended = context.env.clock.now, self._record
         context.timings.declare(("write", "read"), name)
         self._agreement = Agreement(context, name, lambda: (self.topology, self.settled_version))
+        self._listing: KeyListing | None = None
         self._dirty: dict[Caller, None] = {}
         self._gathering = Gathering(turn_max=context.config.limits.gather_turn_max)
         self._unwritten = Unwritten()
@@ -130,6 +133,10 @@ class LeaderlessReplica(KeyspacePart):
         )
         self.host.ask_for_turn = context.turn.ask
         self.jobs.cells = self.machine.leaderless.cells
+        self._listing = KeyListing(
+            context, self.group_id, self.machine.leaderless, self.rule, config.leaderless.read_level
+        )
+        self.jobs.begin_listing = self._listing.begin
         self.jobs.refusal = None
         self.host.start()
         self._tick()
@@ -140,6 +147,8 @@ class LeaderlessReplica(KeyspacePart):
         self.jobs.refusal = _STOPPED
         self.halt()
         self._agreement.stop()
+        if self._listing is not None:
+            self._listing.stop()
         self.jobs.end_all()
         self.flush_callers()
 
@@ -157,6 +166,8 @@ class LeaderlessReplica(KeyspacePart):
     def _tick(self) -> None:
         if not self._is_stopped and not self.context.failed.done():
             self._call(Tick(self.context.clock.wall_ns(), self.context.clock.is_checked))
+            if self._listing is not None:
+                self._listing.look()
             self.context.env.clock.call_after(_TICK_INTERVAL, self._tick)
 
     def look(self) -> None:
@@ -209,6 +220,11 @@ class LeaderlessReplica(KeyspacePart):
 
     # -- events --------
 
+    def on_frame(self, kind: Kind, sender: NodeId, payload: bytes) -> None:
+        """Handle a frame of a scan."""
+        if kind is Kind.LISTING and self._listing is not None and not self._is_stopped:
+            self._listing.on_frame(sender, payload)
+
     def peer_lost(self, peer: NodeId) -> None:
         """Handle a lost link: the peer is unreachable, even if the failure detector has not noticed yet."""
         self._call(PeerDown(peer))
@@ -242,6 +258,10 @@ class LeaderlessReplica(KeyspacePart):
     def _on_persist(self, records: tuple[Record, ...], ordinal: int) -> None:
         for record in records:
             self._note(record, ordinal)
+        if self._listing is not None and (buckets := self._listing.buckets) is not None:
+            for record in records:
+                if isinstance(record, Stored):
+                    buckets.update(record.key)
 
     def _note(self, record: Record, ordinal: int) -> None:
         self._unwritten.note(record)

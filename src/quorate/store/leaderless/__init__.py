@@ -4,6 +4,7 @@
 from quorate.store.leaderless import collections as _collections
 from quorate.store.leaderless import strings as _strings
 from quorate.store.leaderless.inflight import Jobs
+from quorate.store.leaderless.listing import BUCKET_COUNT, Buckets, Page, run_listing
 from quorate.store.leaderless.options import ASK, DO, PLAIN, WRAPPERS, Options, level_of, unwrap
 from quorate.store.leaderless.refusals import refusal
 from quorate.store.leaderless.steps import ENTRIES, Entry
@@ -12,14 +13,18 @@ _DATA_TYPES = (_collections, _strings)
 
 __all__ = [
     "ASK",
+    "BUCKET_COUNT",
     "DO",
     "ENTRIES",
     "PLAIN",
     "WRAPPERS",
+    "Buckets",
     "Entry",
     "Jobs",
     "Options",
+    "Page",
     "level_of",
     "refusal",
+    "run_listing",
     "unwrap",
 ]

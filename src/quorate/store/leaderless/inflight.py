@@ -8,13 +8,14 @@ pipeline.
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from quorate.kernel.errors import OUTAGE_CODES, IndefiniteError, from_code
 from quorate.protocols.leaderless import Answered, Delete, Failed, Put, Request, Rule
 from quorate.store.caller import Caller
 from quorate.store.command import find
-from quorate.store.leaderless.local import LOCAL
+from quorate.store.leaderless.listing import LISTINGS
 from quorate.store.leaderless.options import Options
 from quorate.store.leaderless.refusals import refusal
 from quorate.store.leaderless.session_tokens import Kept
@@ -82,6 +83,10 @@ class Jobs:
         # For metrics: a clock in ns, and what to call when a command ends.
         self.now: Callable[[], int] = lambda: 0
         self.on_ended: Callable[[bytes, bool, int], None] = lambda _name, _is_write, _span_ns: None
+        # Begins one of `LISTINGS`, and passes its reply to a function.
+        self.begin_listing: Callable[[list[bytes], Options, Callable[[Reply], None]], None] = (
+            lambda args, _options, reply: reply(refusal(args[0], name))
+        )
         # If set: the reply to all commands, or to all writes.
         self.refusal: ReplyError | None = None
         self.write_refusal: ReplyError | None = None
@@ -131,8 +136,11 @@ class Jobs:
         """
         entry = ENTRIES.get(args[0])
         refused = self._refuse(args, entry)
-        if refused is not None or entry is None:
-            self._reply(caller, refused if refused is not None else self._look(args))
+        if refused is not None:
+            self._reply(caller, refused)
+            return
+        if entry is None:
+            self.begin_listing(args, options, partial(self._reply, caller))
             return
         call = Call(args, self.rule, options.note)
         try:
@@ -182,7 +190,7 @@ class Jobs:
 
     def _refuse(self, args: list[bytes], entry: Entry | None) -> ReplyError | None:
         name = args[0]
-        if entry is None and name not in LOCAL:
+        if entry is None and name not in LISTINGS:
             return refusal(name, self.name)
         spec = find(name)
         if spec is not None and not spec.accepts(len(args)):
@@ -190,12 +198,6 @@ class Jobs:
         if self.refusal is not None:
             return self.refusal
         return self.write_refusal if spec is not None and "denyoom" in spec.flags else None
-
-    def _look(self, args: list[bytes]) -> Reply:
-        try:
-            return LOCAL[args[0]](args, self.cells, self.rule)
-        except CommandError as error:
-            return error.reply
 
     def _advance(self, job: Job, outcomes: Sequence[Outcome] | None) -> None:
         """Pass the outcomes to a command, then start its next steps or reply."""

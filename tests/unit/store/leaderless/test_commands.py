@@ -1,13 +1,14 @@
 """What commands mean in a leaderless keyspace, on one copy: its rule says the rest."""
 
+import asyncio
+
 import pytest
 
 from quorate.clocks import HybridStamp
 from quorate.protocols.leaderless import Answered, ChangeRefused, Failed, Request, rule_named
-from quorate.store import COMMANDS, OK, Reply, ReplyError, ReplySet, SimpleString
-from quorate.store.leaderless import ENTRIES, PLAIN, Jobs, Options, unwrap
+from quorate.store import COMMANDS, OK, CommandError, Reply, ReplyError, ReplySet, SimpleString
+from quorate.store.leaderless import ENTRIES, PLAIN, Jobs, Options, listing, unwrap
 from quorate.store.leaderless.collections import ELEMENT_COUNT_MAX
-from quorate.store.leaderless.local import KEYS_COUNT_MAX
 
 
 class Caller:
@@ -42,6 +43,18 @@ class Copies:
             flush=lambda _caller: None,
             wake=self.wake,
         )
+        self.jobs.begin_listing = self.list_keys
+
+    def list_keys(self, args, _options, reply) -> None:
+        async def fetch(first, key_count):
+            buckets = listing.Buckets(self.cells)
+            buckets.fill(len(self.cells))
+            return [buckets.page(first, key_count, lambda _key: True)]
+
+        try:
+            reply(asyncio.run(listing.run_listing(args, self.rule, fetch)))
+        except CommandError as error:
+            reply(error.reply)
 
     def wake(self) -> None:
         self.wake_count += 1
@@ -349,9 +362,10 @@ def test_requests_for_large_values_are_taken_a_few_at_a_time() -> None:
     assert copies.jobs.waiting_count == 3
 
 
-def test_keys_is_refused_where_there_are_many() -> None:
+def test_keys_is_refused_where_there_are_many(monkeypatch) -> None:
     copies = Copies()
-    copies.cells.update(dict.fromkeys((b"%d" % number for number in range(KEYS_COUNT_MAX + 1)), b""))
+    monkeypatch.setattr(listing, "KEYS_COUNT_MAX", 2)
+    copies.run("MSET", "a", 1, "b", 1, "c", 1)
     refused = copies.run("KEYS", "*")
     assert isinstance(refused, ReplyError) and refused.code == "TOOLARGE"
     assert not isinstance(copies.run("SCAN", 0), ReplyError)
