@@ -56,6 +56,7 @@ from quorate.replication.requests import (
     Lane,
     MachineHost,
     Peers,
+    QueryWrites,
     Stamps,
     StateMachine,
     Surroundings,
@@ -134,6 +135,7 @@ class Group:
             self.config,
             ask=self._ask_for_barrier,
             ticker=self._ticker,
+            writes=QueryWrites(env.clock, self.write, self.serve_reads),
             timings=self._timings,
             on_failed=self._stop_unreadable,
         )
@@ -552,6 +554,8 @@ class Group:
             self._turn.ask()
         self.reads.retry(after_ns=self.config.read_retry_after)
         self._ticker.recover()
+        if self.reads.writes.new:
+            self.serve_reads()  # a held reply does not wait long
         if self.is_leader:
             due_ms = self.state.next_expiry_ms()
             is_due = due_ms is not None and due_ms <= self.env.clock.wall_ns() // 1_000_000

@@ -15,6 +15,7 @@ from quorate.replication.requests import (
     Gathering,
     GroupConfig,
     Lane,
+    QueryWrites,
     ReadBatch,
     StateMachine,
     Ticker,
@@ -37,6 +38,7 @@ class Reads:
         config: bounds of the group.
         ask: requests a barrier from the machine; the arguments are its token and its reads.
         ticker: advances log time, which a read of an expired key waits for.
+        writes: what reads have asked to be written.
         timings: records the duration of each batch.
         on_failed: called when the state cannot be read from disk.
     """
@@ -53,6 +55,7 @@ class Reads:
         *,
         ask: Callable[[int, list[Any]], None],
         ticker: Ticker,
+        writes: QueryWrites,
         timings: Timings,
         on_failed: Callable[[StorageError], None],
     ) -> None:
@@ -67,6 +70,7 @@ class Reads:
         self._config = config
         self._ask = ask
         self._ticker = ticker
+        self.writes = writes
         self._timings = timings
         self._on_failed = on_failed
         self._gathering = Gathering(turn_max=config.gather_turn_max)
@@ -145,7 +149,7 @@ class Reads:
         wall_ms = self._clock.wall_ns() // 1_000_000
         while self._batches and not self._budget.spent_by:
             batch = self._batches[0]
-            if batch.index is None or batch.index > applied_index:
+            if batch.index is None or batch.index > applied_index or (batch.held and self.writes.is_waiting):
                 return
             if not self._serve(batch, 0 if 0 < batch.tick <= self._ticker.applied else wall_ms):
                 return
@@ -159,7 +163,8 @@ class Reads:
 
     def _serve(self, batch: ReadBatch, wall_ms: int) -> bool:
         start = batch.served_count
-        replies = batch.execute(self._state, self._vocabulary.needs_log, wall_ms)
+        self.writes.new.clear()
+        replies = batch.execute(self._state, self._vocabulary.needs_log, wall_ms, self.writes.new)
         try:
             answered = self.lane.answer(batch.callers[start:], replies)
         except StorageError as cause:
@@ -174,7 +179,9 @@ class Reads:
             self._turn.ask()
         if batch.served_count == len(batch.callers):
             return True
-        if not self._budget.spent_by:
+        if batch.held:
+            self.writes.wait()
+        elif not self._budget.spent_by:
             batch.tick = self._ticker.tick()
         return False
 

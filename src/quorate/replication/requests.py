@@ -2,7 +2,7 @@
 
 import random
 import struct
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence, Sized
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -150,15 +150,26 @@ class ReadBatch:
     # about expiry, because this node's clock may be ahead of the leader's.
     tick: int = 0
     served_count: int = 0
+    # The reply to the next read, while it waits for the writes that the read has asked for.
+    held: list[Any] = field(default_factory=list)
 
-    def execute(self, state: StateMachine, needs_log: object, wall_ms: int) -> Iterator[Any]:
-        """Execute the reads in order and yield their replies, until one needs the log or the turn is used up."""
+    def execute(self, state: StateMachine, needs_log: object, wall_ms: int, writes: Sized = ()) -> Iterator[Any]:
+        """Execute the reads in order and yield their replies, until one needs the log or the turn is used up.
+
+        A read that adds to `writes` is the last one, and its reply is held until the next call.
+        """
+        if self.held:
+            self.served_count += 1
+            yield self.held.pop()
         query, start = state.query, self.served_count
         count = start
         try:
             for command, caller in zip(self.commands[start:], self.callers[start:], strict=True):
                 reply = command if caller.defers_reads else query(command, wall_ms)
                 if reply is needs_log:
+                    return
+                if writes:
+                    self.held.append(reply)
                     return
                 count += 1
                 yield reply
@@ -255,6 +266,51 @@ class Ticker:
         if self._has_failed:
             self._has_failed = self._is_in_flight = False
             self._flush()
+
+
+class QueryWrites:
+    """Writes that queries ask for, and receives their replies.
+
+    The query is correct without the write. So its reply waits only for a short time, and a failure is ignored.
+
+    Args:
+        clock: the node's clock.
+        propose: writes a command whose reply goes to this object.
+        flush: continues the reads that wait.
+    """
+
+    defers_reads = False
+    WAIT_MAX: Final = milliseconds(500)
+
+    def __init__(self, clock: Clock, propose: Callable[[Any, Caller], None], flush: Callable[[], None]) -> None:
+        # The commands since the reads were last continued.
+        self.new: list[Any] = []
+        self._clock, self._propose, self._flush = clock, propose, flush
+        self._sent_count = self._ended_count = self._awaited_count = 0
+        self._until = Instant(0)
+
+    def add(self, command: Any) -> None:
+        """Propose a command."""
+        self.new[:] = [command]
+        self._sent_count += 1
+        self._propose(command, self)
+
+    def wait(self) -> None:
+        """Begin to wait for the commands so far."""
+        self._awaited_count, self._until = self._sent_count, Instant(self._clock.now() + self.WAIT_MAX)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a reply is still held."""
+        return self._ended_count < self._awaited_count and self._clock.now() < self._until
+
+    def complete(self, _reply: Any) -> None:
+        """Count a reply."""
+        self._ended_count += 1
+
+    def flush(self) -> None:
+        """Continue the reads that waited."""
+        self._flush()
 
 
 class Lane:

@@ -102,6 +102,7 @@ class Replica(Part):
         self._checkpointed_index = self.state.applied_index
         self._promises = context.config.design.promises(context.config.node_ids)
         self.group = self._make_group()
+        self.state.on_query_write = self.group.reads.writes.add
         self._throttle = Throttle(self)
         self.group.applying.is_held = self._throttle.is_held
         self._journal = open_journal(context, group_id)

@@ -34,7 +34,15 @@ from quorate.store.commands.flush import sparing_services
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
 from quorate.store.commands.tenures import GRANTED_PREFIX, LAST_EPOCH, all_tenures, tenure_counts
-from quorate.store.commands.transactions import Hold, Watch, named_keys, needs_space, transaction, transaction_parts
+from quorate.store.commands.transactions import (
+    Hold,
+    Watch,
+    named_keys,
+    needs_space,
+    transaction,
+    transaction_body,
+    transaction_parts,
+)
 from quorate.store.first_release.replay import FirstRelease
 from quorate.store.glob import Glob
 from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits, PageLimits
@@ -60,6 +68,7 @@ from quorate.store.reply import (
     wrong_arity,
 )
 from quorate.store.slots import SLOT_COUNT, place_of, slot_of
+from quorate.store.state import scan_cursors
 from quorate.store.state.log_time import PROVISIONAL, SET_BACK, STAMP_MS_MASK, STEP_MS_MIN
 from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
 from quorate.store.state.ordered_keys import Cursors, keys_in_order, prefix_end
@@ -144,11 +153,13 @@ __all__ = [
     "queue_counts",
     "queue_messages",
     "range_calls",
+    "scan_cursors",
     "slot_of",
     "sparing_services",
     "stream_read",
     "tenure_counts",
     "transaction",
+    "transaction_body",
     "transaction_parts",
     "unknown_command",
     "wrong_arity",

@@ -199,6 +199,8 @@ class LocalBackend:
         """
         self.store = store
         store.on_publish = self.publish
+        self._query_writes: list[Command] = []
+        store.on_query_write = self._query_writes.append
         self.wall_ms = wall_ms
         self.on_publish: Callable[[bytes, bytes], int] | None = None
         self.on_missed: dict[Callable[[], None], None] = {}
@@ -206,6 +208,8 @@ class LocalBackend:
 
     def write(self, command: Command, caller: Caller) -> None:
         """Apply a command and answer immediately."""
+        while self._query_writes:  # only applied commands need them
+            self.store.proceed([self._query_writes.pop()])
         index = LogIndex(self.store.applied_index + 1)
         (reply,) = self.store.apply(index, self.wall_ms(), [command])
         caller.complete(reply)

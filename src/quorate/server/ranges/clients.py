@@ -77,7 +77,7 @@ class Clients:
         self._shared = shared
         self._gateway = gateway
         self._indexer = Indexer(gateway.run, gateway.new_id)
-        self._listing = KeyListing(gateway)
+        self._listing = KeyListing(gateway, shared.context.cluster)
         self._name = name
         self._prefix = shared.keyspace.prefix.encode()
         self._pending: dict[Caller, None] = {}

@@ -9,9 +9,21 @@ the result is linearizable per group, but not as a whole.
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from quorate.server.part import Lanes, Send
 from quorate.server.routing.sequencer import Sequencers, Slot
-from quorate.store import Caller, Command, Reply, ReplyError, named_keys, place_of
+from quorate.store import (
+    Caller,
+    Command,
+    CommandError,
+    ReplyError,
+    ScanOptions,
+    named_keys,
+    place_of,
+    transaction,
+    transaction_body,
+)
 
 _CROSS_SLOT: Final = ReplyError("CROSSSLOT", "Keys in request don't hash to the same slot")
 
@@ -71,6 +83,7 @@ class Router:
         self.group_count = len(sends)
         self._sends = sends
         self._sequencers = Sequencers()
+        self._draw_count = 0
 
     def place_of(self, key: bytes) -> int:
         """Return the position of a key's group."""
@@ -80,6 +93,8 @@ class Router:
         """Send a command to the group of its keys, or to all."""
         slot = self._sequencers.slot(command, caller)
         places = self.places(command)
+        if command.args[0] == b"QUORATE.EXEC" and b"SCAN" in command.args[-1] and self._exec_scans(command, slot):
+            return
         if len(places) == 1:
             self._sends[places[0]](command, slot)
         elif places:
@@ -102,19 +117,52 @@ class Router:
             return
         combine = _first_present if opens_session else _combiner(command.args)
         gather = _Gather(slot, self.group_count, combine)
+        self._draw_count += command.args[0] == b"RANDOMKEY"
+        first = self._draw_count if command.args[0] == b"RANDOMKEY" else 0  # the groups take turns to be the first
         for place, send in enumerate(self._sends):
-            send(command, gather.part(place))
+            send(command, gather.part((place + first) % self.group_count))
 
     def _scan(self, command: Command, slot: Slot) -> None:
         """Scan one group after another. The cursor encodes the group."""
-        text = command.args[1]
-        cursor = int(text) if text.isdigit() and len(text) < 4_000 else 0  # int() raises for more digits
-        inner, place = divmod(cursor, self.group_count)
-        args = [command.args[0], str(inner).encode(), *command.args[2:]]
+        place, inner = self._inner_scan(command)
         gather = _Gather(slot, 1, lambda replies: self._next_cursor(replies[0], place))
-        self._sends[place](Command(command.db, args), gather.part(0))
+        self._sends[place](inner, gather.part(0))
 
-    def _next_cursor(self, reply: Any, place: int) -> Reply:
+    def _inner_scan(self, command: Command) -> tuple[int, Command]:
+        """Return the group that a SCAN has reached, and the command for it. The first group refuses a bad cursor."""
+        try:
+            inner, place = divmod(ScanOptions(command.args[1:2] or [b"-"], 0).cursor, self.group_count)
+        except CommandError:
+            return 0, Command(command.db, command.args)
+        return place, Command(command.db, [command.args[0], b"%d" % inner, *command.args[2:]])
+
+    def _exec_scans(self, command: Command, slot: Slot) -> bool:
+        """Send a transaction to the group that its scans have reached; return False if it has none."""
+        body = transaction_body(command.args)
+        parts = dict(enumerate(body.commands if body else ()))
+        scans = {index: self._inner_scan(part) for index, part in parts.items() if part.args[:1] == [b"SCAN"]}
+        if body is None or not scans:
+            return False
+        place, *others = {*map(self.place_of, named_keys(command)), *(place for place, _inner in scans.values())}
+        if others:
+            slot.complete(ReplyError("CROSSSLOT", "SCAN has reached another group than the rest of the transaction"))
+            slot.flush()
+            return True
+
+        def combine(replies: list[Any]) -> Any:
+            if type(replies[0]) is not list:
+                return replies[0]
+            return [self._next_cursor(one, place) if index in scans else one for index, one in enumerate(replies[0])]
+
+        commands = [scans[index][1] if index in scans else part for index, part in parts.items()]
+        watches = [(watch.db, watch.key, watch.version) for watch in body.watches]
+        inner = transaction(command.db, watches, commands, body.holds, is_atomic=body.is_atomic)
+        self._sends[place](replace(inner, key=command.key), _Gather(slot, 1, combine).part(0))
+        return True
+
+    def _next_cursor(self, reply: Any, place: int) -> Any:
+        if type(reply) is not list:
+            return reply
         cursor, keys = reply
         if cursor != b"0":
             return [str(int(cursor) * self.group_count + place).encode(), keys]

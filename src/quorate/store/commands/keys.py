@@ -1,10 +1,10 @@
-"""Commands for keys of any type: DEL, EXISTS, TYPE, RENAME, COPY, SCAN, KEYS and others."""
+"""Commands for keys of any type: DEL, EXISTS, TYPE, RENAME, COPY, KEYS and others."""
 
 from collections.abc import Sequence
 from itertools import islice
 
 from quorate.store.command import command
-from quorate.store.commands.arguments import ALL, ONE, PATTERN_BYTE, TWO, ScanOptions, check_key, glob_of
+from quorate.store.commands.arguments import ALL, ONE, PATTERN_BYTE, TWO, check_key, glob_of
 from quorate.store.commands.encodings import encoding_of
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED
@@ -122,23 +122,6 @@ def _keys(space: Space, args: list[bytes]) -> Reply:
             space.store.spend(ORDERED * _STRIDE)
         keys.append(key)
     return list(glob.select(keys, space.store.spend_since_2))
-
-
-@command("SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]", -2, "readonly")
-def _scan(space: Space, args: list[bytes]) -> Reply:
-    options = ScanOptions(args, 1, takes_type=True)
-    space.store.spend(options.element_count + options.count)
-    prefix = b"" if options.glob is None else options.glob.prefix
-    start = max(space.store.cursors.start(space, options.cursor), prefix)
-    seen = list(islice(keys_in_order(space, start, prefix_end(prefix)), options.count + 1))
-    cursor = 0
-    if len(seen) > options.count:
-        seen.pop()
-        cursor = space.store.cursors.give(space.db, seen[-1])
-    found = options.matching(seen, space.store.spend_since_2)
-    if options.type_name is not None:
-        found = [key for key in found if _type_name(space, key) == options.type_name]
-    return [b"%d" % cursor, list(found)]
 
 
 @command("QUORATE.SCAN start end limit: returns [key, value, version] in key order, start <= key < end", 4, "readonly")

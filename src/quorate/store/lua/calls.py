@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 SHARD_MARK: Final = b"\x00shard:"
 """Distinguishes shard channels from other channels in published messages."""
+_RANDOM_KEY_COST: Final = 4_000
 _WHOLE_DATABASE: Final = (b"KEYS", b"SCAN", b"RANDOMKEY", b"DBSIZE", b"FLUSHDB", b"FLUSHALL")
 
 
@@ -71,7 +72,10 @@ class Calls:
             or any(place_of(key, limits.group_count) != limits.group_place for key in keys_of(spec, args))
         ):
             return ReplyError("ERR", "Script attempted to access a non local key; give all its keys the same {tag}")
-        if name == b"RANDOMKEY" or (name == b"SCAN" and args[1] != b"0"):
+        if self._store.format >= 3:
+            if name == b"RANDOMKEY":
+                self._store.spend(min(self._store.spaces[self._db].count, _RANDOM_KEY_COST))
+        elif name == b"RANDOMKEY" or (name == b"SCAN" and args[1] != b"0"):
             self._store.spend(self._store.spaces[self._db].count)  # they search among the keys
         if name == b"FLUSHDB" and self._store.format >= 3:
             args = sparing_services(args)

@@ -25,6 +25,7 @@ from quorate.store.state.log_time import STAMP_MS_MASK, LogTime, continue_sweep
 from quorate.store.state.ordered_keys import Cursors
 from quorate.store.state.page_space import PageSpace
 from quorate.store.state.removals import Removals
+from quorate.store.state.scan_cursors import KEEP_PLAN, Plans, keep_plan
 from quorate.store.state.sessions import Sessions
 from quorate.store.state.space import Change, NeedsLogError, Space
 
@@ -82,6 +83,8 @@ class KeyValueStore:
         self.undo: Undo | None = None
         # Called with the format when it may have risen, before any command uses it.
         self.on_format: Callable[[int], None] = lambda _number: None
+        # Called when the reply to a query should wait until a command has gone through the log.
+        self.on_query_write: Callable[[Command], None] = lambda _command: None
         self._initial_format = FORMAT
         self._query_draw_count = 0
         self._begin(base)
@@ -129,6 +132,7 @@ class KeyValueStore:
         # host measures the leases.
         self.renewals: dict[tuple[bytes, bytes], tuple[int, int]] = {}
         self.cursors = Cursors()
+        self.plans = Plans(lambda key: self.system_space.value(key, bytes), self.limits.group_count)
         # Opaque data of the host, stored with the checkpoint.
         self.host_bytes = b""
         self._draw_count = 0
@@ -264,6 +268,9 @@ class KeyValueStore:
         return reply
 
     def _run_unlisted(self, command: Command) -> Reply:
+        if command.args[:1] == [KEEP_PLAN] and command.db == self.system_space.db and self.format >= 3:
+            keep_plan(self, command.args)
+            return OK
         if command.db != self.limits.system_database or command.args[:1] != [RAISE_FORMAT]:
             return unknown_command(command.args or [b""])
         number = int(command.args[1])

@@ -1,20 +1,34 @@
 """The keys of a database in order, merged from the table and the last checkpoint."""
 
 from collections import OrderedDict
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
 from quorate.store.limits import LOOKED_UP
+from quorate.store.random_stream import Stream
 from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed, NeedsLogError, Space
-from quorate.store.state.values import Entry, Value, due_of
+from quorate.store.state.values import due_of
 
+if TYPE_CHECKING:
+    from quorate.store.state.machine import KeyValueStore
+
+DELETED: Final = -1
+"""Takes the place of an expiry time in the results of `walk`."""
+# After this many deleted or expired keys in a row, a search records a gap. Steps over deleted keys grow up to a limit.
+_GAP_KEY_COUNT, _STEP_KEY_COUNT_MAX = 32, 4_096
+_ABOVE_ALL_KEYS: Final = b"\xff" * 4_096
+_DRAW_COUNT_MAX: Final = 4
 # Number of keys up to which a node searches for a cursor issued by another node. Above it, the scan starts again.
 SEARCH_COUNT_MAX: Final = 100_000
 # Up to this number of keys, a random key is selected from a list of all.
 _DRAW_WHOLE_COUNT: Final = 64
 CURSOR_COUNT_MAX: Final = 4096
+
+_Keys: TypeAlias = Callable[[bytes, bytes | None], Iterator[bytes]]
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
@@ -65,6 +79,65 @@ def _merged(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[byt
         waiting = next(stored, None)
 
 
+def _skip_deleted(space: Space, start: bytes, end: bytes | None, count: int) -> bytes | None:
+    """Return a position before which no key from `start` on exists, after about `count` deleted keys; None: the end."""
+    table, end = space.table, _ABOVE_ALL_KEYS if end is None else end
+    # A fresh key that is not in the table is stored, so the second loop finds it.
+    position = space.runs.first(start, end, table.get, 8 * count)
+    passed_count = 0
+    for passed_count, (key, data) in enumerate(_stored_keys(space, start, position)):
+        if passed_count == count or table.get(key, data) is not None:
+            position = key
+            break
+    # Not `spend`: replicas drop deleted keys at different times. This only ends the slice of `apply` and brings the
+    # checkpoint that drops them forward.
+    space.store.element_count += LOOKED_UP * (passed_count + count)
+    if start < position:
+        space.runs.deleted.add(start, position)
+    return position if position < end else None
+
+
+def walk(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, int]]:
+    """Yield the keys with start <= key < end and their expiry times, in order; also those that have expired.
+
+    After each step over many deleted keys it also yields the position that it has reached, with `DELETED`. These
+    results differ between replicas. The database must not change during the iteration.
+
+    Complexity: O(log n) for the first key and then O(1) each. A long run of deleted keys is passed only once.
+    """
+    table = space.table
+    while True:
+        deleted_count = 0
+        for key, data in _merged(space, start, end):
+            entry = table.get(key, data)
+            if entry is not None:
+                deleted_count = 0
+                yield key, due_of(entry) if isinstance(entry, bytes) else entry.expires_ms
+                continue
+            space.store.element_count += LOOKED_UP
+            deleted_count += 1
+            if deleted_count == _GAP_KEY_COUNT:
+                break
+        else:
+            return
+        start, count = key, _GAP_KEY_COUNT
+        while (position := _skip_deleted(space, space.runs.deleted.skip(start), end, count)) != start:
+            if position is None:
+                return
+            if count == _STEP_KEY_COUNT_MAX:
+                yield position, DELETED
+            start, count = position, min(2 * count, _STEP_KEY_COUNT_MAX)
+
+
+def is_expired(store: "KeyValueStore", expires_ms: int) -> bool:
+    """Return whether a key with this expiry time is invisible; raise NeedsLogError if only the wall clock says so."""
+    if not 0 < expires_ms <= store.horizon_ms:
+        return False
+    if expires_ms > store.time_ms:
+        raise NeedsLogError
+    return True
+
+
 def keys_in_order(space: Space, start: bytes = b"", end: bytes | None = None) -> Iterator[bytes]:
     """Yield the visible keys with start <= key < end in order; the database must not change during the iteration.
 
@@ -76,34 +149,30 @@ def keys_in_order(space: Space, start: bytes = b"", end: bytes | None = None) ->
     Raises:
         NeedsLogError: in a query, if a key has expired only by the wall clock.
 
-    Complexity: O(log n) for the first key and then O(1) each.
+    Complexity: O(log n) for the first key and then O(1) each. A long run of invisible keys is passed only once.
     """
     store = space.store
-    for key, data in _merged(space, start, end):
-        entry: Entry[Value] | None
-        if key in space.table:
-            entry = space.table[key]
-            if entry is None:
-                # Not `spend`: replicas drop deleted keys at different times. This only ends the slice of `apply` and
-                # brings the checkpoint that drops them forward.
-                store.element_count += LOOKED_UP
-                continue
-            expires_ms = entry.expires_ms
-        elif data is not None:
-            expires_ms = due_of(data)
+    while True:
+        first, expired_count = start, 0
+        for key, expires_ms in walk(space, start, end):
+            if not expires_ms or (expires_ms != DELETED and not is_expired(store, expires_ms)):
+                expired_count = 0
+                yield key
+            elif expires_ms != DELETED:
+                first = first if expired_count else key
+                expired_count += 1
+                if expired_count % _GAP_KEY_COUNT == 0:
+                    if (start := space.runs.invisible.skip(key)) != key:
+                        break
+                    if store.undo is None:  # undoing a change of an expiry would not remove the gap
+                        space.runs.invisible.add(first, key)
         else:
-            continue
-        if expires_ms and expires_ms <= store.horizon_ms:
-            if expires_ms > store.time_ms:
-                raise NeedsLogError
-            continue
-        yield key
+            return
 
 
 def live_keys(space: Space, start: bytes, end: bytes | None) -> Iterator[bytes]:
     """Like `keys_in_order`, but including the expired keys that are not yet removed."""
-    table = space.table
-    return (key for key, data in _merged(space, start, end) if table.get(key, data) is not None)
+    return (key for key, expires_ms in walk(space, start, end) if expires_ms != DELETED)
 
 
 def random_key(space: Space) -> bytes | None:
@@ -113,15 +182,30 @@ def random_key(space: Space) -> bytes | None:
     every fork. So the result is uniform for keys that fill their ranges evenly, such as numbered keys, but not in
     general.
 
-    Complexity: O(length of the key × width of a fork) seeks.
+    Complexity: O(length of the key × width of a fork) seeks. If nearly all keys have expired, see `keys_in_order`.
     """
     stream = space.store.stream()
     if space.count <= _DRAW_WHOLE_COUNT:
         keys = list(keys_in_order(space))
         return keys[stream.below(len(keys))] if keys else None
+    if space.store.format < 3:
+        return _descend(partial(keys_in_order, space), stream)
+    for _ in range(_DRAW_COUNT_MAX):
+        # The trie includes expired keys, so that no seek has to pass them.
+        for key, expires_ms in _first_rows(space, _descend(partial(live_keys, space), stream) or b""):
+            if not is_expired(space.store, expires_ms):
+                return key
+    return next(keys_in_order(space), None)
+
+
+def _first_rows(space: Space, start: bytes) -> Iterator[tuple[bytes, int]]:
+    return islice((row for row in walk(space, start, None) if row[1] != DELETED), _DRAW_WHOLE_COUNT)
+
+
+def _descend(keys: _Keys, stream: Stream) -> bytes | None:
     prefix = b""
     while True:
-        forks = _forks(space, prefix)
+        forks = _forks(keys, prefix)
         if not forks:
             return None
         chosen = forks[stream.below(len(forks))]
@@ -130,12 +214,12 @@ def random_key(space: Space) -> bytes | None:
         prefix = chosen
 
 
-def _forks(space: Space, prefix: bytes) -> list[bytes]:
+def _forks(keys: _Keys, prefix: bytes) -> list[bytes]:
     """Return the next-longer prefixes of existing keys, preceded by `prefix` itself if it is a key."""
     forks: list[bytes] = []
     start, end = prefix, prefix_end(prefix)
     while True:
-        key = next(keys_in_order(space, start, end), None)
+        key = next(keys(start, end), None)
         if key is None:
             return forks
         forks.append(key[: len(prefix) + 1])
@@ -146,7 +230,7 @@ def _forks(space: Space, prefix: bytes) -> list[bytes]:
 
 
 class Cursors:
-    """Maps SCAN cursors to the key after which the scan continues.
+    """Maps SCAN cursors of formats 1 and 2 to the key after which the scan continues.
 
     A cursor is a checksum of that key, so it is valid on every node. The table only avoids the search for the key with
     that checksum. If the key no longer exists, the scan starts again. The guarantees of SCAN allow this: it returns

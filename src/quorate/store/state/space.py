@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
-from quorate.store.limits import LOADED_BYTES_PER_ELEMENT
+from quorate.store.limits import LOADED_BYTES_PER_ELEMENT, ORDERED
 from quorate.store.pages.head import Head
 from quorate.store.reply import WRONG_TYPE, CommandError
 from quorate.store.runs import RUN_COUNT, Runs
@@ -291,6 +291,8 @@ class Space:
         if type(old.value) is not bytes and isinstance(old.value, Head):
             self.store.pages.release(old.value)
         self.store.removals.note(key, old.version)
+        if key not in self.dirty:  # until the next checkpoint, searches in key order have to pass the stored key
+            self.store.applied_element_count += 2 * ORDERED
         self.table[key] = None
         self.count -= 1
         self.note_change(key, kind)
