@@ -78,6 +78,17 @@ def test_a_scan_in_transactions_goes_through_all_groups():
     run(test, node_count=1, group_count=3)
 
 
+def test_a_cursor_is_in_the_log_before_its_client_gets_it():
+    async def test(cluster, asks):
+        replica = cluster.servers[1].node.replicas[1]
+        propose = replica.group.reads.writes._propose
+        replica.group.reads.writes._propose = lambda *args: asyncio.get_running_loop().call_later(0.2, propose, *args)
+        (cursor, _keys), value = await asyncio.gather(asks[0]("SCAN", 0), asks[0]("GET", KEYS[0]))
+        assert replica.state.plans.find(int(cursor) // 32, is_local=False) and value == b"1"
+
+    run(test, node_count=1)
+
+
 def test_a_scan_is_answered_although_its_cursor_cannot_be_written():
     async def test(cluster, asks):
         cluster.servers[1].node.replicas[1].group.reads.writes._propose = lambda _command, _caller: None

@@ -110,8 +110,7 @@ class Group:
         self._turn, self._links, self._vocabulary = turn, links, vocabulary
         self._timings = timings or Timings(env.clock)
         self._host: MachineHost | None = None
-        self._origin = LATER_VERSION | env.rng.getrandbits(63)
-        self._token = 0
+        self._origin, self._token = LATER_VERSION | env.rng.getrandbits(63), 0
         self._commands: list[Any] = []
         self._callers: list[Caller] = []
         self._oldest_deadline: Instant | None = None

@@ -230,3 +230,29 @@ def test_format_2_has_its_old_cursors_and_stores_no_plan(driven):
     assert driven.do("SCAN 0 COUNT 2") == [b"%d" % ordered_keys.fingerprint(b"b"), [b"a", b"b"]]
     assert driven.do(f"SCAN {ordered_keys.fingerprint(b'b')}") == [b"0", [b"c"]]
     assert driven.store.key_count == 3
+
+
+def test_a_key_that_is_written_among_expired_ones_is_listed(drive):
+    replicas = Replicas(drive, 1)
+    replicas.fill(names(range(200)))
+    replicas.send(transaction(0, [], [Command(0, [b"PEXPIRE", key, b"5"]) for key in names(range(200))]))
+    replicas.pass_time(10)
+    assert replicas.do("KEYS", "*") == []
+    replicas.fill(names([120]))
+    assert replicas.do("KEYS", "*") == names([120])
+
+
+def test_new_keys_do_not_push_old_ones_out_of_a_planned_page(drive):
+    replicas = Replicas(drive, 1)
+    replicas.fill(names(range(0, 100, 2)))
+    cursor, _keys = replicas.scan("query", b"0", 5)
+    replicas.fill(names([11, 13]))
+    cursor, keys = replicas.scan("query", cursor, 5)
+    assert keys + replicas.scan("query", cursor, 5)[1] == names([10, 11, 12, 13, 14, 16, 18, 20, 22, 24])
+
+
+def test_an_applied_scan_ignores_plans_that_only_one_node_knows(drive):
+    replicas = Replicas(drive)
+    replicas.fill(names(range(3)))
+    cursor, _keys = replicas.all[0].ask("SCAN 0 COUNT 2")
+    assert replicas.scan("log", cursor, 10) == [b"0", names(range(3))]

@@ -137,6 +137,7 @@ class Contender:
         put = m.Operation(request_put=m.Put(key, value or b"", lease))
         response = await self._ask("Txn", m.Txn([_is_created_at(key, 0)], [put], [m.Operation(m.Range(key))]))
         leader = m.LeaderKey(name, key, response.header.revision, lease)
+        first_header = response.header
         if not response.succeeded:
             (old,) = response.responses[0].response_range.kvs
             leader.rev = old.create_revision
@@ -149,7 +150,7 @@ class Contender:
             if not response.succeeded:
                 raise _failure("mutex: session is expired" if value is None else "election: not leader")
             if not (found := response.responses[0].response_range.kvs):
-                return leader, response.header
+                return leader, response.header if value is None else first_header
             if not self._call.is_closed:
                 await self._events(m.WatchCreate(found[0].key, b"", response.header.revision + 1, filters=["NOPUT"]))
                 continue
@@ -171,7 +172,7 @@ class Contender:
         return await self._ask("Txn", read)
 
     async def _events(self, request: m.WatchCreate) -> list[m.Event]:
-        """Wait for the events of some whole revisions. There are none if the watch or the call has ended."""
+        """Wait for the events of some whole revisions. The list is empty if the watch or the call has ended."""
         watcher = _Watcher(self._call, request)
         with contextlib.suppress(etcd.EtcdError):  # the next read reports the cause, if it lasts
             await self._watches.serve(watcher)

@@ -95,7 +95,7 @@ class Counts:
 
     def _past(self, history: History, revision: int) -> _Past:
         """Return the difference from a revision to now. Complexity: O(changes since the last call for it)."""
-        past = self._pasts[revision] = self._pasts.pop(revision, None) or _Past(revision)
+        past = self._pasts[revision] = self._pasts.pop(revision, _Past(revision))
         while past.later_revision < history.state.revision:
             _require_time(history)
             past.later_revision += 1

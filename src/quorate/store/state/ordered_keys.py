@@ -91,7 +91,7 @@ def _skip_deleted(space: Space, start: bytes, end: bytes | None, count: int) -> 
             break
     # Not `spend`: replicas drop deleted keys at different times. This only ends the slice of `apply` and brings the
     # checkpoint that drops them forward.
-    space.store.element_count += LOOKED_UP * (passed_count + count)
+    space.store.element_count += LOOKED_UP * (passed_count + 2 * count)
     if start < position:
         space.runs.deleted.add(start, position)
     return position if position < end else None

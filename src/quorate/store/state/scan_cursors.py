@@ -60,7 +60,7 @@ _PLANS: Final = msgspec.msgpack.Decoder(Plan)
 
 
 def _common_prefix(one: bytes, other: bytes) -> bytes:
-    return commonprefix((one, other))  # noqa: RUF071  (these are not paths)
+    return commonprefix((one, other)) or b""  # noqa: RUF071  (these are not paths)
 
 
 def separator(low: bytes, high: bytes) -> bytes:
