@@ -12,7 +12,7 @@ from quorate.store.state.ordered_keys import keys_in_order, live_keys
 from tests.searches import search
 
 LIMITS = Limits(system_database=15, expire_count_max=3)
-SCRIPT = b"return redis.call('SCAN', tonumber(ARGV[1]), 'COUNT', ARGV[2])"
+SCRIPT = b"return redis.call('SCAN', tostring(tonumber(ARGV[1])), 'COUNT', ARGV[2])"
 
 
 class Replicas:

@@ -83,7 +83,8 @@ class Plans:
 
     def __init__(self, read: Callable[[bytes], bytes], group_count: int = 1) -> None:
         self._read = read
-        self._id_count = (1 << 53) // group_count // PAGE_COUNT_MAX - 1
+        # Lua prints numbers with 14 digits. Only very many groups need more, to keep equal checksums rare.
+        self._id_count = max(10**14 // group_count, 1 << 42) // PAGE_COUNT_MAX - 1
         # The plans of this node's queries, so that they continue while the log cannot be written.
         self._recent: OrderedDict[int, Plan] = OrderedDict()
 
