@@ -11,7 +11,7 @@ from typing import Any, Literal, get_args, get_origin
 import msgspec
 
 from quorate.server import RELOADABLE, Config
-from quorate.server.config import keyspaces
+from quorate.server.config import eviction, keyspaces
 from quorate.server.config import schema as config
 
 PAGE = Path(__file__).parents[1] / "docs" / "configuration.md"
@@ -67,6 +67,8 @@ TABLES: tuple[type, ...] = (
     config.Timing,
     config.Storage,
     config.Tracing,
+    eviction.Eviction,
+    eviction.DatabaseEviction,
     keyspaces.Keyspace,
     keyspaces.Placement,
     keyspaces.Replication,
@@ -74,7 +76,7 @@ TABLES: tuple[type, ...] = (
     keyspaces.Site,
 )
 
-SHOWN_BELOW = ("listen", "tls", "access", "signing", "log", "limits", "timing", "storage", "tracing")
+SHOWN_BELOW = ("listen", "tls", "access", "signing", "log", "limits", "timing", "storage", "tracing", "eviction")
 
 
 def comments_of(kind: type) -> dict[str, str]:

@@ -100,6 +100,8 @@ class Group:
         # Error code and message for all writes that are not exempt, while the disk has no space; otherwise None.
         self.write_refusal: tuple[str, str] | None = None
         self.is_exempt: Callable[[Any], bool] = lambda _command: False
+        # Called before the first command of a batch is accepted; it may write commands that then precede that one.
+        self.on_batch: Callable[[], None] = lambda: None
         self.are_clean: Callable[[list[Any]], bool] = lambda _reads: False
         self.stamps = Stamps(lambda: max(env.clock.wall_ns() // 1_000_000, 0))
         # Called for outputs that the node handles: snapshot requests, new configurations, results of admin calls.
@@ -211,6 +213,7 @@ class Group:
             self.refuse(caller, self._write_lane)
             return
         if not self._commands:
+            self.on_batch()
             self._turn.ask()
             self._oldest_deadline = Instant(self.env.clock.now() + self.config.request_timeout)
         self.callers.pending_count += 1

@@ -31,6 +31,7 @@ _SEVERITIES: Final = ("page", "ticket", "info")
 _REPORTED_SETTINGS: Final = (
     *("node", "data", "peers", "cluster", "join", "group_count", "replication", "audit", "lease_reads", "scripts"),
     *("compress", "listen", "redis", "limits", "timing", "storage", "keyspaces", "nodes", "merges", "drills", "log"),
+    "eviction",
 )
 
 

@@ -23,6 +23,7 @@ from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
 from quorate.server.administration import Administration
 from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
+from quorate.server.eviction_view import EvictionView
 from quorate.server.formats import Formats
 from quorate.server.handover import Handover
 from quorate.server.kinds import open_keyspaces, settle_undeclared
@@ -129,6 +130,11 @@ class Node:
     def wal(self) -> WriteAheadLog:
         """The write-ahead log of this node."""
         return self.context.wal
+
+    @cached_property
+    def eviction(self) -> EvictionView:
+        """The limits and sizes of the databases. The node must be started."""
+        return EvictionView([replica.state for replica in self.replicas.values()], self.config)
 
     @cached_property
     def _exports(self) -> "Exports":
@@ -418,6 +424,7 @@ class Node:
             "peers_refused": self.links.refused_count,
             "longest_turn_ms": self.turn.longest // 1_000_000,
             **key_counters([replica.state for replica in self.replicas.values()]),
+            **self.eviction.counters(),
             **self.context.space.counters(),
         }
         info.version, info.format = self.version, self.formats.current

@@ -42,6 +42,7 @@ from quorate.replication import (
     Vocabulary,
 )
 from quorate.server.checkpoints import Throttle
+from quorate.server.eviction import Evictor
 from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
 from quorate.server.part import Lanes, Part, PartContext, Seat
@@ -108,7 +109,9 @@ class Replica(Part):
         self.machine = self.make_machine()
         self._tentative = TentativeEntries(self.machine, self.group, self._reload)
         if self.machine.USES_CLEAN_READS:
-            self.group.are_clean = DirtyKeys(self.machine, self.state, VOCABULARY).are_clean
+            are_clean = DirtyKeys(self.machine, self.state, VOCABULARY).are_clean
+            # With a limit, a pending write may evict keys that it does not name.
+            self.group.are_clean = lambda reads: not self.state.eviction.is_on and are_clean(reads)
         mark = self.mark
         self.group.configuration = mark.configuration if mark is not None else Configuration(context.config.founders)
         if context.tracer is not None and isinstance(self.group, TracedGroup):
@@ -127,6 +130,7 @@ class Replica(Part):
         self.group.attach(self.host)
         self._reconfiguration = Reconfiguration(context, self.group, self.machine)
         self._leases = Leases(context.env.clock, self.group, self.state)
+        self._evictor = Evictor(self.group, self.state, context.turn.ask)
         self.snapshots = Snapshots(
             context.env,
             context.links,
@@ -232,6 +236,7 @@ class Replica(Part):
 
     def end_turn(self) -> None:
         """Propose the writes and request a barrier for the reads of this turn."""
+        self._evictor.end_turn()
         self.group.end_turn()
 
     def flush_callers(self) -> None:
@@ -313,6 +318,7 @@ class Replica(Part):
             self._tentative.undo()
         self._leases.look(self.context.relies_on_lease)
         self._throttle.look()
+        self._evictor.look(self.context.config)
         if self.state.format == FirstRelease.FORMAT and self.group.is_leader:
             self._end_first_release()
 

@@ -123,7 +123,8 @@ async def founding_mark(
         revision = raised(etcd.History(system).state.revision)
         commands.append(etcd.command_of(SYSTEM_DB, "Restore", etcd.messages.Compact(revision)).args)
     for args in commands:
-        state.proceed([Command(SYSTEM_DB, args)])
+        while not state.proceed([Command(SYSTEM_DB, args)]):
+            pass  # an earlier write still needs room
     state.format = FORMAT
     if has_genesis:  # see `Replicator.HAS_GENESIS`
         state.applied_index, state.applied_term = LogIndex(0), 0

@@ -89,6 +89,8 @@ class Server:
             if min(config.limits.value_bytes_max, config.limits.client_output_bytes_max) < Limits().value_bytes_max:
                 old_code("resp").apply_limits(self._resp, config.limits)
             self._resp.report = lambda: report_of(self.overview(has_names=True), self.node.config, self.history)
+            if not config.audit:
+                self._resp.settings.limits = self.node.eviction
             self._resp.is_witness = lambda: self.node.first.is_witness
             self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self.tls("redis"))
         if listen.etcd:

@@ -19,12 +19,17 @@ HERE = Path(__file__).parent
 ARCHIVE = "pool/main/v/valkey/valkey_8.1.1+dfsg1.orig.tar.xz"
 SHA256 = "d9bbd82eecb82f359e649a0007ad3dc1b47cc15afa626348ca86b73c4ae2c7ee"
 # The suite's own tags for tests that need the internals of Valkey.
-TAGS = "-slow -needs:debug -needs:repl -needs:save -needs:config-maxmemory -needs:pfdebug -repl -large-memory"
+TAGS = "-slow -needs:debug -needs:repl -needs:save -needs:pfdebug -repl -large-memory"
 # A pattern and its replacement, for what --skiptest cannot express.
 EDITS = {
     "scripting": (rb"is_eval \{0 1\}", b"is_eval {1}"),  # the tests run through FUNCTION too, under the same names
     "pubsub": (rb"r expire foo 1\b", b"r expire foo 100"),  # the key must still exist for the next command
     "sort": (rb'10000 .* "Big .*"', b""),  # 60,000 writes outside of any test, each with a sync of the disk
+    # Quorate is an external server. `used_memory` is the size of the data only while there is a limit.
+    "maxmemory": (
+        rb'start_server \{tags \{"maxmemory[" ]+external:skip"\}\} \{',
+        b"start_server {} {r config set maxmemory 1gb",
+    ),
 }
 
 

@@ -16,7 +16,12 @@ _JOB_STATES: Final = ("ready", "delayed", "blocked", "running", "failed")
 _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 _ROLES: Final = ("leader", "follower", "candidate", "learner", "witness", "edge")
 _BOUNDS: Final = (*(str(bound / SECOND) for bound in BUCKETS_NS), "+Inf")
-_PER_DATABASE: Final = {"keys": "database_keys", "expires": "database_expiring_keys"}
+_PER_DATABASE: Final = {
+    "keys": "database_keys",
+    "expires": "database_expiring_keys",
+    "used": "database_used_bytes",
+    "maxmemory": "database_maxmemory_bytes",
+}
 
 
 class _Page:

@@ -10,6 +10,7 @@ from quorate.doors.resp.waiters import StreamWaiter
 from quorate.kernel import milliseconds
 from quorate.store import (
     COMMANDS,
+    OUT_OF_MEMORY,
     QUEUED,
     Command,
     CommandError,
@@ -153,6 +154,12 @@ def _queue(connection: "Connection", session: "Session", request: Request, spec:
             session.queue_db = db if db is not None else session.queue_db
     else:
         request[0] = spec.upper_name
+        limits = connection.server.settings.limits
+        # Requests in flight may still free memory. The store checks again at EXEC.
+        if limits and not connection.pipeline.count and limits.lacks_memory(Command(session.queue_db, request)):
+            session.is_dirty = True
+            connection.reply(OUT_OF_MEMORY)
+            return True
     if not session.is_dirty:  # EXEC refuses the whole transaction
         session.queue_bytes += size_bytes(request)
         limit = connection.server.config.request_bytes_max

@@ -31,6 +31,7 @@ class Session:
         "channels",
         "connection",
         "is_dirty",
+        "is_executing",
         "is_muted",
         "is_skipping",
         "is_tracking",
@@ -72,6 +73,8 @@ class Session:
         self.queue_db = 0
         self.queue_bytes = 0
         self.is_dirty = False
+        # Whether EXEC is running the queued commands of the port, which must reply at once.
+        self.is_executing = False
         # (database, key) → version seen by WATCH / number of WATCH in flight / incremented to ignore older replies.
         self.watches: dict[tuple[int, bytes], int] = {}
         self.watch_pending_count = 0

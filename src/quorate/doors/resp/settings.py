@@ -1,13 +1,21 @@
 """Parameters of CONFIG GET and CONFIG SET. Few have an effect; many are accepted only because clients set them."""
 
 import re
-from typing import Final
+from typing import Final, Protocol
 
 from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.notifications import LETTERS, Notifications
 from quorate.kernel import SECOND, Duration
 from quorate.replication import Timings
-from quorate.store import Limits, ReplyError
+from quorate.store import (
+    EVICTION_DEFAULTS,
+    Command,
+    Limits,
+    ReplyError,
+    checked_setting,
+    is_eviction_setting,
+    setting_database,
+)
 
 _EVENTS: Final = "notify-keyspace-events"
 # Stored without any effect: they configure encodings and features that this store does not have.
@@ -56,8 +64,6 @@ _FIXED: Final = {
     "appendfsync": "always",
     "appendonly": "yes",
     "cluster-enabled": "no",
-    "maxmemory": "0",
-    "maxmemory-policy": "noeviction",
     "replica-read-only": "yes",
     "save": "",
 }
@@ -69,8 +75,22 @@ _TIMINGS: Final = {
 }
 
 
+class MemoryLimits(Protocol):
+    """What a node knows about `maxmemory`."""
+
+    @property
+    def settings(self) -> dict[str, str]:
+        """The replicated settings that differ from the defaults."""
+
+    def refusal(self, db: int) -> str | None:
+        """Return why a database cannot have a limit."""
+
+    def lacks_memory(self, command: Command) -> bool:
+        """Return whether a valid command would be refused with OOM now."""
+
+
 class Settings:
-    """The parameters of one node. They are not replicated and are lost on restart."""
+    """The parameters of one node. Except for those of `maxmemory`, they are not replicated and are lost on restart."""
 
     def __init__(self, config: RespConfig, notifications: Notifications, timings: Timings) -> None:
         self.config = config
@@ -79,6 +99,10 @@ class Settings:
         self.database_count = Limits().database_count
         # How long a connection without subscriptions may be idle; 0: forever. Set by CONFIG SET timeout.
         self.idle_timeout = config.idle_timeout
+        # None if the backend is not a node.
+        self.limits: MemoryLimits | None = None
+        # The number of evicted keys at the last CONFIG RESETSTAT.
+        self.reset_evicted_count = 0
         self._values = {**_WITHOUT_EFFECT, _EVENTS: ""}
         self._values["proto-max-bulk-len"] = str(config.bulk_bytes_max)
 
@@ -86,14 +110,35 @@ class Settings:
     def _fixed(self) -> dict[str, str]:
         return _FIXED | {"databases": str(self.database_count), "maxclients": str(self.config.connection_count_max)}
 
+    @property
+    def eviction(self) -> dict[str, str]:
+        """The settings of `maxmemory`."""
+        return EVICTION_DEFAULTS | (self.limits.settings if self.limits is not None else {})
+
     def get(self) -> dict[str, str]:
         """Return all parameters with their values, sorted by name."""
-        values = {**self._values, **self._fixed, "timeout": str(self.idle_timeout // SECOND)}
+        values = {**self._values, **self._fixed, **self.eviction, "timeout": str(self.idle_timeout // SECOND)}
         values |= {name: str(getattr(self._timings, field)) for name, (field, *_) in _TIMINGS.items()}
         return dict(sorted(values.items()))
 
-    def set(self, changes: dict[str, str]) -> ReplyError | None:
-        """Change all given parameters and return None, or change nothing and return the error."""
+    def replicated(self, changes: dict[str, str], selected_db: int) -> dict[str, str] | ReplyError:
+        """Return the changes that must go through the log, or why one of them is invalid."""
+        found = {}
+        for name in filter(is_eviction_setting, changes):
+            try:
+                value = found[name] = checked_setting(name, changes[name], self.database_count)
+            except ValueError as cause:
+                return _failed(name, str(cause))
+            if value and value not in EVICTION_DEFAULTS.values():
+                db = setting_database(name)
+                if self.limits is None:
+                    return _failed(name, "this store is not a member of a cluster")
+                if refusal := self.limits.refusal(selected_db if db is None else db):
+                    return _failed(name, refusal)
+        return found
+
+    def refusal(self, changes: dict[str, str]) -> ReplyError | None:
+        """Return why a change of a parameter of this node is invalid."""
         for name, value in changes.items():
             if name == "timeout":
                 if not value.isdigit() or len(value) > 9:
@@ -108,8 +153,14 @@ class Settings:
             elif name in self._fixed:
                 if value != self._fixed[name]:
                     return _failed(name, "can't set immutable config")
-            elif name not in self._values:
+            elif name not in self._values and not is_eviction_setting(name):
                 return ReplyError("ERR", f"Unknown option or number of arguments for CONFIG SET - '{name}'")
+        return None
+
+    def set(self, changes: dict[str, str]) -> ReplyError | None:
+        """Change the given parameters of this node and return None, or change nothing and return the error."""
+        if refusal := self.refusal(changes):
+            return refusal
         for name, value in changes.items():
             if name == "timeout":
                 self.idle_timeout = Duration(int(value) * SECOND)

@@ -147,6 +147,9 @@ def check(config: Config, *, name: str = "configuration") -> None:
     _check_design(config, name)
     _check_access(config, name)
     check_keyspaces(config, name=name)
+    for db in config.eviction.databases:
+        if config.eviction.databases[db].maxmemory not in ("", 0, "0") and (refusal := config.eviction_refusal(db)):
+            raise ConfigError(f"{name}: eviction.databases.{db}: {refusal}")
     if any(config.tls.files) and not all(config.tls.files):
         raise ConfigError(f"{name}: tls: certificate, key and authority are needed together")
     for table in ("limits", "timing", "storage"):

@@ -7,6 +7,7 @@ import msgspec
 from quorate.env import Address, parse_address
 from quorate.kernel import Duration, NodeId, milliseconds
 from quorate.protocols.ordering import Design
+from quorate.server.config.eviction import Eviction
 from quorate.server.config.keyspaces import Keyspace, Site
 from quorate.server.config.signing import Signing
 
@@ -222,6 +223,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Names of keyspaces that may be declared, changed or removed although that hides stored keys. The keys stay on the
     # disk, and return with the earlier declaration. Needed only for the start that makes the change.
     allow_hidden_keys: tuple[str, ...] = ()
+    eviction: Eviction = Eviction()
 
     @property
     def node_id(self) -> NodeId:
@@ -261,6 +263,23 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def sites(self) -> dict[NodeId, Site]:
         """The location of each node that has one."""
         return {NodeId(node): site for node, site in self.nodes.items()}
+
+    def keyspace_apart(self, db: int, key: bytes) -> str | None:
+        """Return the name of the keyspace of a key, if that keyspace does not share the groups."""
+        for name, one in self.keyspaces.items():
+            is_apart = one.kind != "raft" and one.is_selectable
+            if is_apart and (one.database or 0) == db and key.startswith(one.prefix.encode()):
+                return name
+        return None
+
+    def eviction_refusal(self, db: int) -> str | None:
+        """Return why a database cannot have a `maxmemory`; None if it can."""
+        if (name := self.keyspace_apart(db, b"")) is None:
+            return None
+        return (
+            f"database {db} belongs to keyspace {name} ({self.keyspaces[name].kind}), which cannot evict keys; "
+            "use another database for the cache"
+        )
 
     @property
     def request_timeout(self) -> Duration:

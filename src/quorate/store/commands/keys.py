@@ -11,6 +11,7 @@ from quorate.store.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED
 from quorate.store.pages.head import Head
 from quorate.store.pages.page import CELL_BYTES
 from quorate.store.reply import OK, CommandError, Reply, ReplyError, SimpleString, printable, wrong_arity
+from quorate.store.state.eviction_ledger import counted_bytes
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end, random_key
 from quorate.store.state.space import Space
 from quorate.store.state.streams import Stream
@@ -27,7 +28,7 @@ def _del(space: Space, args: list[bytes]) -> Reply:
 
 
 @command("EXISTS key …: repeated keys are counted repeatedly", -2, "readonly fast", ALL)
-@command("TOUCH key …: like EXISTS, because access times are not recorded", -2, "readonly fast", ALL)
+@command("TOUCH key …: like EXISTS, but it counts as a use for eviction", -2, "readonly fast", ALL)
 def _exists(space: Space, args: list[bytes]) -> Reply:
     return sum(space.find(key) is not None for key in args[1:])
 
@@ -175,7 +176,9 @@ def _dbsize(space: Space, _args: list[bytes]) -> Reply:
     return space.count
 
 
-@command("MEMORY USAGE key [SAMPLES count]: returns the bytes of a key as it is stored", -2, "readonly", (2, 2, 1))
+@command(
+    "MEMORY USAGE key [SAMPLES count]: returns the bytes of a key, as stored or as counted", -2, "readonly", (2, 2, 1)
+)
 def _memory(space: Space, args: list[bytes]) -> Reply:
     if args[1].upper() != b"USAGE":
         raise CommandError("ERR", f"MEMORY {printable(args[1])} is not supported; use MEMORY USAGE or INFO memory")
@@ -184,6 +187,8 @@ def _memory(space: Space, args: list[bytes]) -> Reply:
     entry = space.find(args[2])
     if entry is None:
         return None
+    if space.ledger is not None:
+        return counted_bytes(args[2], entry)
     if isinstance(entry.value, Head):
         return len(args[2]) + sum(tree.size_bytes + CELL_BYTES * tree.count for tree in entry.value.trees())
     space.store.spend(0 if isinstance(entry.value, bytes) else len(entry.value) // 2)
@@ -218,11 +223,25 @@ def _object(space: Space, args: list[bytes]) -> Reply:
     entry = space.find(args[2])
     if entry is None:
         return None
-    if word == b"FREQ":
-        raise CommandError("ERR", "An LFU maxmemory policy is not selected, access frequency not tracked.")
     if word == b"ENCODING":
         return encoding_of(entry.value)
-    return 1 if word == b"REFCOUNT" else 0
+    return 1 if word == b"REFCOUNT" else _use_of(space, args[2], wants_frequency=word == b"FREQ")
+
+
+def _use_of(space: Space, key: bytes, *, wants_frequency: bool) -> int:
+    """Return the frequency of a key or its idle seconds. They are tracked only in a database with a limit."""
+    ledger, now_ms = space.ledger, space.store.horizon_ms
+    if wants_frequency != (ledger is not None and ledger.order == "lfu"):
+        if wants_frequency:
+            raise CommandError("ERR", "An LFU maxmemory policy is not selected, access frequency not tracked.")
+        raise CommandError("ERR", "An LFU maxmemory policy is selected, idle time not tracked.")
+    record = None if ledger is None else ledger.record_of(key)
+    if record is None:
+        return 0
+    if wants_frequency:
+        return record.frequency_at(now_ms)
+    is_just_read = space.store.is_querying and (space.db, key) in space.store.eviction.unreported
+    return 0 if is_just_read else (now_ms - record.used_ms) // 1_000
 
 
 _OBJECT_HELP = (
@@ -230,9 +249,9 @@ _OBJECT_HELP = (
     "ENCODING <key>",
     "    Return the encoding that Redis would choose for the value.",
     "FREQ <key>",
-    "    Refused: access frequency is not tracked.",
+    "    Return the logarithmic access frequency; needs maxmemory and an LFU policy.",
     "IDLETIME <key>",
-    "    Return 0: access time is not tracked.",
+    "    Return the seconds since the last use; 0 without maxmemory.",
     "REFCOUNT <key>",
     "    Return 1.",
 )

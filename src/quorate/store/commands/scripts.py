@@ -87,6 +87,8 @@ def _eval(space: Space, args: list[bytes], guard: "Guard | None" = None) -> Repl
     if b"SHA" not in args[0]:
         _load(space, source, keeps=not is_readonly)
     script, flags = _compile(space, source)
+    if not is_readonly:
+        space.store.eviction.admit_script(space, flags if source.startswith(b"#!") else None)
     calls = Calls(space, guard, is_readonly=is_readonly or b"no-writes" in flags)
     with Undo(space.store):
         return _interpreter(space).run(script, args[3 : 3 + key_count], args[3 + key_count :], calls)

@@ -147,6 +147,7 @@ def _exec(space: Space, args: list[bytes]) -> Reply:
     for hold in body.holds:
         if not is_held(space, hold.name, hold.epoch):
             raise fenced(hold.name, hold.epoch)
+    store.eviction.admit_transaction(body.commands)
     for watch in body.watches:
         if not 0 <= watch.db < len(store.spaces):
             raise CommandError("ERR", "DB index is out of range")

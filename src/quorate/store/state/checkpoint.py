@@ -52,6 +52,7 @@ def _freeze(store: "KeyValueStore") -> Meta:
         store.host_bytes,
         dict(store.removals),
         deepcopy(store.log_time),
+        eviction=deepcopy(store.eviction.state),
     )
 
 
@@ -218,6 +219,7 @@ def read_checkpoint(store: "KeyValueStore") -> None:
         )
     for space, count in zip(store.spaces, meta.key_counts, strict=False):
         space.count = count
+    store.eviction.load(meta.eviction)
     for cell, _ in store.base.scan(_EXPIRY_PREFIX, None):
         due_ms, db, key = int.from_bytes(cell[1:9], "big"), cell[9], cell[10:]
         store.spaces[db].due[key] = due_ms

@@ -11,6 +11,7 @@ import msgspec
 
 from quorate.kernel import FORMAT, Codec, Malformed, errors
 from quorate.store.reply import NIL_ARRAY, KeyedRows, NilArray, Pairs, Reply, ReplyError, ReplySet, SimpleString
+from quorate.store.state.eviction_settings import EvictionState
 from quorate.store.state.log_time import LogTime
 
 _LIST, _MAP, _SET, _PAIRS, _SIMPLE, _ERROR, _NIL_ARRAY, _KEYED_ROWS = range(8)
@@ -35,6 +36,7 @@ class Meta(msgspec.Struct, array_like=True):
     removals: dict[int, int] = {}
     # Left out before format 3.
     log_time: LogTime = msgspec.field(default_factory=LogTime)
+    eviction: EvictionState = msgspec.field(default_factory=EvictionState)
 
 
 _METAS: Codec[Meta] = Codec(Meta)

@@ -20,6 +20,7 @@ from quorate.store.reply import NEEDS_LOG, OK, CommandError, NeedsLog, Reply, Re
 from quorate.store.state.cache import Cache
 from quorate.store.state.checkpoint import read_checkpoint, write_checkpoint
 from quorate.store.state.evicted_sessions import may_begin, note_evicted
+from quorate.store.state.eviction import EVICTION_COMMANDS, Eviction
 from quorate.store.state.expiry_index import Expiries
 from quorate.store.state.log_time import STAMP_MS_MASK, LogTime, continue_sweep
 from quorate.store.state.ordered_keys import Cursors
@@ -116,6 +117,8 @@ class KeyValueStore:
         # Cost of the expensive commands of the current entry.
         self._entry_element_count = 0
         self._is_admitted = False
+        # The cost at which `proceed` returns.
+        self._stop_count = 0
         self.spaces = [Space(self, db) for db in range(self.limits.database_count)]
         self.expiries = Expiries(self.spaces)
         self.pages = PageSpace(self)
@@ -129,6 +132,7 @@ class KeyValueStore:
         # host measures the leases.
         self.renewals: dict[tuple[bytes, bytes], tuple[int, int]] = {}
         self.cursors = Cursors()
+        self.eviction = Eviction(self)
         # Opaque data of the host, stored with the checkpoint.
         self.host_bytes = b""
         self._draw_count = 0
@@ -151,8 +155,9 @@ class KeyValueStore:
             commands: any commands; an invalid one results in a ReplyError.
 
         Returns:
-            Fewer replies than commands if these are expensive. Pass the rest to `proceed` in later event loop
-            iterations, before the next entry and the next checkpoint. This does not change any result.
+            Fewer replies than commands, even none, if these are expensive or wait for evictions. Pass the rest to
+            `proceed` in later event loop iterations, before the next entry and the next checkpoint. This does not
+            change any result.
 
         Raises:
             StorageError: the base could not be read; the node must stop.
@@ -179,18 +184,24 @@ class KeyValueStore:
     def proceed(self, commands: Sequence[Command]) -> list[Reply]:
         """Apply the remaining commands of the latest entry; see `apply`."""
         start_count = self.element_count
-        stop_count = start_count + SLICE_ELEMENT_COUNT
+        self._stop_count = start_count + SLICE_ELEMENT_COUNT
         replies: list[Reply] = []
+        if self.eviction.is_on and not self.eviction.make_room():
+            commands = ()
         for command in commands:
             self._command_element_count = self._created_bytes = 0
             self._is_admitted = False
             self.element_count += LOOKED_UP
             replies.append(self.run(command) if command.key is None else self._run_once(command, command.key))
-            if self.element_count > stop_count:
+            if self.element_count > self._stop_count:
                 break
         self.applied_element_count += self.element_count - start_count
         self.cache.trim()
         return replies
+
+    def end_slice(self) -> None:
+        """Make `proceed` return after the current command."""
+        self._stop_count = -1
 
     def _run_once(self, command: Command, key: RequestKey) -> Reply:
         if key.sequence == 0:
@@ -247,7 +258,10 @@ class KeyValueStore:
         try:
             if arg_count > WIDE_ARG_COUNT:
                 self.spend(ARGUMENT * arg_count)
-            reply = spec.handler(self.spaces[command.db], args)
+            if self.eviction.is_on:
+                reply = self.eviction.execute(spec, self.spaces[command.db], args)
+            else:
+                reply = spec.handler(self.spaces[command.db], args)
         except CommandError as refused:
             reply = refused.reply
         except (NeedsLogError, QuorateError, MemoryError, RecursionError):
@@ -261,9 +275,13 @@ class KeyValueStore:
         if self.is_changed:
             self.is_changed = False
             self.revision += 1
+        if self.eviction.is_on:
+            self.eviction.end_command()
         return reply
 
     def _run_unlisted(self, command: Command) -> Reply:
+        if command.db == self.limits.system_database and command.args and command.args[0] in EVICTION_COMMANDS:
+            return self.eviction.run(command.args)
         if command.db != self.limits.system_database or command.args[:1] != [RAISE_FORMAT]:
             return unknown_command(command.args or [b""])
         number = int(command.args[1])

@@ -28,6 +28,7 @@ from quorate.store.state.values import (
 )
 
 if TYPE_CHECKING:
+    from quorate.store.state.eviction_ledger import Ledger
     from quorate.store.state.machine import KeyValueStore
 
 
@@ -114,6 +115,8 @@ class Space:
         self.frozen: dict[bytes, None] | None = None
         self.frozen_table: dict[bytes, Entry[Value] | None] = {}
         self.encoded: dict[bytes, bytes | None] = {}
+        # Set while the database has a `maxmemory`.
+        self.ledger: Ledger | None = None
 
     def find(self, key: bytes) -> Entry[Value] | None:
         """Return the entry of a key; None if it does not exist or has expired.
@@ -307,6 +310,8 @@ class Space:
         store = self.store
         self.dirty[key] = None
         store.is_changed = True
+        if self.ledger is not None:
+            self.ledger.changed[key] = None
         if store.on_change is not None:
             store.on_change(Change(store.revision + 1, self.db, key, kind, store.args))
 
@@ -326,6 +331,8 @@ class Space:
         store = self.store
         if store.undo is not None:
             self.on_undo(self._restore_all, copy(self), len(store.waste))
+        if self.ledger is not None:
+            self.ledger.note_flush()
         if self.count:
             store.removals.note_all(store.revision)
             store.pages.release_all(self.db)

@@ -14,6 +14,7 @@ from quorate.doors.resp.table import door_command
 from quorate.doors.resp.version import REDIS_VERSION
 from quorate.doors.resp.wire import DoorReply, Verbatim
 from quorate.kernel import SECOND
+from quorate.store import setting_of
 
 _GROUPS: Final = ("default", "all", "everything")
 
@@ -59,8 +60,10 @@ def _human(size_bytes: int) -> str:
 
 
 def _memory(connection: Connection) -> Fields:
-    """Return the memory of the whole process; Python does not report the memory of the data alone."""
-    server = connection.server
+    """Return the memory of the process. In a database with a limit, `used_memory` is the size that it limits."""
+    server, db = connection.server, connection.db
+    limit_bytes = int(setting_of(server.settings.eviction, "maxmemory", db))
+    counted_bytes = server.backend.info().counters.get(f"used_db{db}") if limit_bytes else None
     # Linux reports the peak in KiB, macOS in bytes.
     peak_bytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
     page_bytes = os.sysconf("SC_PAGE_SIZE")
@@ -70,19 +73,21 @@ def _memory(connection: Connection) -> Fields:
         # macOS only reports the peak.
         used_bytes = peak_bytes
     sizes = {
-        "used_memory": used_bytes,
+        "used_memory": counted_bytes or used_bytes,
         "used_memory_rss": used_bytes,
         "used_memory_peak": max(peak_bytes, used_bytes),
         "total_system_memory": os.sysconf("SC_PHYS_PAGES") * page_bytes,
-        "maxmemory": 0,
+        "maxmemory": limit_bytes,
     }
     fields: Fields = {
         "mem_clients_normal": server.memory.used_bytes,
+        "mem_not_counted_for_evict": 0,
         "maxmemory_clients": server.config.all_clients_bytes_max,
     }
     for name, size_bytes in sizes.items():
         fields |= {name: size_bytes, f"{name}_human": _human(size_bytes)}
-    return {**fields, "maxmemory_policy": "noeviction", "mem_fragmentation_ratio": "1.00"}
+    policy = setting_of(server.settings.eviction, "maxmemory-policy", db)
+    return {**fields, "maxmemory_policy": policy, "mem_fragmentation_ratio": "1.00"}
 
 
 def _persistence(_connection: Connection) -> Fields:
@@ -92,6 +97,7 @@ def _persistence(_connection: Connection) -> Fields:
 
 def _stats(connection: Connection) -> Fields:
     server = connection.server
+    evicted_count = server.backend.info().counters.get("evicted_keys", 0)
     return {
         "total_connections_received": server.accepted_count,
         "total_commands_processed": server.command_count,
@@ -100,6 +106,7 @@ def _stats(connection: Connection) -> Fields:
         "rejected_connections": server.refused_count,
         "total_error_replies": server.error_count,
         "client_output_buffer_limit_disconnections": server.overrun_count + server.memory.client_limit_count,
+        "evicted_keys": evicted_count - server.settings.reset_evicted_count,
         "evicted_clients": server.memory.node_limit_count,
         "pubsub_channels": len(server.pubsub.channels),
         "pubsub_patterns": len(server.pubsub.patterns),

@@ -91,6 +91,8 @@ def _exec(connection: Connection, _args: list[bytes]) -> DoorReply | NoReply:
         return _merge(connection, queue, [])
 
     def finish(reply: Reply) -> DoorReply:
+        if isinstance(reply, ReplyError) and reply.code == "OOM":
+            return ReplyError("EXECABORT", f"Transaction discarded because of: {reply}")
         return _merge(connection, queue, reply) if isinstance(reply, list) else cast("DoorReply", reply)
 
     if not connection.pipeline.begin(is_write=True, hook=finish):
@@ -103,7 +105,8 @@ def _exec(connection: Connection, _args: list[bytes]) -> DoorReply | NoReply:
 def _merge(connection: Connection, queue: list[QueuedCommand], replies: list[Reply]) -> DoorReply:
     """Return the replies of all queued commands in order; run those that the server executes itself."""
     merged: list[DoorReply] = []
-    remaining = iter(replies)
+    remaining, session = iter(replies), connection.get_session()
+    session.is_executing = True
     for _, request, spec in queue:
         if not isinstance(spec, DoorCommand):
             merged.append(next(remaining))
@@ -111,5 +114,6 @@ def _merge(connection: Connection, queue: list[QueuedCommand], replies: list[Rep
         reply = spec.handler(connection, request)
         # Only commands that reply immediately can be queued.
         merged.append(None if isinstance(reply, NoReply) else reply)
+    session.is_executing = False
     connection.update_plain()
     return merged
