@@ -69,12 +69,12 @@ def test_services_work_in_a_full_database():
         async with db.lock("report"):
             await db.queue("mail").put("hello")
 
+        @db.queue("mail").worker()
         async def handle(_job):
             done.set()
 
-        worker = asyncio.create_task(db.queue("mail").work(handle))
         await done.wait()
-        worker.cancel()
+        await handle.stop()
         for line, error in (("maxmemory 1tb", "memory value"), ("maxmemory-db16 1", "from 0 to 15")):
             with pytest.raises(QuorateError, match=error):
                 await ask(f"CONFIG SET {line}")

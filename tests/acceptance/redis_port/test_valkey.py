@@ -20,15 +20,17 @@ ARCHIVE = "pool/main/v/valkey/valkey_8.1.1+dfsg1.orig.tar.xz"
 SHA256 = "d9bbd82eecb82f359e649a0007ad3dc1b47cc15afa626348ca86b73c4ae2c7ee"
 # The suite's own tags for tests that need the internals of Valkey.
 TAGS = "-slow -needs:debug -needs:repl -needs:save -needs:pfdebug -repl -large-memory"
-# A pattern and its replacement, for what --skiptest cannot express.
+# Patterns, each followed by its replacement, for what --skiptest cannot express.
 EDITS = {
     "scripting": (rb"is_eval \{0 1\}", b"is_eval {1}"),  # the tests run through FUNCTION too, under the same names
     "pubsub": (rb"r expire foo 1\b", b"r expire foo 100"),  # the key must still exist for the next command
     "sort": (rb'10000 .* "Big .*"', b""),  # 60,000 writes outside of any test, each with a sync of the disk
-    # Quorate is an external server. `used_memory` is the size of the data only while there is a limit.
     "maxmemory": (
+        # Quorate is an external server, and `used_memory` is the size of the data only while there is a limit.
         rb'start_server \{tags \{"maxmemory[" ]+external:skip"\}\} \{',
         b"start_server {} {r config set maxmemory 1gb",
+        rb"used\+[14]00\*1024",  # 50,000 writes, each with a sync of the disk
+        b"used+16*1024",
     ),
 }
 
@@ -54,9 +56,10 @@ def test_only_known_tests_of_valkey_fail(part: str, passed_count: int, port: str
     for name in known_failures(HERE / "valkey_not_run.txt"):
         command += ["--skiptest", "/^" + ".*".join(map(re.escape, name.split("*"))) + "$"]
     shutil.copytree(Path(os.environ.get("VALKEY_SOURCE") or unpacked(SHA256, download), "tests"), tmp_path / "tests")
-    if part in EDITS:
+    edits = EDITS.get(part, ())
+    for pattern, replacement in zip(edits[::2], edits[1::2], strict=True):
         source = tmp_path / f"tests/unit/{part}.tcl"
-        source.write_bytes(re.sub(*EDITS[part], source.read_bytes()))
+        source.write_bytes(re.sub(pattern, replacement, source.read_bytes()))
     done = subprocess.run(
         command, cwd=tmp_path, env={**os.environ, "TERM": "dumb"}, capture_output=True, timeout=280, check=False
     )
