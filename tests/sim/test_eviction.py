@@ -9,9 +9,9 @@ import pytest
 
 from quorate.client import Connection
 from quorate.kernel.errors import ConfigError, QuorateError
-from quorate.lab.campaigns import Fleet
+from quorate.lab.campaigns import Fleet, SimCluster
 from quorate.lab.campaigns.cluster import ADMIN_PASSWORD
-from quorate.server.config.loader import load
+from quorate.server.config.loader import load, to_keyspaces
 from quorate.sim import World, make_env
 from quorate.store import keys_in_order
 
@@ -21,8 +21,8 @@ VALUE = "v" * 96
 NODE = 'node = 1\ndata = "d"\n[peers]\n1 = "127.0.0.1:7100"\n'
 
 
-async def admin_of(fleet, node):
-    connection = await Connection.open(make_env(fleet.world.lab).streams, fleet.cluster.address_of(node - 1))
+async def admin_of(cluster, node):
+    connection = await Connection.open(make_env(cluster.world.lab).streams, cluster.address_of(node - 1))
 
     async def ask(line):
         return await connection.request(line.encode().split())
@@ -39,8 +39,8 @@ async def field(ask, name):
 def test_keys_that_are_read_on_a_follower_survive_writes_on_the_leader():
     async def main(db):
         await db.execute("SET", "k", 1)
-        leader = await admin_of(fleet, fleet.cluster.leader())
-        follower = await admin_of(fleet, fleet.cluster.leader() % 3 + 1)
+        leader = await admin_of(fleet.cluster, fleet.cluster.leader())
+        follower = await admin_of(fleet.cluster, fleet.cluster.leader() % 3 + 1)
         await follower("CONFIG SET maxmemory 8100 maxmemory-policy allkeys-lru")
         assert await leader("CONFIG GET maxmemory") == {b"maxmemory": b"8100"}
         for number in range(140):
@@ -61,7 +61,7 @@ def test_keys_that_are_read_on_a_follower_survive_writes_on_the_leader():
 def test_services_work_in_a_full_database():
     async def main(db):
         await db.execute("SET", "k", 1)
-        ask = await admin_of(fleet, 1)
+        ask = await admin_of(fleet.cluster, 1)
         await ask("CONFIG SET maxmemory 1")
         with pytest.raises(QuorateError, match="used memory > 'maxmemory'"):
             await db.execute("SET", "k", 2)
@@ -79,9 +79,35 @@ def test_services_work_in_a_full_database():
             with pytest.raises(QuorateError, match=error):
                 await ask(f"CONFIG SET {line}")
 
+        await ask("MULTI")
+        with pytest.raises(QuorateError, match="used memory"):
+            await ask("SET k 2")
+        await ask("DISCARD")
+        for line in ("MULTI", "CONFIG SET maxmemory 0"):
+            await ask(line)
+        assert "not allowed inside a transaction" in str(await ask("EXEC"))
+
     with World(2) as world:
         fleet = Fleet(world)
         fleet.run(main)
+
+
+def test_a_limit_for_a_database_in_ranges_is_refused():
+    async def main():
+        await asyncio.sleep(1)
+        ask = await admin_of(cluster, 1)
+        await ask("SELECT 2")
+        for name in ("maxmemory", "maxmemory-db2"):
+            with pytest.raises(QuorateError, match=r"keyspace shop \(ranges\), which cannot evict"):
+                await ask(f"CONFIG SET {name} 1mb")
+        await ask("CONFIG SET maxmemory-db1 1mb")
+        assert await ask("CONFIG GET maxmemory-db*") == {b"maxmemory-db1": b"1048576"}
+
+    with World(3) as world:
+        keyspaces = to_keyspaces({"shop": {"database": 2, "placement": {"by": "range"}}})
+        cluster = SimCluster(world, node_count=1, keyspaces=keyspaces)
+        cluster.start()
+        world.run(main())
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 20))])

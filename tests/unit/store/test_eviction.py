@@ -7,6 +7,7 @@ import pytest
 
 from quorate.kernel import LogIndex
 from quorate.store import OK, OUT_OF_MEMORY, Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
+from quorate.store.limits import PageLimits
 from quorate.store.state import eviction, eviction_ledger
 from quorate.store.state.eviction_ledger import counted_bytes
 from quorate.store.state.eviction_settings import KEY_BYTES, POLICIES
@@ -248,7 +249,8 @@ def check_sizes(store):
 def test_replicas_with_different_caches_checkpoints_restarts_and_watchers_agree(seed):
     async def main():
         rng = random.Random(seed)
-        steady, busy = Node(), Node(cache_bytes_max=500)
+        pages = PageLimits(whole_count_max=2, cell_count_max=4)
+        steady, busy = Node(pages=pages), Node(pages=pages, cache_bytes_max=500)
         for one in (steady, busy):
             one.limit(15, POLICIES[(4 + seed) % 8])
         writing = None

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
+from quorate.store.pages.head import Head
 from quorate.store.runs import RUN_COUNT
 from quorate.store.state.eviction_settings import KEY_BYTES, Usage
 from quorate.store.state.ordered_keys import keys_in_order
@@ -64,7 +65,7 @@ def counted_bytes(key: bytes, entry: Entry[Value]) -> int:
     value = entry.value
     if isinstance(value, bytes):
         return KEY_BYTES + len(key) + len(value)
-    size_bytes = value_bytes(value) if entry.size_bytes is None else entry.size_bytes
+    size_bytes = value_bytes(value) if entry.size_bytes is None or isinstance(value, Head) else entry.size_bytes
     return KEY_BYTES + len(key) + size_bytes + ELEMENT_BYTES * len(value)
 
 
