@@ -76,6 +76,9 @@ _DISK_FULL: Final = 1
 class Group:
     """One group on one node. All methods run on the event loop and never block."""
 
+    # Called before the first command of a batch is accepted; it may write commands that then precede that one.
+    on_batch: Callable[[], None] | None = None
+
     def __init__(
         self,
         env: Surroundings,
@@ -100,8 +103,6 @@ class Group:
         # Error code and message for all writes that are not exempt, while the disk has no space; otherwise None.
         self.write_refusal: tuple[str, str] | None = None
         self.is_exempt: Callable[[Any], bool] = lambda _command: False
-        # Called before the first command of a batch is accepted; it may write commands that then precede that one.
-        self.on_batch: Callable[[], None] = lambda: None
         self.are_clean: Callable[[list[Any]], bool] = lambda _reads: False
         self.stamps = Stamps(lambda: max(env.clock.wall_ns() // 1_000_000, 0))
         # Called for outputs that the node handles: snapshot requests, new configurations, results of admin calls.
@@ -213,7 +214,8 @@ class Group:
             self.refuse(caller, self._write_lane)
             return
         if not self._commands:
-            self.on_batch()
+            if self.on_batch is not None:
+                self.on_batch()
             self._turn.ask()
             self._oldest_deadline = Instant(self.env.clock.now() + self.config.request_timeout)
         self.callers.pending_count += 1

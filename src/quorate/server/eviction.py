@@ -7,7 +7,7 @@ from typing import Final
 from quorate.replication import Group
 from quorate.server.config import Config
 from quorate.server.raft_recovery import SYSTEM_DB
-from quorate.store import EVICT, MAXMEMORY, OK, USED, Answer, Command, KeyValueStore
+from quorate.store import OK, Answer, Command, KeyValueStore, maxmemory
 
 _REPORT_KEY_COUNT: Final = 500
 # Every replica works for each reported key. So a node may report this many keys per look, which is 5,000 a second, and
@@ -45,9 +45,11 @@ class Evictor:
         if self._group.is_leader and self._may_write and self._step is None:
             filed = config.eviction.settings
             if filed != self._state.eviction.state.filed:
-                self._propose([MAXMEMORY, b"FILE", *(text.encode() for pair in filed.items() for text in pair)])
+                self._propose(
+                    [maxmemory.MAXMEMORY, b"FILE", *(text.encode() for pair in filed.items() for text in pair)]
+                )
             elif self._state.eviction.has_work:
-                self._propose([EVICT])
+                self._propose([maxmemory.EVICT])
 
     def end_turn(self) -> None:
         """Propose the next background step as soon as the last one is applied, and report reads if it is urgent."""
@@ -55,7 +57,7 @@ class Evictor:
         if self._step is not None and self._step.reply is not None:
             has_succeeded, self._step = self._step.reply == OK, None
             if has_succeeded and self._group.is_leader and self._may_write and eviction.has_work:
-                self._propose([EVICT])
+                self._propose([maxmemory.EVICT])
         if eviction.unreported and any(
             abs(ledger.added_bytes - self._added_bytes.get(db, 0)) > ledger.usage.limit_bytes // _URGENT_DIVISOR
             for db, ledger in eviction.ledgers.items()
@@ -82,7 +84,7 @@ class Evictor:
         self._allowed_count -= len(cells)
         self._is_reporting = True  # the first write calls `_before_write`
         for start in range(0, len(cells), _REPORT_KEY_COUNT):
-            args = [USED]
+            args = [maxmemory.USED]
             for cell in cells[start : start + _REPORT_KEY_COUNT]:
                 args += b"%d" % cell[0], cell[1], b"%d" % eviction.unreported.pop(cell)
             self._group.write(Command(SYSTEM_DB, args), Answer())

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from quorate.server.config import Config
-from quorate.store import COMMANDS, Command, KeyValueStore, keys_of, place_of, setting_of
+from quorate.store import COMMANDS, Command, KeyValueStore, keys_of, maxmemory, place_of
 
 
 class EvictionView:
@@ -40,6 +40,6 @@ class EvictionView:
             counters["evicted_keys"] += store.eviction.state.evicted_count
             for db, usage in store.eviction.state.usages.items():
                 counters[f"used_db{db}"] += usage.used_bytes
-                counters[f"maxmemory_db{db}"] = int(setting_of(self.settings, "maxmemory", db))
+                counters[f"maxmemory_db{db}"] = int(maxmemory.setting_of(self.settings, "maxmemory", db))
                 counters["eviction_is_counting"] |= usage.next_key is not None
         return dict(counters)

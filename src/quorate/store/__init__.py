@@ -60,14 +60,7 @@ from quorate.store.reply import (
     wrong_arity,
 )
 from quorate.store.slots import SLOT_COUNT, place_of, slot_of
-from quorate.store.state.eviction import EVICT, MAXMEMORY, OUT_OF_MEMORY, USED
-from quorate.store.state.eviction_settings import (
-    EVICTION_DEFAULTS,
-    checked_setting,
-    is_eviction_setting,
-    setting_database,
-    setting_of,
-)
+from quorate.store.state import eviction_settings as maxmemory
 from quorate.store.state.log_time import PROVISIONAL, SET_BACK, STAMP_MS_MASK, STEP_MS_MIN
 from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
 from quorate.store.state.ordered_keys import Cursors, keys_in_order, prefix_end
@@ -83,15 +76,11 @@ __all__ = [
     "COMMANDS",
     "DEFECT",
     "ETCD_STATE",
-    "EVICT",
-    "EVICTION_DEFAULTS",
     "GRANTED_PREFIX",
     "LAST_EPOCH",
-    "MAXMEMORY",
     "NEEDS_LOG",
     "NIL_ARRAY",
     "OK",
-    "OUT_OF_MEMORY",
     "PONG",
     "PROVISIONAL",
     "QUEUED",
@@ -101,7 +90,6 @@ __all__ = [
     "SLOT_COUNT",
     "STAMP_MS_MASK",
     "STEP_MS_MIN",
-    "USED",
     "Answer",
     "Backend",
     "Batch",
@@ -139,10 +127,8 @@ __all__ = [
     "all_keys",
     "all_tenures",
     "audit_pages",
-    "checked_setting",
     "find",
     "format_double",
-    "is_eviction_setting",
     "is_lasting",
     "key_counters",
     "keys_in_order",
@@ -150,6 +136,7 @@ __all__ = [
     "keyspace_reply",
     "known_name",
     "leaderless",
+    "maxmemory",
     "named_keys",
     "needs_format",
     "needs_space",
@@ -159,8 +146,6 @@ __all__ = [
     "queue_counts",
     "queue_messages",
     "range_calls",
-    "setting_database",
-    "setting_of",
     "slot_of",
     "sparing_services",
     "stream_read",

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from quorate.kernel import LogIndex
-from quorate.store import OK, OUT_OF_MEMORY, Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
+from quorate.store import OK, Command, KeyValueStore, Limits, MemoryBase, ReplyError, maxmemory, transaction
 from quorate.store.limits import PageLimits
 from quorate.store.state import eviction, eviction_ledger
 from quorate.store.state.eviction_ledger import counted_bytes
@@ -131,14 +131,14 @@ def test_volatile_ttl_evicts_the_key_that_expires_next(node):
 @pytest.mark.parametrize("policy", ["noeviction", "volatile-lru"])
 def test_a_full_database_refuses_only_what_adds_data_to_it(node, policy):
     node.limit(2, policy)
-    assert node.fill("a", 4) == [OK, OK, OK, OUT_OF_MEMORY]
+    assert node.fill("a", 4) == [OK, OK, OK, maxmemory.OUT_OF_MEMORY]
     assert node.do("SET other 1", 1) == node.do("SET quorate:state 1") == OK
-    assert node.do("COPY other x DB 0", 1) == node.do("MOVE other 0", 1) == OUT_OF_MEMORY
-    assert node.do("MSET quorate:state 2 x 2") == OUT_OF_MEMORY
-    assert node.do(transaction(0, [], [command("DEL a000"), command("SET x 1")])) == OUT_OF_MEMORY
+    assert node.do("COPY other x DB 0", 1) == node.do("MOVE other 0", 1) == maxmemory.OUT_OF_MEMORY
+    assert node.do("MSET quorate:state 2 x 2") == maxmemory.OUT_OF_MEMORY
+    assert node.do(transaction(0, [], [command("DEL a000"), command("SET x 1")])) == maxmemory.OUT_OF_MEMORY
     assert node.do(transaction(0, [], [command("STRLEN a000"), command("SET quorate:state 3")])) == [96, OK]
     assert node.do(script("redis.call('get', 'x') redis.call('set', 'x', 1)")).code == "OOM"
-    assert node.do(script("#!lua\nreturn 1")) == OUT_OF_MEMORY
+    assert node.do(script("#!lua\nreturn 1")) == maxmemory.OUT_OF_MEMORY
     assert node.do(script("#!lua flags=no-writes\nreturn 1")) == 1
     assert node.do(script("#!lua flags=allow-oom\nreturn redis.call('incr', 'x')")) == 1
     assert node.do(script("redis.call('del', 'x') return redis.call('incr', 'y')")) == 1

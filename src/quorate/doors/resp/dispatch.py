@@ -10,13 +10,13 @@ from quorate.doors.resp.waiters import StreamWaiter
 from quorate.kernel import milliseconds
 from quorate.store import (
     COMMANDS,
-    OUT_OF_MEMORY,
     QUEUED,
     Command,
     CommandError,
     CommandSpec,
     ReplyError,
     leaderless,
+    maxmemory,
     sparing_services,
     stream_read,
     unknown_command,
@@ -158,7 +158,7 @@ def _queue(connection: "Connection", session: "Session", request: Request, spec:
         # Requests in flight may still free memory. The store checks again at EXEC.
         if limits and not connection.pipeline.count and limits.lacks_memory(Command(session.queue_db, request)):
             session.is_dirty = True
-            connection.reply(OUT_OF_MEMORY)
+            connection.reply(maxmemory.OUT_OF_MEMORY)
             return True
     if not session.is_dirty:  # EXEC refuses the whole transaction
         session.queue_bytes += size_bytes(request)

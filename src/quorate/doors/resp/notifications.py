@@ -3,7 +3,7 @@
 from typing import Final
 
 from quorate.doors.resp.pubsub import PubSub
-from quorate.store import EVICT, GRANTED_PREFIX, Backend, Change, Limits
+from quorate.store import GRANTED_PREFIX, Backend, Change, Limits, maxmemory
 
 _ALL: Final = "g$lshzxetd"
 LETTERS: Final = _ALL + "AKE"
@@ -61,7 +61,7 @@ def _events(change: Change) -> list[tuple[str, bytes]]:
     """Return class and name of the events of a change."""
     if change.kind == "expire":
         return [_EVENTS[b"expired"]]
-    if change.command == [EVICT]:
+    if change.command == [maxmemory.EVICT]:
         return [_EVENTS[b"evicted"]]
     events = [_EVENTS[step] for step in _steps(change) if step in _EVENTS]
     if change.kind == "put" or not events or events[0][1].endswith(b"_from"):

@@ -7,15 +7,7 @@ from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.notifications import LETTERS, Notifications
 from quorate.kernel import SECOND, Duration
 from quorate.replication import Timings
-from quorate.store import (
-    EVICTION_DEFAULTS,
-    Command,
-    Limits,
-    ReplyError,
-    checked_setting,
-    is_eviction_setting,
-    setting_database,
-)
+from quorate.store import Command, Limits, ReplyError, maxmemory
 
 _EVENTS: Final = "notify-keyspace-events"
 # Stored without any effect: they configure encodings and features that this store does not have.
@@ -113,7 +105,7 @@ class Settings:
     @property
     def eviction(self) -> dict[str, str]:
         """The settings of `maxmemory`."""
-        return EVICTION_DEFAULTS | (self.limits.settings if self.limits is not None else {})
+        return maxmemory.EVICTION_DEFAULTS | (self.limits.settings if self.limits is not None else {})
 
     def get(self) -> dict[str, str]:
         """Return all parameters with their values, sorted by name."""
@@ -124,13 +116,13 @@ class Settings:
     def replicated(self, changes: dict[str, str], selected_db: int) -> dict[str, str] | ReplyError:
         """Return the changes that must go through the log, or why one of them is invalid."""
         found = {}
-        for name in filter(is_eviction_setting, changes):
+        for name in filter(maxmemory.is_eviction_setting, changes):
             try:
-                value = found[name] = checked_setting(name, changes[name], self.database_count)
+                value = found[name] = maxmemory.checked_setting(name, changes[name], self.database_count)
             except ValueError as cause:
                 return _failed(name, str(cause))
-            if value and value not in EVICTION_DEFAULTS.values():
-                db = setting_database(name)
+            if value and value not in maxmemory.EVICTION_DEFAULTS.values():
+                db = maxmemory.setting_database(name)
                 if self.limits is None:
                     return _failed(name, "this store is not a member of a cluster")
                 if refusal := self.limits.refusal(selected_db if db is None else db):
@@ -153,7 +145,7 @@ class Settings:
             elif name in self._fixed:
                 if value != self._fixed[name]:
                     return _failed(name, "can't set immutable config")
-            elif name not in self._values and not is_eviction_setting(name):
+            elif name not in self._values and not maxmemory.is_eviction_setting(name):
                 return ReplyError("ERR", f"Unknown option or number of arguments for CONFIG SET - '{name}'")
         return None
 

@@ -3,7 +3,7 @@
 import msgspec
 
 from quorate.server.config.keyspaces import DATABASE_COUNT
-from quorate.store import checked_setting
+from quorate.store import maxmemory
 
 
 class DatabaseEviction(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -41,7 +41,7 @@ class Eviction(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 name, text = key.replace("_", "-") + suffix, str(getattr(table, key))
                 try:
                     if text:
-                        found[name] = checked_setting(name, text, DATABASE_COUNT)
+                        found[name] = maxmemory.checked_setting(name, text, DATABASE_COUNT)
                 except ValueError as cause:
                     raise ValueError(f"{place}{key}: {cause}; got {text!r}") from None
         return found

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from quorate.server.part import Lanes, Send
 from quorate.server.routing.sequencer import Sequencers, Slot
-from quorate.store import MAXMEMORY, Caller, Command, Reply, ReplyError, named_keys, place_of
+from quorate.store import Caller, Command, Reply, ReplyError, maxmemory, named_keys, place_of
 
 _CROSS_SLOT: Final = ReplyError("CROSSSLOT", "Keys in request don't hash to the same slot")
 
@@ -156,4 +156,4 @@ def _combiner(args: list[bytes]) -> Callable[[list[Any]], Any]:
 
 _ASK_ALL: Final = frozenset(
     {b"DBSIZE", b"KEYS", b"RANDOMKEY", b"SCAN", b"QUORATE.SCAN", b"FLUSHDB", b"FLUSHALL", b"QUORATE.TICK", b"SCRIPT"}
-) | {MAXMEMORY}
+) | {maxmemory.MAXMEMORY}

@@ -15,9 +15,18 @@ from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Final
 
 from quorate.store.command import COMMANDS, StoreCommand, keys_of, needs_format
-from quorate.store.reply import OK, CommandError, Reply, ReplyError
+from quorate.store.reply import OK, CommandError, Reply
 from quorate.store.state.eviction_ledger import STEP_KEY_COUNT, Ledger, rows_of, write_row
-from quorate.store.state.eviction_settings import KEY_BYTES, EvictionState, Usage, setting_of
+from quorate.store.state.eviction_settings import (
+    EVICT,
+    KEY_BYTES,
+    MAXMEMORY,
+    OUT_OF_MEMORY,
+    USED,
+    EvictionState,
+    Usage,
+    setting_of,
+)
 from quorate.store.state.ordered_keys import keys_in_order
 from quorate.store.state.space import SERVICE_PREFIX, Space
 
@@ -25,12 +34,6 @@ if TYPE_CHECKING:
     from quorate.store.command import Command
     from quorate.store.state.machine import KeyValueStore
 
-MAXMEMORY: Final = b"QUORATE.MAXMEMORY"
-USED: Final = b"QUORATE.USED"
-EVICT: Final = b"QUORATE.EVICT"
-"""Also the `Change.command` of an evicted key."""
-EVICTION_COMMANDS: Final = (MAXMEMORY, USED, EVICT)
-OUT_OF_MEMORY: Final = ReplyError("OOM", "command not allowed when used memory > 'maxmemory'.")
 UNREPORTED_COUNT_MAX: Final = 20_000
 """Keys whose reads a node remembers until it reports them. Reads of further keys are not counted."""
 

@@ -1,4 +1,4 @@
-"""The settings `maxmemory` and `maxmemory-policy`, and the part of eviction that a checkpoint stores as metadata.
+"""The settings and command names of `maxmemory`, and the part of eviction that a checkpoint stores as metadata.
 
 Settings are pairs of a name and a text, as in CONFIG SET. A name with the suffix `-db3` applies to database 3; without
 a suffix it applies to each database that has no setting of its own. An empty text removes a setting.
@@ -9,6 +9,14 @@ from typing import Final
 
 import msgspec
 
+from quorate.store.reply import ReplyError
+
+MAXMEMORY: Final = b"QUORATE.MAXMEMORY"
+USED: Final = b"QUORATE.USED"
+EVICT: Final = b"QUORATE.EVICT"
+"""Also the `Change.command` of an evicted key."""
+EVICTION_COMMANDS: Final = (MAXMEMORY, USED, EVICT)
+OUT_OF_MEMORY: Final = ReplyError("OOM", "command not allowed when used memory > 'maxmemory'.")
 POLICIES: Final = (
     "volatile-lru",
     "volatile-lfu",

@@ -20,7 +20,8 @@ from quorate.store.reply import NEEDS_LOG, OK, CommandError, NeedsLog, Reply, Re
 from quorate.store.state.cache import Cache
 from quorate.store.state.checkpoint import read_checkpoint, write_checkpoint
 from quorate.store.state.evicted_sessions import may_begin, note_evicted
-from quorate.store.state.eviction import EVICTION_COMMANDS, Eviction
+from quorate.store.state.eviction import Eviction
+from quorate.store.state.eviction_settings import EVICTION_COMMANDS
 from quorate.store.state.expiry_index import Expiries
 from quorate.store.state.log_time import STAMP_MS_MASK, LogTime, continue_sweep
 from quorate.store.state.ordered_keys import Cursors

@@ -3,7 +3,7 @@
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, Container, NoReply, always
 from quorate.doors.resp.wire import DoorReply
-from quorate.store import EVICTION_DEFAULTS, MAXMEMORY, OK, Command, Glob, Reply, ReplyError, needs_format
+from quorate.store import OK, Command, Glob, Reply, ReplyError, maxmemory, needs_format
 
 config = Container("CONFIG", "Returns or changes parameters of this node.", "admin noscript loading stale")
 
@@ -34,7 +34,7 @@ def _set(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     if replicated and settings.limits is not None:
         if connection.server.backend.info().format >= 3:
             return _replicate(connection, replicated, changes)
-        if any(value and value not in EVICTION_DEFAULTS.values() for value in replicated.values()):
+        if any(value and value not in maxmemory.EVICTION_DEFAULTS.values() for value in replicated.values()):
             return needs_format("maxmemory", 3)
     return settings.set(changes) or OK
 
@@ -50,7 +50,7 @@ def _replicate(connection: Connection, replicated: dict[str, str], changes: dict
 
     if not connection.pipeline.begin(is_write=True, hook=finish):
         return NOT_YET
-    args = [MAXMEMORY, b"SET", *(text.encode() for pair in replicated.items() for text in pair)]
+    args = [maxmemory.MAXMEMORY, b"SET", *(text.encode() for pair in replicated.items() for text in pair)]
     system_db = settings.database_count  # it follows the databases of clients
     connection.server.backend.write(Command(system_db, args), connection)
     return NO_REPLY

@@ -14,7 +14,7 @@ from quorate.doors.resp.table import door_command
 from quorate.doors.resp.version import REDIS_VERSION
 from quorate.doors.resp.wire import DoorReply, Verbatim
 from quorate.kernel import SECOND
-from quorate.store import setting_of
+from quorate.store import maxmemory
 
 _GROUPS: Final = ("default", "all", "everything")
 
@@ -62,7 +62,7 @@ def _human(size_bytes: int) -> str:
 def _memory(connection: Connection) -> Fields:
     """Return the memory of the process. In a database with a limit, `used_memory` is the size that it limits."""
     server, db = connection.server, connection.db
-    limit_bytes = int(setting_of(server.settings.eviction, "maxmemory", db))
+    limit_bytes = int(maxmemory.setting_of(server.settings.eviction, "maxmemory", db))
     counted_bytes = server.backend.info().counters.get(f"used_db{db}") if limit_bytes else None
     # Linux reports the peak in KiB, macOS in bytes.
     peak_bytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
@@ -86,7 +86,7 @@ def _memory(connection: Connection) -> Fields:
     }
     for name, size_bytes in sizes.items():
         fields |= {name: size_bytes, f"{name}_human": _human(size_bytes)}
-    policy = setting_of(server.settings.eviction, "maxmemory-policy", db)
+    policy = maxmemory.setting_of(server.settings.eviction, "maxmemory-policy", db)
     return {**fields, "maxmemory_policy": policy, "mem_fragmentation_ratio": "1.00"}
 
 
