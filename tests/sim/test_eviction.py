@@ -49,6 +49,7 @@ def test_keys_that_are_read_on_a_follower_survive_writes_on_the_leader():
                 assert await follower("MGET k000 k001") == [VALUE.encode()] * 2
         assert [await field(leader, name) for name in ("used_memory", "evicted_keys")] == ["8100", "101"]
         # The oldest key is read just before the write that would evict it.
+        await leader("GET k000")  # reported at once, because of the earlier writes
         await leader("GET k102")
         await leader(f"SET k999 {VALUE}")
         assert await leader("EXISTS k102") == 1

@@ -244,6 +244,21 @@ def check_sizes(store):
             assert usage.used_bytes == KEY_BYTES + sum(counted_bytes(key, space.find(key)) for key in keys)
 
 
+def test_a_checkpoint_holds_the_state_of_its_index_although_evictions_continue(node):
+    async def main():
+        writing = asyncio.create_task(node.store.checkpoint())
+        await asyncio.sleep(0)
+        node.fill("b", 5)
+        await writing
+
+    reference = Node()
+    for one in (node, reference):
+        one.limit(10, "allkeys-lru")
+        one.fill("a", 12)
+    asyncio.run(main())
+    assert content(KeyValueStore(node.store.base, node.limits)) == content(reference.store)
+
+
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 40))])
 def test_replicas_with_different_caches_checkpoints_restarts_and_watchers_agree(seed):
