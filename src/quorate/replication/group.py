@@ -77,6 +77,9 @@ _DISK_FULL: Final = 1
 class Group:
     """One group on one node. All methods run on the event loop and never block."""
 
+    # Called before the first command of a batch is accepted; it may write commands that then precede that one.
+    on_batch: Callable[[], None] | None = None
+
     def __init__(
         self,
         env: Surroundings,
@@ -212,6 +215,8 @@ class Group:
             self.refuse(caller, self._write_lane)
             return
         if not self._commands:
+            if self.on_batch is not None:
+                self.on_batch()
             self._turn.ask()
             self._oldest_deadline = Instant(self.env.clock.now() + self.config.request_timeout)
         self.callers.pending_count += 1

@@ -68,6 +68,7 @@ from quorate.store.reply import (
     wrong_arity,
 )
 from quorate.store.slots import SLOT_COUNT, place_of, slot_of
+from quorate.store.state import eviction_settings as maxmemory
 from quorate.store.state import scan_cursors
 from quorate.store.state.log_time import PROVISIONAL, SET_BACK, STAMP_MS_MASK, STEP_MS_MIN
 from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
@@ -144,6 +145,7 @@ __all__ = [
     "keyspace_reply",
     "known_name",
     "leaderless",
+    "maxmemory",
     "named_keys",
     "needs_format",
     "needs_space",

@@ -19,6 +19,7 @@ from quorate.store import (
     CommandError,
     ReplyError,
     ScanOptions,
+    maxmemory,
     named_keys,
     place_of,
     transaction,
@@ -204,4 +205,4 @@ def _combiner(args: list[bytes]) -> Callable[[list[Any]], Any]:
 
 _ASK_ALL: Final = frozenset(
     {b"DBSIZE", b"KEYS", b"RANDOMKEY", b"SCAN", b"QUORATE.SCAN", b"FLUSHDB", b"FLUSHALL", b"QUORATE.TICK", b"SCRIPT"}
-)
+) | {maxmemory.MAXMEMORY}
