@@ -10,7 +10,7 @@ import pytest
 from quorate.kernel import RequestKey
 from quorate.kernel.errors import Refused
 from quorate.server import open_state
-from quorate.store import BATCHES, COMMANDS, Command, FirstRelease, MemoryBase, ReplyError, transaction
+from quorate.store import BATCHES, COMMANDS, Command, FirstRelease, MemoryBase, transaction
 from quorate.store.first_release.commands import HANDLERS
 from quorate.store.state.checkpoint_format import decode_meta
 from quorate.store.state.sessions import Sessions
@@ -154,7 +154,7 @@ def test_a_limit_that_is_not_known_is_not_guessed():
         FirstRelease(store, None).apply(1, 0, [Command(0, [b"SET", b"k", bytes(2 << 20)])])
 
 
-def test_a_collection_above_the_limits_of_today_can_be_read_and_made_smaller():
+def test_a_collection_above_the_limits_of_format_2_can_be_read_and_changed():
     store, first = new_store()
     first.apply(1, 0, [Command(0, [b"SADD", b"set", *(b"%d" % number for number in range(510_000))])])
     first.end()
@@ -162,4 +162,4 @@ def test_a_collection_above_the_limits_of_today_can_be_read_and_made_smaller():
     assert cursor != b"0"
     assert 9_000 < len(members) < 11_000
     assert store.apply(2, 0, [Command(0, [b"SREM", b"set", b"7"])]) == [1]
-    assert isinstance(store.apply(3, 0, [Command(0, [b"SADD", b"set", b"7"])])[0], ReplyError)
+    assert store.apply(3, 0, [Command(0, [b"SADD", b"set", b"7"])]) == [1]

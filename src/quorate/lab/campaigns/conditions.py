@@ -137,6 +137,10 @@ def draw_conditions(
         "has_tiny_pages": choices.stream("pages").chance(0.3)
         and not (promises.may_lose_writes or promises.has_stale_reads),
     }
+    return _with_fixed(drawn, fixed, aims)
+
+
+def _with_fixed(drawn: dict[str, Any], fixed: dict[str, Any], aims: tuple[str, ...]) -> Conditions:
     for name, value in fixed.items():
         if name in _PARTS:
             setting, fields, unit = _PARTS[name]
