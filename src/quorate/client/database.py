@@ -85,6 +85,8 @@ class Database:
         self.after_fork: dict[Callable[[], None], None] = {}
         # Whether the first worker should install a handler. Not in a client that shares its process with a simulator.
         self.may_handle_sigterm = False
+        # Entered while a caller is blocked on the result of a job or a run. A store for tests skips time then.
+        self.result_wait: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext
         self._turns: Turns = {}
 
     @property

@@ -19,9 +19,10 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.flags import FlagRule, Flags
     from quorate.services.idempotency import IdempotencyMiddleware
     from quorate.services.once import InDoubt
-    from quorate.services.queues.queue import Counts, FailedJob, Queue
+    from quorate.services.queues.lookup import JobFailed, JobInfo, JobPage
+    from quorate.services.queues.queue import Counts, FailedJob, Limit, Queue
     from quorate.services.queues.schedules import Plan
-    from quorate.services.queues.worker import Drop, Job, Worker
+    from quorate.services.queues.worker import Drop, Job, Worker, check_handler, payload_type, result_type, running_job
     from quorate.services.rates import ClusterRate
     from quorate.services.registry.catalog import Catalog
     from quorate.services.registry.health import health_check
@@ -65,6 +66,10 @@ __all__ = [
     "InDoubt",
     "Instance",
     "Job",
+    "JobFailed",
+    "JobInfo",
+    "JobPage",
+    "Limit",
     "Plan",
     "Queue",
     "Registration",
@@ -80,13 +85,17 @@ __all__ = [
     "Worker",
     "Workflow",
     "WorkflowWorker",
+    "check_handler",
     "check_label",
     "decode",
     "encode",
     "fence_sql",
     "health_check",
     "leaving_on_sigterm",
+    "payload_type",
+    "result_type",
     "run_function",
+    "running_job",
     "step",
     "stop_on_sigterm",
     "to_seconds",

@@ -2,8 +2,8 @@
 
 import functools
 import inspect
-from collections.abc import Callable
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
 from quorate.api.blocking.store import SyncTransaction
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class SyncJob(Twin[Job[T]], Generic[T]):
-    """See `Job`. A thread cannot be cancelled, so a long handler should look at `held.remaining`."""
+    """See `Job`. A thread cannot be cancelled, so a long handler should look at `remaining` and `held.remaining`."""
 
     def __init__(self, loop: Loop, inner: Job[T]) -> None:
         super().__init__(loop, inner)
@@ -25,6 +25,11 @@ class SyncJob(Twin[Job[T]], Generic[T]):
         self.held = inner.held
         self.taken_at = inner.taken_at
         self.rollback = inner.rollback
+
+    @property
+    def remaining(self) -> float:
+        """Seconds until the `timeout` of the worker ends this attempt; infinite without one."""
+        return self._inner.remaining
 
     @property
     def tx(self) -> SyncTransaction:
@@ -48,12 +53,17 @@ async def _start(
 ) -> Worker | Consumer:
     if inspect.iscoroutinefunction(handler):
         raise UsageError(f"a handler of quorate.sync must be a plain function, got the `async def` {handler!r}")
+    return decorate(in_thread(handler, functools.partial(twin, loop)))
+
+
+def in_thread(handler: Callable[..., object], twin: Callable[[Any], object]) -> Callable[..., Awaitable[object]]:
+    """Return an asynchronous handler that runs a plain one in a thread, with the `twin` of its job or event."""
 
     @functools.wraps(handler)
-    async def handle(*jobs: object) -> None:
-        await run_function(handler, *(twin(loop, job) for job in jobs))
+    async def handle(*jobs: object) -> object:
+        return await run_function(handler, *map(twin, jobs))
 
-    return decorate(handle)
+    return handle
 
 
 def threaded(
@@ -101,4 +111,15 @@ class SyncQueue(Twin[Queue]):
     retry = blocking(Queue.retry)
     discard = blocking(Queue.discard)
     delete = blocking(Queue.delete)
+    job = blocking(Queue.job)
+    jobs = blocking(Queue.jobs)
+    run_now = blocking(Queue.run_now)
     worker = threaded(Queue.worker)
+
+    @overload
+    def result(self, job_id: int, kind: type[T], *, timeout: Span | None = None) -> T: ...
+    @overload
+    def result(self, job_id: int, kind: Any = Any, *, timeout: Span | None = None) -> Any: ...
+    def result(self, job_id: int, kind: Any = Any, *, timeout: Span | None = None) -> Any:
+        """Wait until a job has ended, and return its result as a `kind`. See `Queue.result`."""
+        return self._loop.run(Queue.result(self._inner, job_id, kind, timeout=timeout))

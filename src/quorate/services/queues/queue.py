@@ -2,23 +2,56 @@
 
 import hashlib
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, TypeVar, overload
 
 import msgspec
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import TooLarge, UsageError
+from quorate.services.queues.lookup import JobInfo, JobPage, find_job, list_jobs, wait_for_result
 from quorate.services.queues.worker import Handler, Worker
 from quorate.services.telemetry import observe, traceparent
 from quorate.services.values import Span, check_integer, check_name, decode, encode, to_seconds
 from quorate.store import queue_messages as messages
 
+T = TypeVar("T")
+
 ATTEMPT_COUNT_MAX: Final = 1_000_000
+_LIMIT_MAX: Final = 1_000_000_000
+
+
+@dataclass(frozen=True, kw_only=True)
+class Limit:
+    """A limit over all workers of a queue. Every attempt counts.
+
+    Args:
+        concurrency: At most this many jobs run at the same time.
+        rate: At most this many jobs start in any span of the length `per`.
+        per: See `rate`.
+    """
+
+    concurrency: int | None = None
+    rate: int | None = None
+    per: Span = 1
+
+
+def _to_limit(limit: Limit | None, what: str) -> messages.Limit:
+    if limit is None:
+        return messages.Limit()
+    if not isinstance(limit, Limit) or (limit.concurrency is None and limit.rate is None):
+        raise UsageError(f'{what} must be like Limit(concurrency=5) or Limit(rate=100, per="1m"), got {limit!r}')
+    concurrency, rate = (
+        0 if count is None else check_integer(count, f"the {name} of {what}", 1, _LIMIT_MAX)
+        for name, count in (("concurrency", limit.concurrency), ("rate", limit.rate))
+    )
+    return messages.Limit(concurrency, rate, _to_ms(limit.per, "per", 0.001) if rate else 0)
 
 
 class Counts(NamedTuple):
     """The numbers of jobs by state, and of workers."""
 
+    # Including those that wait for a limit.
     ready: int
     # Not due yet, or waiting for a retry. While no worker runs, due jobs may still be counted here.
     delayed: int
@@ -64,6 +97,10 @@ class Queue:
         keep_keys: How long the `key` of a finished job still prevents another put.
         capacity: A put raises QueueFull if the queue would have more unfinished jobs. This is the only setting that
             producers apply; workers apply the others.
+        keep_results: How long `result` returns what a handler has returned; None stores nothing. Dead letters are kept
+            at least as long.
+        limit: A limit for all jobs together.
+        group_limit: A limit for the jobs of each `group`.
     """
 
     def __init__(
@@ -76,6 +113,9 @@ class Queue:
         keep_failed: Span = "7d",
         keep_keys: Span = "1h",
         capacity: int = messages.CAPACITY_MAX,
+        keep_results: Span | None = None,
+        limit: Limit | None = None,
+        group_limit: Limit | None = None,
     ) -> None:
         if "}" in check_name(name, "the name of a queue"):
             raise UsageError(f"the name of a queue must not contain '}}', got {name!r}")
@@ -85,17 +125,27 @@ class Queue:
         self.db = db
         self.name = name
         self.key = messages.HEADER_PREFIX + b"{%b}" % name.encode()
+        self.keep_results_ms = 0 if keep_results is None else _to_ms(keep_results, "keep_results", 1)
+        limits = messages.Limits(_to_limit(limit, "limit"), _to_limit(group_limit, "group_limit"))
+        self.limits = limits if limit or group_limit else None
         self.policy = messages.Policy(
             0 if attempts is None else check_integer(attempts, "attempts", 1, ATTEMPT_COUNT_MAX),
             first_ms,
             _to_ms(backoff[1], "the longest backoff", first_ms / 1000),
-            _to_ms(keep_failed, "keep_failed"),
+            max(_to_ms(keep_failed, "keep_failed"), self.keep_results_ms),
             _to_ms(keep_keys, "keep_keys"),
         )
         self._capacity = check_integer(capacity, "capacity", 1, messages.CAPACITY_MAX)
 
     async def put(
-        self, payload: object, *, delay: Span = 0, key: str | None = None, turn: str | None = None, priority: int = 0
+        self,
+        payload: object,
+        *,
+        delay: Span = 0,
+        key: str | None = None,
+        turn: str | None = None,
+        priority: int = 0,
+        group: str | None = None,
     ) -> int:
         """Add a job and return its id.
 
@@ -105,17 +155,24 @@ class Queue:
             key: If a job with this key is unfinished, or finished within `keep_keys`, add nothing and return its id.
             turn: Jobs with the same turn run one at a time, in the order in which they become due.
             priority: Among the jobs that are ready, higher priorities run first.
+            group: Jobs with the same group, such as the name of a customer, share the `group_limit`.
         """
         with observe("queue.put", self.name):
-            ids: list[int] = await self.db.executor.write(self._put([payload], delay, key, turn, priority))
+            ids: list[int] = await self.db.executor.write(self._put([payload], delay, key, turn, priority, group))
         return ids[0]
 
     async def put_many(
-        self, payloads: Iterable[object], *, delay: Span = 0, turn: str | None = None, priority: int = 0
+        self,
+        payloads: Iterable[object],
+        *,
+        delay: Span = 0,
+        turn: str | None = None,
+        priority: int = 0,
+        group: str | None = None,
     ) -> list[int]:
         """Add up to 1,000 jobs with up to 1 MiB in total, all or none, and return their ids."""
         with observe("queue.put", self.name):
-            ids: list[int] = await self.db.executor.write(self._put(payloads, delay, None, turn, priority))
+            ids: list[int] = await self.db.executor.write(self._put(payloads, delay, None, turn, priority, group))
         return ids
 
     def put_in(
@@ -127,12 +184,19 @@ class Queue:
         key: str | None = None,
         turn: str | None = None,
         priority: int = 0,
+        group: str | None = None,
     ) -> None:
         """Add a job when a transaction is applied. If the queue is full, none of the transaction is applied."""
-        tx.execute(*self._put([payload], delay, key, turn, priority))
+        tx.execute(*self._put([payload], delay, key, turn, priority, group))
 
     def _put(
-        self, payloads: Iterable[object], delay: Span, key: str | None, turn: str | None, priority: int
+        self,
+        payloads: Iterable[object],
+        delay: Span,
+        key: str | None,
+        turn: str | None,
+        priority: int,
+        group: str | None,
     ) -> list[bytes]:
         check_integer(priority, "priority", -messages.PRIORITY_MAX, messages.PRIORITY_MAX)
         options = (_to_ms(delay, "delay"), _digest(key, "key"), _digest(turn, "turn"), priority, traceparent().encode())
@@ -143,7 +207,36 @@ class Queue:
                 f"one call may put {messages.BATCH_COUNT_MAX:,} jobs with {messages.BATCH_BYTES_MAX:,} bytes, "
                 f"got {len(jobs):,} with {size_bytes:,}; split them"
             )
-        return [b"QUORATE.QPUT", self.key, msgspec.msgpack.encode(messages.Put(self._capacity, jobs))]
+        body = msgspec.msgpack.encode(messages.Put(self._capacity, jobs))
+        if group is None:
+            return [b"QUORATE.QPUT", self.key, body]
+        return [b"QUORATE.QGROUPPUT", self.key, body, check_name(group, "group").encode()]
+
+    @overload
+    async def result(self, job_id: int, kind: type[T], *, timeout: Span | None = None) -> T: ...
+    @overload
+    async def result(self, job_id: int, kind: Any = Any, *, timeout: Span | None = None) -> Any: ...
+    async def result(self, job_id: int, kind: Any = Any, *, timeout: Span | None = None) -> Any:
+        """Wait until a job has ended, also through outages of the cluster, and return its result as a `kind`.
+
+        Raises:
+            JobFailed: It is a dead letter.
+            Refused: It was cancelled or never put, or its result is not kept.
+            TimeoutError: It has not ended within `timeout`, and continues.
+        """
+        return await wait_for_result(self, job_id, kind, None if timeout is None else to_seconds(timeout, "timeout"))
+
+    async def job(self, job_id: int) -> JobInfo | None:
+        """Return a job in any state; None if it has ended and nothing of it is kept."""
+        return await find_job(self, job_id)
+
+    async def jobs(self, state: messages.JobState, *, limit: int = 100, cursor: str | None = None) -> JobPage:
+        """Return a page of the jobs in a state other than "done". Pass its `cursor` to get the next one."""
+        return await list_jobs(self, state, check_integer(limit, "limit", 1, messages.BATCH_COUNT_MAX), cursor)
+
+    async def run_now(self, job_id: int) -> bool:
+        """End the delay of a job, or its wait for a retry. Return whether it was delayed."""
+        return bool(await self.db.execute("QUORATE.QRUNNOW", self.key, job_id))
 
     async def cancel(self, job: int | str) -> bool:
         """Remove a waiting job by its id or key, and free its key. Return False if it is running or has finished."""
@@ -187,15 +280,19 @@ class Queue:
         while cursor := await self.db.execute("QUORATE.QDELETE", self.key, cursor):
             pass
 
-    def worker(self, *, concurrency: int = 20, lease: Span = 15) -> Callable[[Handler], Worker]:
+    def worker(
+        self, *, concurrency: int = 20, lease: Span = 15, timeout: Span | None = None
+    ) -> Callable[[Handler], Worker]:
         """Return a decorator that runs `async def handle(job: Job[T])` for jobs, until it is stopped.
 
         Args:
             concurrency: How many jobs this worker runs at the same time.
             lease: After this time its jobs go to other workers if this process is gone. Jobs may take longer.
+            timeout: Then the handler is cancelled, and the attempt fails. A thread keeps its job until it has ended.
         """
         check_integer(concurrency, "concurrency", 1, messages.BATCH_COUNT_MAX)
-        return lambda handler: Worker(self, handler, concurrency, to_seconds(lease, "lease"))
+        timeout_s = None if timeout is None else to_seconds(timeout, "timeout", least=0.001)
+        return lambda handler: Worker(self, handler, concurrency, to_seconds(lease, "lease"), timeout_s)
 
 
 async def queue_names(db: Database) -> list[str]:

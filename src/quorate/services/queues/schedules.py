@@ -206,6 +206,11 @@ class Schedule(Worker):
                 await asyncio.sleep(RETRY_S)
         await super()._work(lease_s)
 
+    async def next_work_ms(self) -> int | None:
+        """Return the time of the next tick or retry, because the alarms before it only read the clocks."""
+        plan = await _read_plan(self.queue.db, self.queue)
+        return self.due_ms and max(self.due_ms, _to_ms(plan.next_tick()) if plan else 0)
+
     async def _store_plan(self, tx: Transaction) -> None:
         stored = await _read_plan(tx, self.queue)
         if stored != self._plan:

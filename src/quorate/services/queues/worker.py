@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import contextvars
 import inspect
 import logging
+import math
 import typing
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -12,16 +14,18 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 import msgspec
 
 from quorate.client import Contender, Held, Transaction
+from quorate.kernel import SECOND
 from quorate.kernel.errors import (
     Conflict,
     Fenced,
     QuorateError,
     UsageError,
 )
+from quorate.services.queues.lookup import NOT_RETURNED
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import observe
-from quorate.services.values import check_type, decode
+from quorate.services.values import check_type, decode, encode
 from quorate.store import queue_messages as messages
 
 if TYPE_CHECKING:
@@ -35,6 +39,9 @@ Handler: TypeAlias = "Callable[[Job[Any]], Awaitable[object]]"
 # An idle worker still asks this often, to remove old dead letters and to notice a clock that was set back.
 _IDLE_S_MAX: Final = 30.0
 _TAKEN: Final = msgspec.msgpack.Decoder(messages.Taken)
+
+running_job: Final[contextvars.ContextVar[asyncio.Task[Any] | None]] = contextvars.ContextVar("job", default=None)
+"""In a handler and all that it starts: the task of its job."""
 
 
 class Drop(Exception):
@@ -57,6 +64,12 @@ class Job(Generic[T]):
     _tx: Transaction | None = field(default=None, repr=False)
     # Called at the end of the grace time, in place of cancelling the handler.
     _interrupt: Callable[[], object] | None = field(default=None, repr=False)
+    _remaining: Callable[[], float] = field(default=lambda: math.inf, repr=False)
+
+    @property
+    def remaining(self) -> float:
+        """Seconds until the `timeout` of the worker ends this attempt; infinite without one."""
+        return self._remaining()
 
     @property
     def tx(self) -> Transaction:
@@ -98,15 +111,27 @@ def payload_type(handler: Callable[..., object]) -> Any:
     return payload
 
 
+def result_type(handler: Callable[..., object]) -> Any:
+    """Return the annotation of a handler's result, or Any. Call `payload_type` first."""
+    kind = inspect.signature(handler, eval_str=True).return_annotation
+    kind = Any if kind is inspect.Signature.empty else type(None) if kind is None else kind
+    check_type(kind, f"the result of {handler!r}")
+    return kind
+
+
 class Worker(Stoppable):
     """Runs jobs in the background, through any outage, until `stop` or until the database is closed."""
 
-    def __init__(self, queue: "Queue", handler: Handler, concurrency: int, lease_s: float) -> None:
+    def __init__(
+        self, queue: "Queue", handler: Handler, concurrency: int, lease_s: float, timeout_s: float | None = None
+    ) -> None:
         queue.db.lock(queue.key, lease=lease_s)  # raises now if the lease is invalid
         check_handler(handler, 1)
         self.queue = queue
         self.handler = handler
         self.payload_type = payload_type(handler)
+        self.result_type = result_type(handler) if queue.keep_results_ms else Any
+        self.timeout_s = timeout_s
         # 0 while it stops.
         self.concurrency = concurrency
         # Set when there is a reason for another step.
@@ -114,6 +139,22 @@ class Worker(Stoppable):
         self._shift: _Shift | None = None
         self._task = queue.db.spawn(self._work(lease_s), f"work on the queue {queue.name}")
         super().__init__(queue.db, f"a worker of the queue {queue.name!r}")
+
+    @property
+    def resting_with(self) -> list[asyncio.Task[None]] | None:
+        """The tasks of its jobs, if it waits for them or for the queue; None while it starts or makes a step."""
+        if self._task.done():
+            return []
+        return None if self._shift is None or self.wake.is_set() else self._shift.resting_with
+
+    @property
+    def due_ms(self) -> int | None:
+        """When it will ask for a delayed job, by the leader's clock in ms since 1970; None if it has no such timer."""
+        return self._shift.due_ms if self._shift is not None and self.concurrency else None
+
+    async def next_work_ms(self) -> int | None:
+        """Return the first time at which a step would find real work, as `due_ms` does."""
+        return self.due_ms
 
     def _start_nothing_new(self) -> list[asyncio.Task[None]]:
         if self.concurrency and (self._shift is None or self._shift.is_idle):
@@ -156,7 +197,12 @@ class _Shift:
         # Outcomes are sent with every step until one is answered.
         self._outcomes: list[messages.Outcome] = []
         self._number = self._answered = 0
-        self._is_interrupted = self._is_over = False
+        self._is_interrupted = self._is_over = self._is_resting = False
+        self.due_ms: int | None = None
+
+    @property
+    def resting_with(self) -> list[asyncio.Task[None]] | None:
+        return list(self._tasks.values()) if self._is_resting else None
 
     @property
     def is_idle(self) -> bool:
@@ -213,15 +259,21 @@ class _Shift:
         await asyncio.sleep(0)  # short jobs finish now, and are reported in the next step
         if worker.concurrency or self._tasks:
             wait_s = _IDLE_S_MAX if taken.wait_ms is None else min(taken.wait_ms / 1000, _IDLE_S_MAX)
+            self.due_ms = None if taken.wait_ms is None else taken.wall_ms + taken.wait_ms
+            self._is_resting = True
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     await worker.wake.wait()
+            self._is_resting = False
 
     async def _step(self, free_count: int, *, is_last: bool = False) -> messages.Taken:
         self._number += 1
         epoch, policy, outcomes = self._held.fencing_token, self._queue.policy, self._outcomes[:]
         step = messages.Step(self._name, epoch, self._number, self._answered, policy, outcomes, free_count, is_last)
-        reply = await self._db.executor.write([b"QUORATE.QSTEP", self._queue.key, msgspec.msgpack.encode(step)])
+        args = [b"QUORATE.QSTEP", self._queue.key, msgspec.msgpack.encode(step)]
+        if self._queue.limits:
+            args = [b"QUORATE.QLIMITSTEP", *args[1:], msgspec.msgpack.encode(self._queue.limits)]
+        reply = await self._db.executor.write(args)
         self._answered = self._number
         del self._outcomes[: len(outcomes)]
         return _TAKEN.decode(reply)
@@ -230,8 +282,11 @@ class _Shift:
         def begin() -> Transaction:
             tx = self._db.transaction(while_held=self._held)
             tx.execute("QUORATE.QACK", self._queue.key, self._name, delivery.id, step)
+            if self._queue.keep_results_ms:
+                self._keep_result(tx, delivery.id, NOT_RETURNED)  # remains only if the handler commits
             return tx
 
+        running_job.set(asyncio.current_task())
         outcome = messages.Outcome(delivery.id, step, "done")
         try:
             with (
@@ -242,7 +297,9 @@ class _Shift:
                     payload = decode(delivery.payload, self._worker.payload_type, "the payload", find_subclasses=True)
                     job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
                     self._jobs[delivery.id, step] = job
-                    await self._worker.handler(job)
+                    result = await self._call_handler(job)
+                    if self._queue.keep_results_ms and not job.tx.replies:
+                        self._keep_result(job.tx, job.id, self._encode_result(result))
                     if job._tx is None or job.tx.replies or await self._maybe_commit(job.tx, outcome, contender):
                         break
         except (Exception, asyncio.CancelledError) as error:
@@ -262,6 +319,42 @@ class _Shift:
         if outcome.verdict != "conflict" or not self._is_interrupted or self._worker.threads:
             self._outcomes.append(outcome)
         self._worker.wake.set()
+
+    async def _call_handler(self, job: Job[Any]) -> object:
+        """Run the handler within its time limit. `Threads.outlast` delays the end until its thread has ended."""
+        if (timeout_s := self._worker.timeout_s) is None:
+            return await self._worker.handler(job)
+        now = self._db.executor.env.clock.now
+        ends_at = now() / SECOND + timeout_s
+        job._remaining = lambda: max(0.0, ends_at - now() / SECOND)
+        notice = "job %d in %r has exceeded its timeout, but still runs; it is not repeated until it has ended"
+        warning = asyncio.get_running_loop().call_later(timeout_s + 1, log.warning, notice, job.id, self._queue.name)
+        too_late = TimeoutError(f"the job took longer than its timeout of {timeout_s:g} s")
+        try:
+            async with asyncio.timeout(timeout_s) as limit:
+                result = await self._worker.handler(job)
+        except TimeoutError as cause:
+            if limit.expired():
+                raise too_late from cause
+            raise
+        finally:
+            warning.cancel()
+        if limit.expired():  # the handler has caught the cancellation
+            raise too_late
+        return result
+
+    def _encode_result(self, result: object) -> bytes:
+        """Raise Drop if a result cannot be stored: another attempt would only repeat the effects of the job."""
+        try:
+            data = encode(result, "the result", self._worker.result_type)
+            decode(data, self._worker.result_type, "the result")
+        except QuorateError as cause:
+            raise Drop(str(cause)) from cause
+        return data
+
+    def _keep_result(self, tx: Transaction, job_id: int, data: bytes) -> None:
+        key = messages.result_key(self._queue.key, job_id)
+        tx.execute("QUORATE.PUT", key, data, "TTL", self._queue.keep_results_ms)
 
     async def _maybe_commit(self, tx: Transaction, outcome: messages.Outcome, contender: Contender) -> bool:
         """Apply a job's transaction; return False if the handler should run again.

@@ -37,6 +37,7 @@ class Consumer(Stoppable):
     def __init__(self, stream: "Stream", group: str, handler: Handler, lease_s: float) -> None:
         check_handler(handler, 1)
         self.stream = stream
+        self.group = group
         self.key = stream.group_key(group)
         title = f"the group {group!r} of the stream {stream.name!r}"
         self.handler = handler

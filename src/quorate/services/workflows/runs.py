@@ -62,7 +62,8 @@ class Run(Generic[T]):
             with contextlib.suppress(*OUTAGES):
                 async with self._db.watch(key) as changes:
                     while (info := await self.info()).status == "running":
-                        await anext(changes)
+                        with self._db.result_wait():
+                            await anext(changes)
                 if info.status == "paused":
                     raise Paused(f"{self} is paused: {info.error}")
                 if info.error:

@@ -13,10 +13,13 @@ from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.queues.dispatch import Dispatch
 from quorate.store.queues.jobs import DELETING, JOB_COST, Jobs, check_queue, unpack
+from quorate.store.queues.listing import list_jobs, look_up
 from quorate.store.queues.messages import (
     BATCH_BYTES_MAX,
     BATCH_COUNT_MAX,
+    GROUP_BYTES_MAX,
     HEADER_PREFIX,
+    Limits,
     Outcome,
     Put,
     Step,
@@ -30,6 +33,7 @@ from quorate.store.state.space import Space
 _REPORTED_COUNT_MAX: Final = 100
 _PUTS: Final = BodyCodec(Put)
 _STEPS: Final = BodyCodec(Step)
+_LIMITS: Final = BodyCodec(Limits)
 
 
 def _checked_put(queue: Jobs, args: list[bytes]) -> Put:
@@ -49,19 +53,24 @@ def _checked_ack(queue: Dispatch, args: list[bytes]) -> Outcome:
 
 
 @command("QUORATE.QPUT queue body: adds jobs, all or none; returns their ids", 3, "write denyoom", ONE)
+@command("QUORATE.QGROUPPUT queue body group: adds jobs to a group", 4, "write denyoom", ONE, since=3)
 def _put(space: Space, args: list[bytes]) -> Reply:
-    queue = Dispatch(space, args[1])
+    queue, group = Dispatch(space, args[1]), b"".join(args[3:])
+    if len(group) > GROUP_BYTES_MAX:
+        raise CommandError("ERR", f"a group may have at most {GROUP_BYTES_MAX} bytes, got {len(group)}")
     put = _checked_put(queue, args)
     queue.advance(2 * len(put.jobs))
-    ids: list[Reply] = [queue.put(job) for job in put.jobs]
+    ids: list[Reply] = [queue.put(job, group) for job in put.jobs]
     queue.save()
     return ids
 
 
 @command("QUORATE.QSTEP queue body: reports the outcomes of a worker's jobs and takes more", 3, "write", ONE)
+@command("QUORATE.QLIMITSTEP queue body limits: a step within limits over all workers", 4, "write", ONE, since=3)
 def _step(space: Space, args: list[bytes]) -> Reply:
     queue = Dispatch(space, args[1])
-    taken = queue.step(unpack(space, _STEPS, args[2], "the step"))
+    limits = unpack(space, _LIMITS, args[3], "the limits") if len(args) > 3 else None
+    taken = queue.step(unpack(space, _STEPS, args[2], "the step"), limits)
     queue.save()
     return msgspec.msgpack.encode(taken)
 
@@ -107,6 +116,20 @@ def _change(space: Space, args: list[bytes], *, action: str) -> Reply:
     return 1
 
 
+@command("QUORATE.QRUNNOW queue id: makes a delayed job due", 3, "write", ONE, since=3)
+def _run_now(space: Space, args: list[bytes]) -> Reply:
+    queue = Dispatch(space, args[1])
+    if queue.find(job_id := integer(args[2])) is None:
+        return 0
+    queue.advance(0)
+    job = queue.at(job_id.to_bytes(8))  # only now, because `advance` may change when it is due
+    is_delayed = job.state == "delayed"
+    if is_delayed:
+        queue.admit(queue.detach(job))
+    queue.save()
+    return int(is_delayed)
+
+
 @command("QUORATE.QDELETE queue cursor: removes some keys of a queue; returns the next cursor", 3, "write", ONE)
 def _delete(space: Space, args: list[bytes]) -> Reply:
     _, queue, cursor = args
@@ -143,6 +166,16 @@ def _failed(space: Space, args: list[bytes]) -> Reply:
             break
     space.store.spend(JOB_COST * len(page))
     return page
+
+
+@command("QUORATE.QJOB queue id: returns a job or its result", 3, "readonly", ONE, since=3)
+def _job(space: Space, args: list[bytes]) -> Reply:
+    return msgspec.msgpack.encode(look_up(Jobs(space, args[1]), integer(args[2])))
+
+
+@command("QUORATE.QJOBS queue state cursor count: returns a page of jobs", 5, "readonly", ONE, since=3)
+def _jobs(space: Space, args: list[bytes]) -> Reply:
+    return msgspec.msgpack.encode(list_jobs(Jobs(space, args[1]), args[2], args[3], max(1, integer(args[4]))))
 
 
 @command("QUORATE.QCOUNTS queue: returns the numbers of jobs by state, and of workers", 2, "readonly", ONE)

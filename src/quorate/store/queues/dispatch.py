@@ -1,9 +1,11 @@
 """Deliveries: which worker runs which job, and which worker is woken.
 
 Invariants  A running job is in the set of exactly one worker. A worker runs at most one suspect.
-            While jobs are delayed and workers wait, one of them has a timer for the first job or has been woken.
+            While jobs are delayed or held back by a rate, and workers wait, one of them has a timer for the first job
+            or has been woken.
 """
 
+from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
@@ -13,6 +15,7 @@ from quorate.store.queues.messages import (
     BATCH_BYTES_MAX,
     BATCH_COUNT_MAX,
     Delivery,
+    Limits,
     Outcome,
     Step,
     Taken,
@@ -28,11 +31,14 @@ _CONFLICT_DELAY_MS: Final = 50
 class Dispatch(Jobs):
     """A queue with its workers."""
 
-    def step(self, step: Step) -> Taken:
+    def step(self, step: Step, limits: Limits | None = None) -> Taken:
         """Apply the outcomes that a worker reports, and give it jobs."""
         header, seat = self.header, self._seat_for(step)
         header.policy = step.policy
         self.advance(BATCH_COUNT_MAX)
+        if limits or header.limiting:
+            self.groups.set_limits(limits or Limits())
+            self.groups.advance(header.now_ms)
         if header.seats.pop(step.worker, None) is None:
             # A restored backup has workers, but no tenures whose end would return their jobs.
             for worker in list(header.seats):
@@ -74,23 +80,52 @@ class Dispatch(Jobs):
     def _deliver(self, step: Step, seat: Seat) -> list[Delivery]:
         running = self.running[step.worker]
         count = max(0, min(step.free_count, BATCH_COUNT_MAX - len(running)))
-        items = list(islice(self.indexes["ready"].items(), count))
-        if self.header.counts["suspect"] and not seat.suspect:
-            items[:0] = islice(self.indexes["suspect"].items(), 1)
+        jobs = self._within_limits(seat, count) if self.header.limiting else self._first(seat, count)
         deliveries, size_bytes = [], 0
-        for item in items[:count]:
-            job = self.detach(self.at(item))
+        for job in jobs:
+            self.detach(job)
             if job.state == "suspect":
                 seat.suspect = job.id
             job.worker, job.step = step.worker, step.number
             self.attach(job, "running")
-            running[item[-8:]] = b""
+            running[job.id.to_bytes(8)] = b""
             payload = self.payload(job)
             deliveries.append(Delivery(job.id, 1 + job.failure_count + job.loss_count, payload, job.given.traceparent))
             size_bytes += len(payload)
             if size_bytes >= BATCH_BYTES_MAX:
                 break
+        if limiting := self.header.limiting:
+            limiting.starts.add(limiting.limits.queue, len(deliveries), self.header.now_ms)
+            self.groups.refresh(self.header.now_ms)
         return deliveries
+
+    def _first(self, seat: Seat, count: int) -> Iterator[Record]:
+        """Return the first jobs that are offered to a worker."""
+        items = list(islice(self.indexes["ready"].items(), count))
+        if self.header.counts["suspect"] and not seat.suspect:
+            items[:0] = islice(self.indexes["suspect"].items(), 1)
+        return map(self.at, items[:count])
+
+    def _within_limits(self, seat: Seat, count: int) -> Iterator[Record]:
+        """Yield jobs one by one, because each delivery changes what the group of its job offers."""
+        count, now_ms = min(count, self._room()), self.header.now_ms
+        for _ in range(BATCH_COUNT_MAX):
+            self.groups.refresh(now_ms)
+            if not count or (job := next(self._first(seat, 1), None)) is None:
+                return
+            if not job.group or self.groups.has_room(job.group, now_ms):
+                count -= 1
+                yield job
+
+    def _room(self) -> int:
+        """Return how many jobs the limit of the whole queue lets start now."""
+        limiting = self.groups.limiting
+        return limiting.starts.room(limiting.limits.queue, self.header.counts["running"], self.header.now_ms)
+
+    def _offered_counts(self) -> tuple[int, int]:
+        """Return the numbers of ready jobs and of suspects that their groups do not hold back."""
+        counts, parked = self.header.counts, self.groups.limiting.parked_counts
+        return counts["ready"] - parked["ready"], counts["suspect"] - parked["suspect"]
 
     def delivered(self, worker: bytes, outcome: Outcome) -> Record | None:
         """Return the job of an outcome, or None if that delivery has already ended."""
@@ -136,14 +171,21 @@ class Dispatch(Jobs):
         return self.detach(job)
 
     def _unattended_due_ms(self) -> int | None:
-        """Return when the first delayed job is due, unless a worker has a timer for it."""
-        due_ms = self.next_due_ms()
+        """Return when the first delayed job is due or a rate lets one start, unless a worker has a timer for it."""
+        due_ms, now_ms = self.next_due_ms(), self.header.now_ms
+        if limiting := self.header.limiting:
+            opens_ms = limiting.starts.opens_ms(limiting.limits.queue, now_ms) if any(self._offered_counts()) else 0
+            due_ms = min(filter(None, (due_ms, opens_ms, self.groups.next_due_ms(now_ms))), default=None)
         return None if due_ms and any(0 < seat.alarm_ms <= due_ms for seat in self.header.seats.values()) else due_ms
 
     def save(self) -> None:
         """Wake as many workers as the jobs need, and store the header."""
         store, counts = self.space.store, self.header.counts
-        ready_count, suspect_count = counts["ready"] or int(bool(self._unattended_due_ms())), counts["suspect"]
+        ready_count, suspect_count = counts["ready"], counts["suspect"]
+        if self.header.limiting:
+            self.groups.refresh(self.header.now_ms)
+            ready_count, suspect_count = (min(count, self._room()) for count in self._offered_counts())
+        ready_count = ready_count or int(bool(self._unattended_due_ms()))
         for worker, seat in self.header.seats.items():
             if seat.free_count and (ready_count > 0 or (suspect_count > 0 and not seat.suspect)):
                 ready_count -= seat.free_count

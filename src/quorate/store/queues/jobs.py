@@ -1,20 +1,24 @@
 """The jobs of one queue.
 
 States      delayed → blocked (waits for its turn) → ready or suspect → running → removed, delayed or failed.
-Invariants  A job is counted in exactly one state. Unless it is blocked or running, it is in the index of that state.
+Invariants  A job is counted in exactly one state. Unless it is blocked or running, it is in the index of that state,
+            or waits in its group (`limits.py`).
             A job with a turn is in the index of turns from when it is first due until it is removed or has failed;
             all but the first job of a turn are blocked.
 """
 
 import struct
+from functools import cached_property
 from itertools import islice, takewhile
 from typing import Annotated, Final, Literal, TypeAlias, TypeVar, get_args
 
 import msgspec
+from msgspec.structs import astuple
 
 from quorate.kernel import Malformed
 from quorate.store.bodies import BodyCodec
 from quorate.store.queues.index import Edits, Index
+from quorate.store.queues.limits import Groups, Limiting, Waiting
 from quorate.store.queues.messages import HEADER_PREFIX, PRIORITY_MAX, NewJob, Policy, parts_prefix
 from quorate.store.reply import CommandError, printable
 from quorate.store.state.space import Space
@@ -38,8 +42,8 @@ _PAIR: Final = struct.Struct(">QQ")
 _RANKED: Final = struct.Struct(">HQQ")
 
 
-class Record(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """A stored job."""
+class _PlainRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    """A stored job without a group. Formats 1 and 2 have no others."""
 
     id: int
     given: NewJob
@@ -69,6 +73,12 @@ class Record(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=Tr
         return bytes((len(self.given.turn),)) + self.given.turn
 
 
+class Record(_PlainRecord):
+    """A stored job."""
+
+    group: bytes = b""
+
+
 class Seat(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """What a queue knows about a worker."""
 
@@ -83,8 +93,8 @@ class Seat(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
     is_leaving: bool = False
 
 
-class Header(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """The state of a queue without its jobs."""
+class _PlainHeader(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    """The header of a queue without limits and groups. Formats 1 and 2 have no others."""
 
     counts: Annotated[dict[State, int], msgspec.Meta(min_length=len(_STATES))]
     done_count: int = 0
@@ -98,9 +108,34 @@ class Header(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     seats: dict[bytes, Seat] = {}
 
 
+class Header(_PlainHeader):
+    """The state of a queue without its jobs."""
+
+    limiting: Limiting | None = None
+
+
 _HEADERS: Final = BodyCodec(Header)
 _RECORDS: Final = BodyCodec(Record)
-_encode: Final = msgspec.msgpack.Encoder().encode
+_PLAIN_HEADERS: Final = BodyCodec(_PlainHeader)
+_PLAIN_RECORDS: Final = BodyCodec(_PlainRecord)
+
+
+def _encode(value: Header | Record) -> bytes:
+    """Leave out the field of format 3 while it is unused."""
+    fields = astuple(value)
+    return _RECORDS.encode(fields if fields[-1] else fields[:-1])
+
+
+def _read_header(space: Space, data: bytes) -> Header:
+    if space.store.format >= 3:
+        return unpack(space, _HEADERS, data, "the stored queue")
+    return Header(*astuple(unpack(space, _PLAIN_HEADERS, data, "the stored queue")))
+
+
+def _read_record(space: Space, data: bytes) -> Record:
+    if space.store.format >= 3:
+        return unpack(space, _RECORDS, data, "a stored job")
+    return Record(*astuple(unpack(space, _PLAIN_RECORDS, data, "a stored job")))
 
 
 def unpack(space: Space, codec: BodyCodec[T], data: bytes, what: str) -> T:
@@ -128,14 +163,23 @@ class Jobs:
         data = space.value(key, bytes)
         if data == DELETING:
             raise CommandError("ERR", f"{printable(key)!r} is being deleted; if that was interrupted, delete it again")
-        self.header = unpack(space, _HEADERS, data, "the stored queue") if data else Header(dict.fromkeys(_STATES, 0))
+        self.header = _read_header(space, data) if data else Header(dict.fromkeys(_STATES, 0))
         self._lists = Edits(space, self.prefix, List)
-        self.indexes = {
+        self.indexes: dict[str, Index] = {
             state: Index(self._lists, state.encode()) for state in ("delayed", "ready", "suspect", "failed")
         }
-        self._turns = Index(self._lists, b"turns")
+        self.turns = Index(self._lists, b"turns")
         # Worker → ids of its jobs.
         self.running = Edits(space, self.prefix + b"running:", Hash)
+
+    @cached_property
+    def groups(self) -> Groups:
+        """The limits and groups. From the first use on, the header has `limiting`."""
+        limiting = self.header.limiting = self.header.limiting or Limiting()
+        return Groups(self.space, self.prefix, self._lists, self.indexes, limiting, self._waiting_state)
+
+    def _waiting_state(self, item: bytes) -> Waiting:
+        return "suspect" if self.at(item).state == "suspect" else "ready"
 
     def save(self) -> None:
         """Store the header and the indexes."""
@@ -187,7 +231,7 @@ class Jobs:
     def find(self, job_id: int) -> Record | None:
         """Return a job, or None."""
         data = self.space.value(b"%bjob:%d" % (self.prefix, job_id), bytes)
-        return unpack(self.space, _RECORDS, data, "a stored job") if data else None
+        return _read_record(self.space, data) if data else None
 
     def at(self, item: bytes) -> Record:
         """Return the job of an item of an index."""
@@ -211,7 +255,11 @@ class Jobs:
         """Take a job out of its state and return it. The caller gives it another state or removes it."""
         self.space.store.element_count += JOB_COST
         self.header.counts[job.state] -= 1
-        if job.state in self.indexes:
+        if job.group and job.state == "running":
+            self.groups.end(job.group)
+        elif job.group and job.state in ("ready", "suspect"):
+            self.groups.remove(job.group, job.item, job.state)
+        elif job.state in self.indexes:
             self.indexes[job.state].remove(job.item)
         return job
 
@@ -220,16 +268,20 @@ class Jobs:
         self.space.store.element_count += JOB_COST
         job.state = state
         self.header.counts[state] += 1
-        if state in self.indexes:
+        if job.group and state == "running":
+            self.groups.start(job.group, self.header.now_ms)
+        elif job.group and state in ("ready", "suspect"):
+            self.groups.add(job.group, job.item, state)
+        elif state in self.indexes:
             self.indexes[state].add(job.item)
         self.space.put(b"%bjob:%d" % (self.prefix, job.id), _encode(job))
 
-    def put(self, given: NewJob) -> int:
+    def put(self, given: NewJob, group: bytes = b"") -> int:
         """Add a job and return its id; or the id of the earlier job with its key."""
         if given.key and (earlier := self.id_of(given.key)):
             return earlier
         self.header.last_id += 1
-        job = Record(self.header.last_id, given, self.header.now_ms + given.delay_ms)
+        job = Record(self.header.last_id, given, self.header.now_ms + given.delay_ms, group=group)
         if given.key:
             self.space.put(self.prefix + b"key:" + given.key, job.id.to_bytes(8))
         if len(given.payload) > _INLINE_BYTES_MAX:
@@ -250,9 +302,9 @@ class Jobs:
         if not job.rank:
             job.rank = self.header.last_rank = self.header.last_rank + 1
             if job.given.turn:
-                if self._turns.first(job.turn_prefix):
+                if self.turns.first(job.turn_prefix):
                     state = "blocked"
-                self._turns.add(job.turn_prefix + _PAIR.pack(job.rank, job.id))
+                self.turns.add(job.turn_prefix + _PAIR.pack(job.rank, job.id))
         self.attach(job, state)
 
     def postpone(self, job: Record, delay_ms: int) -> None:
@@ -282,8 +334,8 @@ class Jobs:
     def _release(self, job: Record, keep_key_ms: int) -> None:
         """Pass a job's turn on, and begin the retention of its deduplication key."""
         if job.given.turn and job.rank:
-            self._turns.remove(job.turn_prefix + _PAIR.pack(job.rank, job.id))
-            if job.state != "blocked" and (following := self._turns.first(job.turn_prefix)):
+            self.turns.remove(job.turn_prefix + _PAIR.pack(job.rank, job.id))
+            if job.state != "blocked" and (following := self.turns.first(job.turn_prefix)):
                 self.admit(self.detach(self.at(following)))
         if job.given.key:
             key = self.prefix + b"key:" + job.given.key

@@ -12,10 +12,12 @@ BATCH_BYTES_MAX: Final = 1 << 20
 CAPACITY_MAX: Final = 10_000_000
 PRIORITY_MAX: Final = 1_000
 ERROR_BYTES_MAX: Final = 1_000
+GROUP_BYTES_MAX: Final = 128
 
 _Number: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 48)]
 _Label: TypeAlias = Annotated[bytes, Meta(max_length=64)]
 Verdict: TypeAlias = Literal["done", "failed", "dropped", "conflict"]
+JobState: TypeAlias = Literal["ready", "delayed", "blocked", "running", "failed", "done"]
 
 
 def name_of(queue: bytes) -> str:
@@ -31,6 +33,16 @@ def parts_prefix(queue: bytes) -> bytes:
 def worker_tenure(queue: bytes, worker: bytes) -> bytes:
     """Return the name of a worker's tenure. A watch of this name reports when the worker should ask for jobs."""
     return parts_prefix(queue) + b"worker:" + worker
+
+
+def job_key(queue: bytes, job_id: int) -> bytes:
+    """Return the key of a job. It changes with the job's state, and is removed when the job is done."""
+    return b"%bjob:%d" % (parts_prefix(queue), job_id)
+
+
+def result_key(queue: bytes, job_id: int) -> bytes:
+    """Return the key to which a worker writes the result of a job, together with the acknowledgement."""
+    return b"%bresult:%d" % (parts_prefix(queue), job_id)
 
 
 class NewJob(Struct, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -105,3 +117,41 @@ class Taken(Struct, array_like=True):
     wait_ms: int | None
     # The leader's wall clock, ms since 1970.
     wall_ms: int
+
+
+class Limit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """How many jobs may run at the same time, and start in any period. 0: no limit."""
+
+    concurrency: _Number = 0
+    rate: _Number = 0
+    per_ms: _Number = 0
+
+
+class Limits(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The limits over all workers: for the whole queue, and for each group."""
+
+    queue: Limit = Limit()
+    group: Limit = Limit()
+
+
+class Found(Struct, array_like=True):
+    """A job that was looked up."""
+
+    id: int
+    state: JobState
+    payload: bytes = b""
+    attempt_count: int = 0
+    error: bytes = b""
+    priority: int = 0
+    group: bytes = b""
+    # When a delayed job is due, ms since 1970.
+    due_ms: int | None = None
+    result: bytes = b""
+
+
+class Page(Struct, array_like=True):
+    """Some jobs of one state."""
+
+    jobs: list[Found]
+    # Where the next page begins; empty at the end.
+    cursor: bytes

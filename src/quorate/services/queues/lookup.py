@@ -1,0 +1,137 @@
+"""Finds jobs by id and by state, and waits for their results."""
+
+import asyncio
+import contextlib
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, get_args
+
+import msgspec
+
+from quorate.kernel.errors import QuorateError, Refused, Stopped, UsageError
+from quorate.services.running import OUTAGES, RETRY_S
+from quorate.services.values import check_integer, check_type, decode
+from quorate.store import queue_messages as messages
+
+if TYPE_CHECKING:
+    from quorate.services.queues.queue import Queue
+
+NOT_RETURNED: Final = b"-"
+"""Stored in place of the result if a handler has committed `job.tx` itself. It is not valid JSON."""
+
+_LISTED: Final = tuple(state for state in get_args(messages.JobState) if state != "done")
+_FOUND: Final[msgspec.msgpack.Decoder[messages.Found | None]] = msgspec.msgpack.Decoder(messages.Found | None)
+_PAGES: Final = msgspec.msgpack.Decoder(messages.Page)
+
+
+class JobFailed(QuorateError):
+    """A job has become a dead letter. Only the class name and the text of its last exception are stored."""
+
+    def __init__(self, error_type: str, message: str) -> None:
+        super().__init__(error_type, message)
+        # "WorkerLost" if the last attempt has ended without an exception.
+        self.error_type = error_type
+        self.message = message
+
+    def __str__(self) -> str:
+        return f"{self.error_type}: {self.message}"
+
+
+class JobInfo(NamedTuple):
+    """A job at one moment. Of a job that is done, only the id and the result are kept."""
+
+    id: int
+    # As in `Counts`.
+    state: messages.JobState
+    payload: Any
+    # Including the one that runs.
+    attempts: int
+    # Of the last attempt that failed; "" if none has.
+    error: str
+    priority: int
+    group: str | None
+    # None unless it is delayed.
+    due_at: datetime | None
+    result: Any
+
+
+class JobPage(NamedTuple):
+    """Some jobs of one state. A job that changes its state between two pages may be missed or repeated."""
+
+    jobs: list[JobInfo]
+    # None on the last page.
+    cursor: str | None
+
+
+def _to_info(found: messages.Found) -> JobInfo:
+    return JobInfo(
+        found.id,
+        found.state,
+        decode(found.payload, Any, "the payload") if found.payload else None,
+        found.attempt_count,
+        found.error.decode(errors="replace"),
+        found.priority,
+        found.group.decode(errors="replace") or None,
+        None if found.due_ms is None else datetime.fromtimestamp(found.due_ms / 1000, UTC),
+        None if found.result in (b"", NOT_RETURNED) else decode(found.result, Any, "the result"),
+    )
+
+
+async def _look_up(queue: "Queue", job_id: int) -> messages.Found | None:
+    return _FOUND.decode(await queue.db.executor.read([b"QUORATE.QJOB", queue.key, b"%d" % job_id], "linearizable"))
+
+
+async def find_job(queue: "Queue", job_id: int) -> JobInfo | None:
+    """See `Queue.job`."""
+    found = await _look_up(queue, check_integer(job_id, "the id of a job", 1))
+    return None if found is None else _to_info(found)
+
+
+async def list_jobs(queue: "Queue", state: str, count_max: int, cursor: str | None) -> JobPage:
+    """See `Queue.jobs`."""
+    if state not in _LISTED:
+        raise UsageError(f"state must be one of {', '.join(_LISTED)}, got {state!r}")
+    try:
+        position = bytes.fromhex(cursor or "")
+    except (TypeError, ValueError) as cause:
+        raise UsageError(f"cursor must be that of an earlier page, got {cursor!r}") from cause
+    jobs: list[messages.Found] = []
+    while True:
+        args = [b"QUORATE.QJOBS", queue.key, state.encode(), position, b"%d" % (count_max - len(jobs))]
+        page = _PAGES.decode(await queue.db.executor.read(args, "linearizable"))
+        jobs, position = jobs + page.jobs, page.cursor
+        is_full = len(jobs) >= count_max or sum(len(job.payload) for job in jobs) >= messages.BATCH_BYTES_MAX
+        if is_full or not position:
+            return JobPage([_to_info(job) for job in jobs], position.hex() or None)
+
+
+async def wait_for_result(queue: "Queue", job_id: int, kind: Any, timeout_s: float | None) -> Any:
+    """See `Queue.result`."""
+    title = f"job {check_integer(job_id, 'the id of a job', 1)} of the queue {queue.name!r}"
+    check_type(kind, f"the result of {title}")
+    try:
+        async with asyncio.timeout(timeout_s):
+            found = await _wait_for_end(queue, job_id)
+    except TimeoutError:
+        raise TimeoutError(f"{title} has not ended within {timeout_s:g} s; it continues") from None
+    if found is None:
+        raise Refused(f"{title} has no result: it was cancelled or never put, or `keep_results` is unset or has passed")
+    if found.state == "failed":
+        error_type, separator, message = (text := found.error.decode(errors="replace")).partition(": ")
+        raise JobFailed(error_type, message) if separator else JobFailed("WorkerLost", text)
+    if found.result == NOT_RETURNED:
+        raise Refused(f"{title} is done, but has no result, because its handler has committed job.tx itself")
+    return decode(found.result, kind, f"the result of {title}")
+
+
+async def _wait_for_end(queue: "Queue", job_id: int) -> messages.Found | None:
+    db, key = queue.db, messages.job_key(queue.key, job_id)
+    while not db.is_closed:
+        with contextlib.suppress(*OUTAGES):
+            async with db.watch(key) as changes:
+                while (found := await _look_up(queue, job_id)) and found.state not in ("done", "failed"):
+                    with db.result_wait():
+                        while (await anext(changes)).key != key:  # the key is also the prefix of higher ids
+                            pass
+                return found
+        await asyncio.sleep(RETRY_S)
+    raise Stopped(f"the database was closed; job {job_id} of the queue {queue.name!r} continues")
