@@ -15,16 +15,26 @@ if sys.flags.optimize:  # assertions check invariants in production too
     raise ImportError("quorate needs assertions: do not run it with python -O or PYTHONOPTIMIZE")
 
 if TYPE_CHECKING:
-    from quorate.api import connect, join, restore_backup, save_backup
+    from quorate.api import App, connect, join, restore_backup, save_backup
     from quorate.api import open_ as open  # noqa: A004  (quorate.open is named after the builtin)
     from quorate.client import transactional
     from quorate.sim import simulate
 
 __version__ = "0.2.0"
 
-__all__ = ["__version__", "connect", "join", "open", "restore_backup", "save_backup", "simulate", "transactional"]
+__all__ = [
+    "App",
+    "__version__",
+    "connect",
+    "join",
+    "open",
+    "restore_backup",
+    "save_backup",
+    "simulate",
+    "transactional",
+]
 
-_NAMES = {"open": "open_"} | {name: name for name in ("connect", "join", "restore_backup", "save_backup")}
+_NAMES = {"open": "open_"} | {name: name for name in ("App", "connect", "join", "restore_backup", "save_backup")}
 
 
 def __dir__() -> list[str]:

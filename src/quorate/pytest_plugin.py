@@ -1,23 +1,25 @@
-"""The pytest plugin: options, the `world` fixture, and reports for tests under `quorate.sim.simulate`.
+"""The pytest plugin: options, fixtures, and reports for tests under `quorate.sim.simulate`.
 
 Under xdist the seeds of one test are spread over the workers: the test becomes several items, each with some of its
 seeds. The first item that fails writes its seed to a file. The others check this file before each seed and stop, so
 only one failure is reported.
 
-pytest loads this module in every project that it runs, so the simulator is imported only when it is needed.
+pytest loads this module in every project that it runs, so the simulator and the store are imported only when needed.
 """
 
 import hashlib
 import os
 import sys
 import tempfile
-from collections.abc import Generator, Iterator
+from collections.abc import AsyncIterator, Generator, Iterator
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
+    from quorate.api import App, SkippingDatabase, SyncSkippingDatabase
     from quorate.sim import World
 
 # Items per worker, so that a worker that finishes early can take another one; and the minimum of seeds in an item.
@@ -25,6 +27,7 @@ _PARTS_PER_WORKER = 2
 _PART_SEEDS_MIN = 4
 _PART = "quorate_part"
 _FAILURES = "quorate_failures"
+_ASYNCIO_FIXTURES = "quorate_asyncio_fixtures"
 _REPORTS = pytest.StashKey[list[str]]()
 _DIRECTORY = pytest.StashKey[tempfile.TemporaryDirectory[str]]()
 _IS_CONFIGURED = pytest.StashKey[bool]()
@@ -66,6 +69,7 @@ def pytest_load_initial_conftests(
 
 def pytest_configure(config: pytest.Config) -> None:
     """Load the simulator if one of its options is given."""
+    _add_asyncio_fixture(config)
     if any(value for name, value in vars(config.option).items() if name.startswith("sim_")):
         _settings(config)
 
@@ -275,3 +279,53 @@ def world() -> Iterator["World"]:
 
     with World(settings.recipe.seed if settings.recipe is not None else 0, patch=True) as made:
         yield made
+
+
+@pytest.fixture
+def quorate_app() -> "App | None":
+    """Override this fixture to return the `quorate.App` that `quorate_db` and `quorate_async_db` run."""
+    return None
+
+
+@pytest.fixture
+def quorate_db(quorate_app: "App | None") -> Iterator["SyncSkippingDatabase"]:
+    """Provide an empty store whose time can be skipped, for a test that is a plain function."""
+    from quorate.api import open_skipping_sync
+
+    with open_skipping_sync(quorate_app) as db:
+        yield db
+
+
+@pytest.fixture
+def quorate_async_db(request: pytest.FixtureRequest, quorate_app: "App | None") -> Any:
+    """Provide an empty store whose time can be skipped, for a test that pytest-asyncio or anyio runs."""
+    # The store must be opened on the loop of the test, so by the plugin that runs the test.
+    if request.node.get_closest_marker("asyncio") and request.config.pluginmanager.hasplugin(_ASYNCIO_FIXTURES):
+        return request.getfixturevalue("_quorate_asyncio_db")
+    if "anyio_backend" in request.fixturenames:
+        return request.getfixturevalue("_quorate_anyio_db")
+    pytest.fail("quorate_async_db needs a test with the mark asyncio or anyio; otherwise use quorate_db", pytrace=False)
+
+
+@pytest.fixture
+async def _quorate_anyio_db(quorate_app: "App | None") -> AsyncIterator["SkippingDatabase"]:
+    from quorate.api import open_skipping
+
+    async with open_skipping(quorate_app) as db:
+        yield db
+
+
+def _add_asyncio_fixture(config: pytest.Config) -> None:
+    """Declare the fixture for pytest-asyncio, which in its strict mode runs only those of its own decorator."""
+    if (plugin := sys.modules.get("pytest_asyncio")) is None:
+        return
+
+    async def open_async(quorate_app: "App | None") -> AsyncIterator["SkippingDatabase"]:
+        from quorate.api import open_skipping
+
+        async with open_skipping(quorate_app) as db:
+            yield db
+
+    fixtures = ModuleType(_ASYNCIO_FIXTURES)
+    vars(fixtures)["db"] = plugin.fixture(name="_quorate_asyncio_db", loop_scope="function")(open_async)
+    config.pluginmanager.register(fixtures, _ASYNCIO_FIXTURES)

@@ -8,6 +8,10 @@ from typing import TYPE_CHECKING
 from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate.api.apps.app import App
+    from quorate.api.apps.declared import AppQueue, AppStream
+    from quorate.api.apps.skipping import SkippingDatabase, SyncSkippingDatabase, open_skipping, open_skipping_sync
+    from quorate.api.apps.supervisor import WorkerOptions, run_workers
     from quorate.api.asynchronous import Member, connect, join, open_
     from quorate.api.backup import restore_snapshot, save_snapshot
     from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
@@ -30,7 +34,11 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.range_backup import restore_backup, save_backup
 
 __all__ = [
+    "App",
+    "AppQueue",
+    "AppStream",
     "Member",
+    "SkippingDatabase",
     "SyncDatabase",
     "SyncEvent",
     "SyncJob",
@@ -38,7 +46,9 @@ __all__ = [
     "SyncRangeKeyspace",
     "SyncRangeTransaction",
     "SyncRun",
+    "SyncSkippingDatabase",
     "SyncTransaction",
+    "WorkerOptions",
     "connect",
     "connect_sync",
     "current_step",
@@ -49,6 +59,8 @@ __all__ = [
     "load_config",
     "member_addresses",
     "open_",
+    "open_skipping",
+    "open_skipping_sync",
     "open_sync",
     "parse_config",
     "restore_backup",
@@ -57,6 +69,7 @@ __all__ = [
     "rewrite_for_restore",
     "run_local_cluster",
     "run_node",
+    "run_workers",
     "save_backup",
     "save_backup_sync",
     "save_snapshot",

@@ -9,12 +9,12 @@ import tempfile
 import weakref
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.api.lease_keeper import LeaseKeeper, renew_remotely
 from quorate.api.process_client import ProcessClient
 from quorate.client import LocalExecutor, Lock, RemoteExecutor
-from quorate.env import Env, parse_address
+from quorate.env import Address, Env, parse_address
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import ConfigError, Unreachable, UsageError
 from quorate.runtime import following_context, real_env
@@ -22,6 +22,8 @@ from quorate.services import Client
 
 if TYPE_CHECKING:  # `connect` does not load a server
     from quorate.server import Node, Server
+
+M = TypeVar("M", bound="Member")
 
 SCHEME = "quorate://"
 
@@ -66,6 +68,19 @@ async def open_(
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration.
         allow_hidden_keys: Names of keyspaces that may be declared, changed or removed although that hides keys.
     """
+    async with open_member(Member, directory, keyspaces=keyspaces, allow_hidden_keys=allow_hidden_keys) as member:
+        yield member
+
+
+@contextlib.asynccontextmanager
+async def open_member(
+    kind: type[M],
+    directory: str | Path,
+    *,
+    keyspaces: Mapping[str, Any] | None = None,
+    allow_hidden_keys: Sequence[str] = (),
+) -> AsyncIterator[M]:
+    """Open an embedded store as `Member` or a subclass."""
     from quorate.api.migration import finalize_alone, with_first_meaning
     from quorate.api.process import serve_real
     from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
@@ -86,7 +101,7 @@ async def open_(
             allow_hidden_keys=_names(allow_hidden_keys),
         )
         check_keyspaces(with_first_meaning(config), name="open")
-        async with Member(await serve_real(config)) as member:
+        async with kind(await serve_real(config)) as member:
             await member.wait_until_ready()
             await finalize_alone(member.node)
             yield member
@@ -173,13 +188,7 @@ async def connect(
         key: PEM file with the certificate's key.
         authority: PEM file of the authority that signed the nodes' certificates; turns TLS on.
     """
-    if not url.startswith(SCHEME):
-        raise UsageError(f"the URL must begin with {SCHEME}, got {url!r}")
-    if "@" in url:
-        raise UsageError("the URL contains only addresses; pass user and password as arguments")
-    addresses = [parse_address(part.strip(), "url") for part in url[len(SCHEME) :].strip("/").split(",") if part]
-    if not addresses:
-        raise UsageError(f"the URL must contain host:port, got {url!r}")
+    addresses = parse_url(url)
     if timeout <= 0:
         raise UsageError(f"timeout must be positive, got {timeout}")
     if (certificate or key) and not all((certificate, key, authority)):
@@ -189,6 +198,18 @@ async def connect(
     keeper = LeaseKeeper(functools.partial(renew_remotely, executor, client_env))
     async with ProcessClient(executor, keeper) as database:
         yield database
+
+
+def parse_url(url: str) -> list[Address]:
+    """Return the addresses in the URL of a cluster. Raise UsageError if it is invalid."""
+    if not isinstance(url, str) or not url.startswith(SCHEME):
+        raise UsageError(f"the URL must begin with {SCHEME}, got {url!r}")
+    if "@" in url:
+        raise UsageError("the URL contains only addresses; pass user and password as arguments")
+    addresses = [parse_address(part.strip(), "url") for part in url[len(SCHEME) :].strip("/").split(",") if part]
+    if not addresses:
+        raise UsageError(f"the URL must contain host:port, got {url!r}")
+    return addresses
 
 
 def _names(names: Sequence[str]) -> tuple[str, ...]:

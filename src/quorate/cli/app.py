@@ -48,6 +48,7 @@ _SECTIONS: Final = {
     },
     "Run applications": {
         "sql": "sql:sql",
+        "worker": "worker:worker",
         "queues": "queues:queues",
         "release": "release:app",
         "workflows": "workflows:app",

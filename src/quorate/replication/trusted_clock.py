@@ -67,6 +67,8 @@ class TrustedClock:
     def __init__(self, clock: Clock, node: NodeId, links: Peers, voters: Callable[[], Collection[NodeId]]) -> None:
         self.now, self.call_after, self.call_soon = clock.now, clock.call_after, clock.call_soon
         self.jump_count = 0
+        # Added to the trusted time without any doubt. Only the store of `quorate.testing`, which has no peers, sets it.
+        self.skipped_ns = 0
         # Whether most clocks have jumped ahead, so that the time will probably follow them.
         self.is_provisional = False
         # Whether a peer has answered since the start, or there is none that could.
@@ -107,7 +109,7 @@ class TrustedClock:
             self._on_jump(step_ns, now)
         elif self._is_followed:
             self._offset_ns = self._wall_offset_ns
-        return now + self._offset_ns
+        return now + self._offset_ns + self.skipped_ns
 
     @property
     def error_ns(self) -> int:

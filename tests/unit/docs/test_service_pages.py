@@ -22,7 +22,7 @@ def test_a_page_states_guarantees_limits_and_failures(page: Path) -> None:
 def test_the_programs_of_a_page_run(page: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A block that opens an embedded store is a complete program. A comment after `print(…)` is its output."""
     blocks = re.findall(r"^```python\n(.*?)^```", page.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE)
-    programs = [block for block in blocks if 'open(":memory:"' in block]
+    programs = [block for block in blocks if '":memory:"' in block or "testing.open_sync(" in block]
     assert programs
     for program in programs:
         (tmp_path / "example.py").write_text(program, encoding="utf-8")

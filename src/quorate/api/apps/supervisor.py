@@ -1,0 +1,193 @@
+"""Starts, replaces and stops the processes of `quorate worker`. It never imports the app, so it survives its errors.
+
+Each process leads a process group. So Ctrl-C reaches only the supervisor, and the programs that a job has started end
+with its process. A process learns from the end of its socket that the supervisor is gone.
+"""
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+import socket
+import sys
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from quorate.api.apps.reloading import SourceFiles
+from quorate.kernel.errors import UsageError, from_code
+from quorate.runtime import report_ready
+
+log = logging.getLogger("quorate.worker")
+
+KILL_AFTER_S: Final = 5.0
+"""A process has this time after the grace time to return its jobs and to leave the registry."""
+_BACKOFF_S_MIN: Final = 0.25
+_BACKOFF_S_MAX: Final = 30.0
+
+
+class WorkerOptions(msgspec.Struct, frozen=True):
+    """The arguments of `quorate worker`."""
+
+    target: str
+    process_count: int
+    grace_s: float
+    url: str = ""
+    only: tuple[str, ...] = ()
+    is_reloading: bool = False
+
+
+class Report(msgspec.Struct):
+    """What a process says once: what it runs, or why it cannot start."""
+
+    text: str
+    is_ready: bool = False
+    # The code of an error of Quorate, and the traceback of an error of the app.
+    code: str = "ERR"
+    details: str = ""
+
+
+class _Supervisor:
+    def __init__(self, options: WorkerOptions) -> None:
+        self._options = options
+        self._processes: dict[asyncio.subprocess.Process, None] = {}
+        # Ends the current processes, for good or for a reload.
+        self._ending = asyncio.Event()
+        self._is_stopping = self._has_been_ready = self._has_killed = False
+        # The last start that has failed, and the one that ends the command.
+        self._failure: Report | None = None
+        self._fatal: Report | None = None
+
+    async def run(self) -> int:
+        loop = asyncio.get_running_loop()
+        for number in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(number, self._on_signal)
+        async with asyncio.TaskGroup() as tasks:
+            watcher = tasks.create_task(self._watch(SourceFiles(Path.cwd()))) if self._options.is_reloading else None
+            while not self._is_stopping:
+                self._ending.clear()
+                self._failure, self._has_killed = None, False
+                keepers = [tasks.create_task(self._keep()) for _ in range(self._options.process_count)]
+                await self._ending.wait()
+                await self._end(keepers)
+            if watcher is not None:
+                watcher.cancel()
+        if self._fatal is not None:
+            raise from_code(self._fatal.code, self._fatal.text)
+        return int(self._has_killed)
+
+    def _on_signal(self) -> None:
+        if self._is_stopping:
+            self._kill("a second signal has arrived")
+        else:
+            log.info("stopping; running work has %g s. A second signal does not wait", self._options.grace_s)
+            self._stop()
+
+    def _stop(self) -> None:
+        self._is_stopping = True
+        self._ending.set()
+
+    async def _watch(self, files: SourceFiles) -> None:
+        async for path in files.changes():
+            log.info("%s has changed; reloading", path)
+            self._ending.set()
+
+    async def _end(self, keepers: list[asyncio.Task[None]]) -> None:
+        for process in self._processes:
+            _send(process, signal.SIGTERM)
+        if (await asyncio.wait(keepers, timeout=self._options.grace_s + KILL_AFTER_S))[1]:
+            self._kill("the grace time has ended")
+            await asyncio.wait(keepers)
+
+    def _kill(self, reason: str) -> None:
+        for process in self._processes:
+            log.warning("killing process %d, because %s; its work is repeated after its lease", process.pid, reason)
+            self._has_killed = True
+            _send(process, signal.SIGKILL)
+
+    def _is_fatal(self, failure: Report) -> bool:
+        """Return whether to give up: the first start has failed, and not for an error that an edit may correct."""
+        return not self._has_been_ready and not (self._options.is_reloading and failure.details)
+
+    async def _keep(self) -> None:
+        """Keep one process running."""
+        backoff_s, now = _BACKOFF_S_MIN, asyncio.get_running_loop().time
+        while not self._ending.is_set():
+            started_at = now()
+            report, ending = await self._run_process()
+            if self._ending.is_set():
+                return
+            if not report.is_ready:
+                is_new, self._failure = report != self._failure, report
+                if is_new and report.details:
+                    log.error("%s", report.details.rstrip())
+                if self._is_fatal(report):
+                    self._fatal = report
+                    self._stop()
+                    return
+                if self._options.is_reloading and report.details:
+                    if is_new:
+                        log.error("%s; waiting for a change", report.text)
+                    return
+            if report.is_ready and now() - started_at > _BACKOFF_S_MAX:
+                backoff_s = _BACKOFF_S_MIN
+            log.warning("%s; starting another one in %g s", ending, backoff_s)
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._ending.wait(), backoff_s)
+            backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
+
+    async def _run_process(self) -> tuple[Report, str]:
+        """Run a process; return its report, and a sentence about its end."""
+        ours, theirs = socket.socketpair()
+        reader, writer = await asyncio.open_connection(sock=ours, limit=1 << 24)
+        with theirs, contextlib.closing(writer):
+            args = ("-m", "quorate.api.apps.worker_process", str(theirs.fileno()), msgspec.json.encode(self._options))
+            try:
+                # With -P, the files of the app cannot hide modules that are imported before it.
+                process = await asyncio.create_subprocess_exec(
+                    sys.executable, "-P", *args, pass_fds=[theirs.fileno()], start_new_session=True
+                )
+            except OSError as cause:
+                return Report(text := f"a process cannot be started: {cause}"), text
+            theirs.close()
+            self._processes[process] = None
+            if self._ending.is_set():
+                _send(process, signal.SIGTERM)
+            reading = asyncio.create_task(self._read_report(reader, process.pid))
+            status = await process.wait()
+            del self._processes[process]
+            with contextlib.suppress(OSError):
+                os.killpg(process.pid, signal.SIGKILL)
+            await asyncio.wait([reading], timeout=1)  # a child of the process may have kept the socket open
+            report = None if reading.cancel() else reading.result()
+        how = f"was ended by signal {-status}" if status < 0 else f"has exited with status {status}"
+        report = report or Report(f"a process {how} while it started")
+        return report, f"process {process.pid} " + (how if report.is_ready else f"did not start: {report.text}")
+
+    async def _read_report(self, reader: asyncio.StreamReader, process_id: int) -> Report | None:
+        if not (line := await reader.readline()).endswith(b"\n"):
+            return None
+        report = msgspec.json.decode(line, type=Report)
+        if report.is_ready:
+            log.info("process %d runs %s", process_id, report.text)
+            if not self._has_been_ready:
+                self._has_been_ready = True
+                report_ready()
+        return report
+
+
+def _send(process: asyncio.subprocess.Process, number: int) -> None:
+    # Not `send_signal`, which may take the exit status away from asyncio.
+    if process.returncode is None:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(process.pid, number)
+
+
+def run_workers(options: WorkerOptions) -> int:
+    """Run an app until SIGTERM or SIGINT; return the exit status, which is 1 if a process had to be killed."""
+    module, _, attribute = options.target.partition(":")
+    if module.endswith(".py") or not all(name.isidentifier() for name in f"{module}.{attribute or 'app'}".split(".")):
+        raise UsageError(f"the app must be given as module:attribute, such as shop.tasks:app, got {options.target!r}")
+    return asyncio.run(_Supervisor(options).run())

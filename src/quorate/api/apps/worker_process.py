@@ -1,0 +1,125 @@
+"""One process of `quorate worker`: imports the app, and runs it until SIGTERM or until its supervisor is gone."""
+
+import asyncio
+import atexit
+import contextlib
+import importlib
+import logging
+import os
+import signal
+import socket
+import sys
+import threading
+import time
+import traceback
+
+import msgspec
+
+from quorate.api.apps.app import App
+from quorate.api.apps.supervisor import KILL_AFTER_S, Report, WorkerOptions
+from quorate.kernel.errors import QuorateError, Unreachable, UsageError
+from quorate.runtime import new_loop
+
+
+class _ImportFailed(Exception):
+    """The code of the user has raised an exception, which is the cause."""
+
+
+def _load(target: str) -> App:
+    module_name, _, path = target.partition(":")
+    sys.path.insert(0, os.getcwd())
+    try:
+        found = importlib.import_module(module_name)
+    except Exception as cause:
+        if isinstance(cause, ModuleNotFoundError) and f"{module_name}.".startswith(f"{cause.name}."):
+            raise UsageError(f"there is no module {module_name!r} in {os.getcwd()} or on the PYTHONPATH") from None
+        raise _ImportFailed(f"importing {module_name!r} failed with {type(cause).__name__}: {cause}") from cause
+    app: object = found
+    for name in (path or "app").split("."):
+        if not hasattr(app, name):
+            apps = [f"{module_name}:{key}" for key, value in vars(found).items() if isinstance(value, App)]
+            advice = f"try {' or '.join(apps)}" if apps else "it needs a line like `app = quorate.App()`"
+            raise UsageError(f"the module {module_name!r} has no attribute {path or 'app'!r}; {advice}")
+        app = getattr(app, name)
+    if not isinstance(app, App):
+        raise UsageError(f"{target} must be a quorate.App, but is a {type(app).__name__}")
+    return app
+
+
+def _prepare(options: WorkerOptions) -> App:
+    app = _load(options.target)
+    if not logging.getLogger().handlers:  # else the app has configured it
+        logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s")
+    if options.url:
+        app._connection.use_url(options.url)
+    if app._connection.directory is not None and options.process_count > 1:
+        raise UsageError(
+            f"the app has an embedded store, which only one process can use, but --processes is "
+            f"{options.process_count}; run `quorate up` and give the app its URL, or pass --url"
+        )
+    if not app._select(options.only):
+        raise UsageError(f"{options.target} declares nothing to run; its module must import those with the handlers")
+    return app
+
+
+async def _serve(app: App, options: WorkerOptions, supervisor: socket.socket) -> None:
+    stop = asyncio.Event()
+    async with app.open() as db:
+        try:
+            await db.executor.admin([b"STATUS"])
+        except Unreachable as cause:
+            raise Unreachable(f"{cause}; start a cluster with `quorate up`, or correct the URL") from cause
+        # Until now a signal ends the process at once. From now on a second one changes nothing, because service
+        # managers send it to the supervisor and to its processes.
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        async with app.work(only=options.only, grace=options.grace_s):
+            _report(supervisor, Report(", ".join(name for _, name in app._select(options.only)), is_ready=True))
+            await stop.wait()
+
+
+def _report(supervisor: socket.socket, report: Report) -> None:
+    with contextlib.suppress(OSError):  # it is gone
+        supervisor.sendall(msgspec.json.encode(report) + b"\n")
+
+
+def _outlive(supervisor: socket.socket, grace_s: float) -> None:
+    """Wait until the supervisor is gone, and then do what it would have done to stop this process."""
+    with contextlib.suppress(OSError):
+        supervisor.recv(1)
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(grace_s + KILL_AFTER_S)
+    os.killpg(0, signal.SIGKILL)
+
+
+def _end_children(supervisor_id: int) -> None:
+    """End the programs that jobs have started, unless the supervisor still lives and will do it."""
+    if os.getppid() != supervisor_id and os.getpgrp() == os.getpid():
+        with contextlib.suppress(OSError, ValueError):
+            sys.stdout.flush()
+        os.killpg(0, signal.SIGKILL)
+
+
+def main() -> int:
+    """Run with a socket to the supervisor and the options as arguments; return the exit status."""
+    supervisor = socket.socket(fileno=int(sys.argv[1]))
+    supervisor.set_inheritable(False)
+    options = msgspec.json.decode(sys.argv[2], type=WorkerOptions)
+    del sys.argv[1:]
+    atexit.register(_end_children, os.getppid())  # before those of the app, so it runs after them
+    threading.Thread(target=_outlive, args=(supervisor, options.grace_s), name="supervisor", daemon=True).start()
+    try:
+        app = _prepare(options)
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(_serve(app, options, supervisor))
+    except _ImportFailed as error:
+        _report(supervisor, Report(str(error), details="".join(traceback.format_exception(error.__cause__))))
+    except (QuorateError, OSError) as error:
+        _report(supervisor, Report(str(error), code=getattr(error, "code", "ERR")))
+    else:
+        return 0
+    return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,27 @@
+"""The command that runs the background work of an application."""
+
+import logging
+from typing import Annotated
+
+import typer
+
+
+def worker(
+    target: Annotated[str, typer.Argument(metavar="MODULE:APP", help="The quorate.App, such as shop.tasks:app.")],
+    processes: Annotated[int, typer.Option(min=1, max=1_000, help="How many processes run it.")] = 1,
+    grace: Annotated[float, typer.Option(min=0, max=86_400, help="Seconds that running work gets at a stop.")] = 20,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(help="Run only this queue, schedule, workflow, consumer group or actor class; may be repeated."),
+    ] = None,
+    url: Annotated[str, typer.Option(help="Use this cluster, quorate://host:port, and not that of the app.")] = "",
+    reload: Annotated[
+        bool, typer.Option("--reload", help="Restart when a Python file below this directory changes.")
+    ] = False,
+) -> None:
+    """Run the queue workers, workflows, schedules, consumers and actors of an application."""
+    from quorate.api import WorkerOptions, run_workers
+
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    logging.getLogger("quorate").setLevel(logging.INFO)
+    raise typer.Exit(run_workers(WorkerOptions(target, processes, grace, url, tuple(only or ()), reload)))

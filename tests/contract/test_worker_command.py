@@ -1,0 +1,125 @@
+"""`quorate worker` with real processes."""
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+import quorate.sync
+from quorate.api import WorkerOptions, run_workers
+from quorate.api.apps.worker_process import _ImportFailed, _prepare
+from quorate.kernel.errors import UsageError
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+SHOP = """
+import os, subprocess, time
+import quorate
+
+app = quorate.App(directory="data")
+jobs = app.queue("worker-command", keep_results="1h")
+print("version 1", flush=True)
+
+@jobs.worker()
+def handle(job):
+    subprocess.Popen(["sleep", "600"])
+    print("working", flush=True)
+    while not os.path.exists("go"):
+        time.sleep(0.01)
+    print("finished", flush=True)
+    return job.attempt
+"""
+
+
+class Command:
+    def __init__(self, folder, *args):
+        program = [sys.executable, "-m", "quorate", "worker", *args]
+        self.process = subprocess.Popen(
+            program, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        )
+
+    def until(self, text):
+        lines = []
+        for line in self.process.stdout:
+            if text in line:
+                return line
+            lines.append(line)
+        pytest.fail(f"{text!r} is not in {''.join(lines)}")
+
+    def rest(self):
+        """The output ends only when all processes have ended, also the programs that jobs have started."""
+        return self.process.stdout.read()
+
+    def close(self):
+        with self.process:
+            self.process.kill()
+
+
+def test_a_dead_process_is_replaced_and_a_signal_drains(tmp_path, shared_cluster):
+    (tmp_path / "shop.py").write_text(SHOP)
+    command = Command(tmp_path, "shop:app", "--processes", "2", "--grace", "300", "--url", shared_cluster.url)
+    with contextlib.closing(command), quorate.sync.connect(shared_cluster.url) as db:
+        first, _ = (command.until("runs worker-command").split()[-3] for _ in range(2))
+        os.kill(int(first), signal.SIGKILL)
+        command.until(f"process {first} was ended by signal 9; starting another one")
+        command.until("runs worker-command")
+        queue = db.queue("worker-command")
+        job_id = queue.put(None)
+        command.until("working")
+        command.process.send_signal(signal.SIGINT)
+        command.until("stopping")
+        (tmp_path / "go").touch()
+        assert (command.rest(), command.process.wait()) == ("finished\n", 0)
+        assert (queue.result(job_id), queue.counts().workers) == (1, 0)
+        queue.delete()
+
+
+def test_a_reload_survives_a_syntax_error_and_a_killed_supervisor_leaves_nothing(tmp_path):
+    (tmp_path / "shop.py").write_text(SHOP + "(")
+    with contextlib.closing(Command(tmp_path, "shop", "--reload", "--grace", "300")) as command:
+        assert "SyntaxError" in command.until("waiting for a change")
+        for version, last_line in ((1, ""), (2, "jobs.sync.put(None)")):
+            (tmp_path / "new").write_text(SHOP.replace("version 1", f"version {version}") + last_line)
+            (tmp_path / "new").replace(tmp_path / "shop.py")
+            command.until(f"version {version}")
+            command.until("working" if last_line else "runs worker-command")
+        command.process.kill()
+        command.process.wait()
+        (tmp_path / "go").touch()
+        assert "finished" in command.rest()
+
+
+def test_a_failed_first_start_ends_the_command_with_its_cause(tmp_path):
+    with contextlib.closing(Command(tmp_path, "missing:app")) as command:
+        assert "there is no module 'missing'" in command.rest()
+        assert command.process.wait() == 1
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        (WorkerOptions("shop_of_test:ap", 1, 0), "no attribute 'ap'; try shop_of_test:app"),
+        (WorkerOptions("shop_of_test:jobs", 1, 0), "must be a quorate.App"),
+        (WorkerOptions("shop_of_test:empty", 1, 0), "declares nothing"),
+        (WorkerOptions("shop_of_test:app", 2, 0), "embedded store"),
+        (WorkerOptions("shop_of_test:app", 1, 0, url="localhost:6380"), "must begin with quorate://"),
+        (WorkerOptions("shop_of_test:app", 1, 0, only=("mail",)), "does not declare 'mail'"),
+        (WorkerOptions("broken_of_test:app", 1, 0), "failed with ModuleNotFoundError: No module named 'broken'"),
+    ],
+)
+def test_a_mistake_is_named(options, text, tmp_path, monkeypatch):
+    (tmp_path / "shop_of_test.py").write_text(SHOP + "empty = quorate.App()")
+    (tmp_path / "broken_of_test.py").write_text("import broken")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises((UsageError, _ImportFailed), match=text):
+        _prepare(options)
+    sys.modules.pop("shop_of_test", None)
+
+
+def test_a_file_name_is_not_a_module():
+    with pytest.raises(UsageError, match="module:attribute"):
+        run_workers(WorkerOptions("shop.py:app", 1, 0))
