@@ -327,5 +327,5 @@ def _add_asyncio_fixture(config: pytest.Config) -> None:
             yield db
 
     fixtures = ModuleType(_ASYNCIO_FIXTURES)
-    vars(fixtures)["db"] = plugin.fixture(name="_quorate_asyncio_db", loop_scope="function")(open_async)
+    vars(fixtures)["db"] = plugin.fixture(name="_quorate_asyncio_db")(open_async)
     config.pluginmanager.register(fixtures, _ASYNCIO_FIXTURES)
