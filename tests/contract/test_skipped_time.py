@@ -108,8 +108,15 @@ app.actors(Alarm)
 
 @pytest.fixture
 def quorate_app():
-    released.clear()
     return app
+
+
+@pytest.fixture
+def gate(quorate_db):
+    """The store waits for threads when it closes, also after a failure."""
+    released.clear()
+    yield
+    released.set()
 
 
 @pytest.fixture
@@ -154,7 +161,7 @@ def test_a_skip_waits_for_consumers(quorate_db):
     assert mail.sync.job(1).result == "ann 1"
 
 
-def test_a_running_step_stops_automatic_skipping_and_survives_an_explicit_skip(quorate_db):
+def test_a_running_step_stops_automatic_skipping_and_survives_an_explicit_skip(quorate_db, gate):
     run, began = quorate_db.start(working), quorate_db.now()
     entered.acquire()
     with pytest.raises(TimeoutError):
@@ -166,7 +173,7 @@ def test_a_running_step_stops_automatic_skipping_and_survives_an_explicit_skip(q
     assert not entered.acquire(blocking=False)
 
 
-def test_a_thread_past_its_timeout_keeps_its_job_until_it_ends(quorate_db):
+def test_a_thread_past_its_timeout_keeps_its_job_until_it_ends(quorate_db, gate):
     job_id = slow.sync.put(None)
     entered.acquire()
     time.sleep(0.03)
@@ -182,8 +189,13 @@ def test_a_thread_past_its_timeout_keeps_its_job_until_it_ends(quorate_db):
 def test_the_app_works_on_the_loop_of_a_web_server(quorate_db):
     async def view():
         began, job_id = quorate_db.now(), await mail.put("ann", delay="1h")
-        asyncio.get_running_loop().call_later(0.002, time.sleep, 0.05)  # the store must not run ahead meanwhile
-        assert await mail.result(job_id) == "ann 1"
+        quorate_db.skips_automatically = False
+        result = asyncio.create_task(mail.result(job_id))
+        while not quorate_db._inner._waits:
+            await asyncio.sleep(0.001)
+        quorate_db.skips_automatically = True
+        time.sleep(0.2)  # the store must not run ahead while this loop is busy
+        assert await result == "ann 1"
         assert quorate_db.now() - began < timedelta(minutes=70)
         return await (await app.db.start(trial))
 

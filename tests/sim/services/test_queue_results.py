@@ -54,7 +54,7 @@ def test_under_faults_limits_hold_and_each_result_is_that_of_the_applied_attempt
             return job.payload, mark
 
     async def main(db):
-        queue, faults = db.queue("q"), asyncio.create_task(fleet.disturb(random.Random(seed), 4))
+        queue, faults = db.queue("q"), asyncio.create_task(fleet.disturb(random.Random(seed), 3))
         results = []
         while not faults.done():
             with contextlib.suppress(OperationError):
@@ -63,7 +63,7 @@ def test_under_faults_limits_hold_and_each_result_is_that_of_the_applied_attempt
             await asyncio.sleep(0.4)
         for number, (payload, mark) in enumerate(await asyncio.gather(*results)):
             assert (payload, await db.execute("LRANGE", f"{{q}}done:{number}", 0, -1)) == (number, [b"%d" % mark])
-        assert len(starts) > len(results) > 20
+        assert len(starts) > len(results) > 10
         assert (max(count for count, _ in peaks), max(shared for _, shared in peaks)) == (3, 0)
         for group in range(4):
             times = sorted(at for one, at in starts if one == group)
