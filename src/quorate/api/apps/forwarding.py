@@ -1,4 +1,4 @@
-"""Lets code on any event loop use a client that belongs to another one."""
+"""Forwards the commands of any event loop to a client that belongs to another one."""
 
 import asyncio
 import contextlib

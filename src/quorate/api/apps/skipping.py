@@ -40,7 +40,7 @@ async def _pass_turns() -> None:
 
 
 async def _has_caught_up(loop: asyncio.AbstractEventLoop) -> bool:
-    """Let the loop of another thread pass some turns. Return False if it is busy or has ended."""
+    """Wait for some turns of the loop of another thread. Return False if it is busy or has ended."""
     own_loop, has_passed = asyncio.get_running_loop(), asyncio.Event()
 
     def turn(left_count: int) -> None:
@@ -91,7 +91,7 @@ class SkippingDatabase(Member):
         return datetime.fromtimestamp(self.executor.env.clock.wall_ns() / SECOND, UTC)
 
     async def skip(self, span: Span = 0, *, wait: Span = 5) -> None:
-        """Let time pass, and run all work that becomes due in it, in order. `skip()` only runs what is due now.
+        """Advance the time, and run all work that becomes due in it, in order. `skip()` only runs what is due now.
 
         Args:
             span: How much time passes.
