@@ -43,7 +43,7 @@ _RANKED: Final = struct.Struct(">HQQ")
 
 
 class _PlainRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """A stored job without a group. Formats 1 and 2 have no others."""
+    """A stored job of formats 1 and 2."""
 
     id: int
     given: NewJob
@@ -94,7 +94,7 @@ class Seat(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
 
 
 class _PlainHeader(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """The header of a queue without limits and groups. Formats 1 and 2 have no others."""
+    """A header of formats 1 and 2."""
 
     counts: Annotated[dict[State, int], msgspec.Meta(min_length=len(_STATES))]
     done_count: int = 0
@@ -120,22 +120,15 @@ _PLAIN_HEADERS: Final = BodyCodec(_PlainHeader)
 _PLAIN_RECORDS: Final = BodyCodec(_PlainRecord)
 
 
-def _encode(value: Header | Record) -> bytes:
-    """Leave out the field of format 3 while it is unused."""
-    fields = astuple(value)
-    return _RECORDS.encode(fields if fields[-1] else fields[:-1])
+def _encode_plain(value: Header | Record) -> bytes:
+    """Leave out the last field, which formats 1 and 2 do not have."""
+    return _RECORDS.encode(astuple(value)[:-1])
 
 
 def _read_header(space: Space, data: bytes) -> Header:
     if space.store.format >= 3:
         return unpack(space, _HEADERS, data, "the stored queue")
     return Header(*astuple(unpack(space, _PLAIN_HEADERS, data, "the stored queue")))
-
-
-def _read_record(space: Space, data: bytes) -> Record:
-    if space.store.format >= 3:
-        return unpack(space, _RECORDS, data, "a stored job")
-    return Record(*astuple(unpack(space, _PLAIN_RECORDS, data, "a stored job")))
 
 
 def unpack(space: Space, codec: BodyCodec[T], data: bytes, what: str) -> T:
@@ -164,6 +157,7 @@ class Jobs:
         if data == DELETING:
             raise CommandError("ERR", f"{printable(key)!r} is being deleted; if that was interrupted, delete it again")
         self.header = _read_header(space, data) if data else Header(dict.fromkeys(_STATES, 0))
+        self._encode = _RECORDS.encode if space.store.format >= 3 else _encode_plain
         self._lists = Edits(space, self.prefix, List)
         self.indexes: dict[str, Index] = {
             state: Index(self._lists, state.encode()) for state in ("delayed", "ready", "suspect", "failed")
@@ -185,7 +179,7 @@ class Jobs:
         """Store the header and the indexes."""
         self._lists.save()
         self.running.save()
-        self.space.put(self.key, _encode(self.header))
+        self.space.put(self.key, self._encode(self.header))
 
     def advance(self, job_count_max: int) -> None:
         """Advance the clock, admit due jobs, and remove failed jobs after their retention."""
@@ -231,7 +225,11 @@ class Jobs:
     def find(self, job_id: int) -> Record | None:
         """Return a job, or None."""
         data = self.space.value(b"%bjob:%d" % (self.prefix, job_id), bytes)
-        return _read_record(self.space, data) if data else None
+        if not data:
+            return None
+        if self.space.store.format >= 3:
+            return unpack(self.space, _RECORDS, data, "a stored job")
+        return Record(*astuple(unpack(self.space, _PLAIN_RECORDS, data, "a stored job")))
 
     def at(self, item: bytes) -> Record:
         """Return the job of an item of an index."""
@@ -274,7 +272,7 @@ class Jobs:
             self.groups.add(job.group, job.item, state)
         elif state in self.indexes:
             self.indexes[state].add(job.item)
-        self.space.put(b"%bjob:%d" % (self.prefix, job.id), _encode(job))
+        self.space.put(b"%bjob:%d" % (self.prefix, job.id), self._encode(job))
 
     def put(self, given: NewJob, group: bytes = b"") -> int:
         """Add a job and return its id; or the id of the earlier job with its key."""
