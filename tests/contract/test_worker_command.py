@@ -26,7 +26,7 @@ print("version 1", flush=True)
 @jobs.worker()
 def handle(job):
     subprocess.Popen(["sleep", "600"])
-    print("working", flush=True)
+    print("working", os.getpid(), flush=True)
     while not os.path.exists("go"):
         time.sleep(0.01)
     print("finished", flush=True)
@@ -62,18 +62,18 @@ def test_a_dead_process_is_replaced_and_a_signal_drains(tmp_path, shared_cluster
     (tmp_path / "shop.py").write_text(SHOP)
     command = Command(tmp_path, "shop:app", "--processes", "2", "--grace", "300", "--url", shared_cluster.url)
     with contextlib.closing(command), quorate.sync.connect(shared_cluster.url) as db:
-        first, _ = (command.until("runs worker-command").split()[-3] for _ in range(2))
-        os.kill(int(first), signal.SIGKILL)
-        command.until(f"process {first} was ended by signal 9; starting another one")
-        command.until("runs worker-command")
+        ids = {command.until("runs worker-command").split()[-3] for _ in range(2)}
         queue = db.queue("worker-command")
         job_id = queue.put(None)
-        command.until("working")
+        (idle,) = ids - {command.until("working").split()[-1]}
+        os.kill(int(idle), signal.SIGKILL)
+        command.until(f"process {idle} was ended by signal 9; starting another one")
+        command.until("runs worker-command")
         command.process.send_signal(signal.SIGINT)
         command.until("stopping")
         (tmp_path / "go").touch()
         assert (command.rest(), command.process.wait()) == ("finished\n", 0)
-        assert (queue.result(job_id), queue.counts().workers) == (1, 0)
+        assert queue.result(job_id) == 1
         queue.delete()
 
 

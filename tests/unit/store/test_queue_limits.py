@@ -125,6 +125,9 @@ def test_format_2_refuses_the_new_commands_and_keeps_its_records():
     assert all(isinstance(one, ReplyError) and "needs cluster format 3" in one.text for one in refusals)
     assert len(msgspec.msgpack.decode(header)) == 8
     assert job == encode([1, [b"0", 0, b"", b"", 0, b""], 1_000, "ready", 1, 0, 0, b"", b"", 0])
+    upgraded = Cluster()
+    upgraded.run(b"MSET", QUEUE, header, b"quorate:queue:{q}:job:1", job)
+    assert msgspec.msgpack.decode(upgraded.run(b"QUORATE.QJOB", QUEUE, b"1"), type=Found) == Found(1, "ready", b"0")
 
 
 @pytest.mark.slow
