@@ -1,6 +1,7 @@
 """Commands that inspect and control the runs of workflows. They do not need the workflows' code."""
 
 import json
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
@@ -13,12 +14,28 @@ from quorate.kernel.errors import UsageError
 if TYPE_CHECKING:
     from quorate.api import SyncDatabase
 
-app = typer.Typer(help="List, inspect, signal, resume and cancel runs of workflows.", no_args_is_help=True)
+app = typer.Typer(help="List, inspect, signal, resume, restart and cancel runs of workflows.", no_args_is_help=True)
 
 Name = Annotated[str, typer.Argument(help="The name of the workflow.")]
 RunId = Annotated[str, typer.Argument(help="The id of the run.")]
 Status = Annotated[str | None, typer.Option(help="Only running, paused, succeeded, failed or cancelled runs.")]
+Moment = Annotated[str | None, typer.Option(help="By start: a time such as 2026-05-01T12:00, or a span ago, as in 2h.")]
 _RESULT_LENGTH_MAX = 200
+
+
+def _to_moment(text: str | None) -> datetime | str | None:
+    try:
+        return None if text is None else datetime.fromisoformat(text).astimezone()
+    except ValueError:
+        return text
+
+
+def _time(seconds: float | None) -> str:
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}Z" if seconds else ""
+
+
+def _span(started_at: float | None, ended_at: float | None) -> str:
+    return f"{ended_at - started_at:.3f}" if started_at and ended_at else ""
 
 
 def _connect(access: Access) -> "SyncDatabase":
@@ -33,27 +50,63 @@ def list_runs(
     access: Access,
     workflow: Annotated[str | None, typer.Argument(help="Only runs of this workflow.")] = None,
     status: Status = None,
+    *,
+    since: Moment = None,
+    until: Moment = None,
+    limit: Annotated[int | None, typer.Option(help="Print one page of at most this many runs.")] = None,
+    after: Annotated[str | None, typer.Option(help="Print the page that follows an earlier one.")] = None,
 ) -> None:
-    """Print workflow, id, status and error of each run, separated by tabs."""
+    """Print workflow, id, status, error and start of each run, newest first and separated by tabs."""
+    chosen: dict[str, Any] = {"status": status, "since": _to_moment(since), "until": _to_moment(until)}
     with _connect(access) as db:
-        for info in db.workflow_runs(workflow, status=cast("Any", status)):
+        page = None
+        if limit is not None or after is not None:
+            page = db.workflow_page(workflow, **chosen, limit=100 if limit is None else limit, after=after)
+        for info in page.runs if page else db.workflow_runs(workflow, **chosen):
             error = " ".join(str(info.error or "").split())
-            typer.echo(f"{info.address.workflow}\t{info.address.id}\t{info.status}\t{error}".rstrip())
+            typer.echo(f"{info.address.workflow}\t{info.address.id}\t{info.status}\t{error}\t{_time(info.started_at)}")
+    if page and page.next:
+        typer.echo(f"next page: --after {page.next}", err=True)
 
 
 @app.command()
 @for_clients
-def show(workflow: Name, run_id: RunId, access: Access) -> None:
+def counts(
+    access: Access,
+    workflow: Annotated[str | None, typer.Argument(help="Only this workflow.")] = None,
+    reindex: Annotated[bool, typer.Option("--reindex", help="First find all runs that 0.2.0 has written.")] = False,
+) -> None:
+    """Print workflow, status and number of runs, separated by tabs."""
+    with _connect(access) as db:
+        for name, by_status in db.workflow_counts(workflow, reindex=reindex).items():
+            for status, count in by_status.items():
+                typer.echo(f"{name}\t{status}\t{count}")
+
+
+@app.command()
+@for_clients
+def show(
+    workflow: Name,
+    run_id: RunId,
+    access: Access,
+    times: Annotated[bool, typer.Option("--times", help="Print the time line, with every attempt.")] = False,
+) -> None:
     """Print the status and the steps of a run."""
     with _connect(access) as db:
         run = db.workflow_run(workflow, run_id)
         info, steps = run.info(), run.steps()
     detail = bytes(info.result).decode() if info.status == "succeeded" else info.error
     typer.echo(f"{info.status}: {detail}" if detail else info.status)
-    table = Table("path", "kind", "name", "status", "attempt", "result or error", box=None, pad_edge=False)
+    heads = ("started", "seconds", "attempt", "error") if times else ("status", "attempt", "result or error")
+    table = Table("path", "kind", "name", *heads, box=None, pad_edge=False)
     for step in steps:
         result = "" if step.result is None else json.dumps(step.result)[:_RESULT_LENGTH_MAX]
-        table.add_row(step.path, step.kind, step.name, step.status, str(step.attempt), str(step.error or result))
+        if not times:
+            table.add_row(step.path, step.kind, step.name, step.status, str(step.attempt), str(step.error or result))
+            continue
+        for number, each in enumerate(step.attempts or (step,), 1):
+            when = _time(each.started_at), _span(each.started_at, each.ended_at)
+            table.add_row(step.path, step.kind, step.name, *when, str(number), str(each.error or ""))
     Console(markup=False, emoji=False).print(table)
 
 
@@ -95,6 +148,21 @@ def resume(
     """Continue a paused run."""
     with _connect(access) as db:
         db.workflow_run(workflow, run_id).resume(skip=skip)
+
+
+@app.command()
+@for_clients
+def restart(
+    workflow: Name,
+    run_id: RunId,
+    access: Access,
+    step: Annotated[str | None, typer.Argument(help="Its path or name; by default where the run failed.")] = None,
+    signals: Annotated[bool, typer.Option(help="--no-signals drops the signals that arrived after the step.")] = True,
+) -> None:
+    """Run an ended or paused run again, from a step on."""
+    with _connect(access) as db:
+        path = db.workflow_run(workflow, run_id).restart(step, keep_signals=signals)
+    typer.echo(f"restarted from step {path}" if path else "restarted after its last step")
 
 
 @app.command()

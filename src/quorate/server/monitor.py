@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from heapq import nlargest
 from itertools import islice
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -41,7 +41,7 @@ def overview_of(
     """Return the state of a node; the names of users' data and the log are included only with `has_names`."""
     groups = [node.audit.group] if node.audit else [replica.group for replica in node.replicas.values()]
     spaces = [replica.state.spaces[0] for replica in node.replicas.values()]
-    queues = [queue for replica in node.replicas.values() for queue in _queues(replica)]
+    queues = [queue for replica in node.replicas.values() for queue in _queues(replica, node)]
     totals = {} if node.audit else _summed(replica.counters() for replica in node.replicas.values())
     totals.pop("replicas_in_sync", None)
     totals |= {
@@ -90,12 +90,15 @@ def report_of(overview: Overview, config: Config, history: History) -> bytes:
     return msgspec.json.encode({"overview": overview, "metrics": render_metrics(overview).decode(), "config": settings})
 
 
-def _queues(replica: Replica) -> Iterator[tuple[str, dict[str, int]]]:
-    """Yield the counts of the queues of a group; those of a workflow include its paused runs."""
+def _queues(replica: Replica, node: Node) -> Iterator[tuple[str, dict[str, int]]]:
+    """Yield the counts of the queues of a group; those of a workflow include its runs, as `runs_STATUS`."""
     for name, counts in queue_counts(replica.state.spaces[0]):
         if name.startswith(_WORKFLOW):
-            paused = replica.query(Command(0, [b"SCARD", f"quorate:workflow:{{{name}}}:paused".encode()]))
-            counts["paused"] = paused if isinstance(paused, int) else 0
+            from quorate.services.workflows.index import Index, count_runs  # noqa: PLC0415  (slow to import)
+
+            fields: Any = replica.query(Command(0, [b"HGETALL", Index(name.removeprefix(_WORKFLOW)).counts]))
+            runs = count_runs(fields if isinstance(fields, dict) else {}, node.env.clock.wall_ns() / 1e9)
+            counts |= {f"runs_{status}": count for status, count in runs.items()} | {"paused": runs["paused"]}
         yield name, counts
 
 

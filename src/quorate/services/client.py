@@ -3,7 +3,7 @@
 import asyncio
 import functools
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, overload
 
 from quorate.client import Database, Lock, Transaction
@@ -25,8 +25,9 @@ from quorate.services.registry.release import Release
 from quorate.services.registry.service import Service
 from quorate.services.streams.stream import Stream
 from quorate.services.values import Span
-from quorate.services.workflows import AnyWorkflow, RunInfo, Status, Workflow, WorkflowWorker
-from quorate.services.workflows.runs import Run, list_runs, signal_run, start_run
+from quorate.services.workflows import AnyWorkflow, Workflow, WorkflowWorker
+from quorate.services.workflows.listing import workflow_counts, workflow_page, workflow_runs
+from quorate.services.workflows.runs import Run, signal_run, start_run
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -111,11 +112,9 @@ class Client(Database):
         """Return a run that was started earlier. The name of the workflow is enough."""
         return Run(self, workflow, run_id)
 
-    def workflow_runs(
-        self, workflow: AnyWorkflow | str | None = None, *, status: Status | None = None
-    ) -> AsyncIterator[RunInfo]:
-        """Yield the runs of one workflow or of all. With a `status` it still reads all of them."""
-        return list_runs(self, workflow, status)
+    workflow_runs = workflow_runs
+    workflow_page = workflow_page
+    workflow_counts = workflow_counts
 
     def workflow_worker(self, *workflows: AnyWorkflow, concurrency: int = 100, lease: Span = 15) -> WorkflowWorker:
         """Run these workflows in the background, up to `concurrency` runs of each. Runs that wait do not count."""

@@ -82,6 +82,8 @@ class SyncDatabase(SyncStateServices):
     scan = iterated(Client.scan)
     follow = iterated(Client.follow)
     workflow_runs = iterated(Client.workflow_runs)
+    workflow_page = blocking(Client.workflow_page)
+    workflow_counts = blocking(Client.workflow_counts)
 
     def start(self, workflow: Workflow[T, *Args], *args: *Args, id: str | None = None) -> SyncRun[T]:  # noqa: A002
         """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""

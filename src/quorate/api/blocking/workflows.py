@@ -27,11 +27,14 @@ class SyncRun(Twin[Run[T]]):
     info = blocking(Run.info)
     status = blocking(Run.status)
     steps = blocking(Run.steps)
+    history = blocking(Run.history)
+    arguments = blocking(Run.arguments)
     export = blocking(Run.export)
     query = blocking(Run.query)
     signal = blocking(Run.signal)
     cancel = blocking(Run.cancel)
     resume = blocking(Run.resume)
+    restart = blocking(Run.restart)
 
 
 class SyncWorkflowWorker(Twin[workflows.WorkflowWorker]):

@@ -112,7 +112,7 @@ NODE: Final = {
     "queue_jobs": "Jobs of a queue by state.",
     "queue_done_total": "Finished jobs of a queue.",
     "queue_workers": "Workers of a queue.",
-    "workflow_runs": "Runs of a workflow by status. Only paused runs are counted.",
+    "workflow_runs": "Runs of a workflow by status. Ended runs count until their retention ends.",
     "range_size_bytes": "Estimated size of a busy range that this node leads.",
     "range_requests_per_second": "Estimated load of a busy range that this node leads.",
 }

@@ -106,7 +106,9 @@ def _put_data(page: _Page, overview: Overview) -> None:
             page.put("range_size_bytes", row.size_bytes, keyspace=row.keyspace, range=row.id)
             page.put("range_requests_per_second", row.requests_per_s, keyspace=row.keyspace, range=row.id)
     for name, counts in overview.workflows.items():
-        page.put("workflow_runs", counts["paused"], workflow=name, status="paused")
+        for field, count in counts.items():
+            if field.startswith("runs_"):
+                page.put("workflow_runs", count, workflow=name, status=field.removeprefix("runs_"))
     workflows = {f"workflow.{name}": counts for name, counts in overview.workflows.items()}
     for queue, counts in (overview.queues | workflows).items():
         for state in _JOB_STATES:

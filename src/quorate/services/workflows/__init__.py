@@ -1,7 +1,7 @@
 """Durable workflows and sagas: functions that continue on any worker, and undo their steps if they fail.
 
 `definitions` is what workflows call, and `interpreter` runs them against their `history`. `worker` runs steps and
-writes checkpoints into `records`. `runs` is the interface for other processes.
+writes checkpoints into `records`. `runs` and `listing` are the interface for other processes.
 
 Source: Garcia-Molina and Salem, "Sagas", 1987.
 """
@@ -23,8 +23,9 @@ from quorate.services.workflows.definitions import (
     step,
     workflow,
 )
-from quorate.services.workflows.history import Failed, Paused, RunInfo, Status, StepInfo, Undo
+from quorate.services.workflows.history import AttemptInfo, Event, Failed, Paused, RunInfo, Status, StepInfo, Undo
 from quorate.services.workflows.interpreter import Operation, is_replaying
+from quorate.services.workflows.listing import RunPage
 from quorate.services.workflows.runs import Run
 from quorate.services.workflows.steps import Attempt, current_step
 from quorate.services.workflows.worker import WorkflowWorker
@@ -32,11 +33,14 @@ from quorate.services.workflows.worker import WorkflowWorker
 __all__ = [
     "AnyWorkflow",
     "Attempt",
+    "AttemptInfo",
+    "Event",
     "Failed",
     "Operation",
     "Paused",
     "Run",
     "RunInfo",
+    "RunPage",
     "Status",
     "Step",
     "StepInfo",

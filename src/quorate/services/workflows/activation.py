@@ -9,7 +9,6 @@ of the history that it continues. That refuses a request that arrives late or tw
 
 import asyncio
 import contextlib
-import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
@@ -23,10 +22,10 @@ from quorate.services.stopping import INTERRUPT
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import decode
 from quorate.services.workflows.definitions import Child
-from quorate.services.workflows.history import INTERRUPTED, NULL, STOPPED, VALUE_BYTES_MAX, Address, Event, RunInfo
+from quorate.services.workflows.history import INTERRUPTED, NULL, STOPPED, VALUE_BYTES_MAX, Event, RunInfo
 from quorate.services.workflows.interpreter import Call, Interpreter
-from quorate.services.workflows.records import Deliver, Records, Start
-from quorate.services.workflows.steps import failure, key_of, run_attempt
+from quorate.services.workflows.records import Deliver, Records, Start, child_address, key_of, timer_of
+from quorate.services.workflows.steps import failure, run_attempt
 from quorate.services.workflows.suspects import maybe_admit
 
 # While steps run, `Wake` jobs wait for the turn, so the inbox is read this often.
@@ -198,13 +197,15 @@ class Activation:
         """Commit the outcome of a step. A deferred one waits in the inbox, so that it starts no further steps here."""
         if is_deferred:
             tx.execute("RPUSH", self._inbox, msgspec.json.encode(event))
-            # Changes the version of the history, so that this transaction cannot be applied twice.
-            tx.execute("RPUSH", self._history, b"")
-            tx.execute("RPOP", self._history)
+            self._touch(tx)
         else:
             self._records.append(tx, self._info.address.id, event)
         await self._commit(tx)
         self._saved_count += not is_deferred
+
+    def _touch(self, tx: Transaction) -> None:
+        """Change the version of the history, so that a transaction cannot be applied twice."""
+        tx.execute("LMOVE", self._history, self._history, "RIGHT", "RIGHT")
 
     async def _has_history_changed(self) -> bool:
         while True:
@@ -239,8 +240,10 @@ class Activation:
         status, result, error = self._interpreter.outcome()
         # A run that was resumed replays into its former pause, and stays there until it reads that from its inbox.
         if status != "running" and (status != "paused" or events or self._interpreter.defect):
-            self._info = msgspec.structs.replace(self._info, status=status, result=result or NULL, error=error)
-            self._records.save(tx, self._info)
+            before = self._info
+            self._info = msgspec.structs.replace(before, status=status, result=result or NULL, error=error)
+            self._touch(tx)
+            self._records.save(tx, self._info, before)
         await (self._read_inbox() if tx.is_empty else self._commit(tx))
         self._saved_count += len(events)
         for event in events:
@@ -270,7 +273,7 @@ class Activation:
         queue, address = self._records.queue, self._info.address
         operation, key = self._interpreter.pending.get(event.path), key_of(address, event.path)
         if isinstance(operation, Child):
-            child = Address(event.name, key, hashlib.blake2b(key.encode(), digest_size=16).hexdigest())
+            child = child_address(address, event)
             info = RunInfo(
                 child,
                 operation.keep_s,
@@ -282,10 +285,9 @@ class Activation:
             message = Start(info, event.data) if event.type == "started" else Deliver(child, Event("cancelled"))
             queue.put_in(tx, message, turn=child.token)  # the cancellation must not overtake the start
         elif operation and event.delay_s is not None:
-            delay_s, timer = event.delay_s, operation._event("expired" if event.kind == "signal" else "succeeded")
+            delay_s = event.delay_s
             if event.type == "delayed":
                 delay_s *= 1 + _JITTER_SHARE * self._db.executor.rng.random()
-                timer = msgspec.structs.replace(timer, type="retried", attempt=event.attempt + 1)
-            queue.put_in(tx, Deliver(address, timer), delay=delay_s, key=key)
+            queue.put_in(tx, Deliver(address, timer_of(event)), delay=delay_s, key=key)
         elif event.type == "abandoned" or (event.kind == "signal" and event.type != "started"):
             queue.cancel_in(tx, key)

@@ -23,6 +23,7 @@ EventType: TypeAlias = Literal[
     "signalled",
     "cancelled",
     "resumed",
+    "restarted",  # the history was cut here. `name` is the path of the step, `attempt` the number of the restart
 ]
 
 VALUE_BYTES_MAX: Final = 512 * 1024
@@ -90,6 +91,8 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     delay_s: float | None = None
     # Of the signals with one key, only the first counts.
     key: str = ""
+    # When it was stored, in seconds since 1970 by the writer's clock. 0: release 0.2.0 has stored it.
+    at: float = 0.0
 
     def __str__(self) -> str:
         text = " ".join(filter(None, (self.kind, self.path, self.name and repr(self.name), self.type)))
@@ -120,11 +123,24 @@ class RunInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     traceparent: str = ""
     tracestate: str = ""
     timeout_s: float | None = None
+    # In seconds since 1970. None if release 0.2.0 has written the state, until the run is added to the index.
+    started_at: float | None = None
+    ended_at: float | None = None
+    restart_count: int = 0
 
     @property
     def has_ended(self) -> bool:
         """Whether the status is final."""
         return self.status not in {"running", "paused"}
+
+
+class AttemptInfo(msgspec.Struct, frozen=True):
+    """One attempt of a step. Times are in seconds since 1970, or None if they are not known."""
+
+    number: int
+    started_at: float | None
+    ended_at: float | None = None
+    error: Error | None = None
 
 
 class StepInfo(msgspec.Struct, frozen=True):
@@ -139,15 +155,35 @@ class StepInfo(msgspec.Struct, frozen=True):
     # As plain JSON values.
     result: Any
     error: Error | None
+    # In seconds since 1970. None if it has not ended, or if release 0.2.0 has stored the event.
+    started_at: float | None = None
+    ended_at: float | None = None
+    # Of a step or an undo step, oldest first.
+    attempts: tuple[AttemptInfo, ...] = ()
 
 
 def summarise(history: Iterable[Event]) -> list[StepInfo]:
     """Return the state of each operation, in the order in which they started."""
-    steps = []
-    for event in {event.path: event for event in history if event.path}.values():
-        result = decode_for_display(event.data, "a result") if event.type == "succeeded" else None
-        steps.append(StepInfo(event.path, event.kind, event.name, event.type, event.attempt, result, event.error))
-    return steps
+    by_path: dict[str, list[Event]] = {}
+    for event in history:
+        if event.path:
+            by_path.setdefault(event.path, []).append(event)
+    return [_summarise_one(events) for events in by_path.values()]
+
+
+def _summarise_one(events: list[Event]) -> StepInfo:
+    last, attempts = events[-1], list[AttemptInfo]()
+    for event in events if last.kind in {"step", "undo"} else ():
+        if event.type in {"started", "retried"}:
+            attempts.append(AttemptInfo(len(attempts) + 1, event.at or None))
+        elif event.type != "abandoned":
+            if attempts[-1].ended_at or attempts[-1].error:  # a restart has kept only the outcome of this attempt
+                attempts.append(AttemptInfo(len(attempts) + 1, None))
+            attempts[-1] = msgspec.structs.replace(attempts[-1], ended_at=event.at or None, error=event.error)
+    result = decode_for_display(last.data, "a result") if last.type == "succeeded" else None
+    ended_at = None if last.type in {"started", "delayed", "retried"} else last.at or None
+    state = (last.path, last.kind, last.name, last.type, last.attempt, result, last.error)
+    return StepInfo(*state, events[0].at or None, ended_at, tuple(attempts))
 
 
 def to_data(value: object, what: str, kind: Any = UNKNOWN) -> msgspec.Raw:

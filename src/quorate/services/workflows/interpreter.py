@@ -170,6 +170,8 @@ class Interpreter:
         self._late_inputs: list[Event] = []
         # Paths differ between the histories of one run, so its old timers and keys match no new operation.
         self._path_prefix = f"{history[0].attempt}/" if history[0].attempt > 1 else ""
+        # The same for the operations that start after a restart.
+        self._path_suffix = ""
         self.operations: dict[str, Operation[Any]] = {}
         # Operations that wait for an input. Steps and children stay here after they were abandoned, until they end.
         self.pending: dict[str, Operation[Any]] = {}
@@ -238,7 +240,10 @@ class Interpreter:
             return self._pause is not None
         operation = self.pending.get(event.path)
         if isinstance(operation, Call) and not operation.is_running:
-            return event.type == "retried" and event.attempt == operation._attempt + 1
+            if event.type == "retried":
+                return event.attempt == operation._attempt + 1
+            # A restart keeps only the outcome of a later attempt.
+            return event.type in {"succeeded", "failed"} and event.attempt > operation._attempt
         return operation is not None and event.type in {"succeeded", "failed", "delayed", "expired"}
 
     def apply(self, event: Event) -> None:
@@ -313,7 +318,8 @@ class Interpreter:
             raise TooLarge(_TOO_LONG)
         self._branch.started.append(operation)
         parent = f"{self._branch.path}." if self._branch.path else self._path_prefix
-        return self._start_at(f"{parent}{len(self._branch.started)}", operation, **fields)
+        self._next_recorded()  # notes a restart
+        return self._start_at(f"{parent}{len(self._branch.started)}{self._path_suffix}", operation, **fields)
 
     def _start_at(self, path: str, operation: Operation[T_co], **fields: Any) -> Operation[T_co]:
         operation.path = path
@@ -373,9 +379,12 @@ class Interpreter:
         """Return the next event to replay. Markers are only noted, so that code may stop asking for them."""
         while self._cursor < len(self.history):
             event = self.history[self._cursor]
-            if event.type != "patched":
+            if event.type == "patched":
+                self._patches[event.name] = True
+            elif event.type == "restarted":
+                self._path_suffix = f"r{event.attempt}"
+            else:
                 return event
-            self._patches[event.name] = True
             self._cursor += 1
         return None
 

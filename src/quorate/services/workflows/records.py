@@ -1,16 +1,17 @@
 """The keys and the queue of one workflow.
 
-A run has three keys: its `RunInfo`, its history, and an inbox of inputs that are not yet in the history. Only the
-worker that holds the run's turn appends to the history. Every write to the inbox puts a `Wake` job in the same
-transaction, so a run that can continue always has a job.
+A run has four keys: its `RunInfo`, its history, an inbox of inputs that are not yet in the history, and the progress
+of its steps. While it runs, only the worker that holds its turn appends to the history. Every write to the inbox puts
+a `Wake` job in the same transaction, so a run that can continue always has a job.
 
 Each workflow may be in another Raft group. So a run reaches other runs through jobs in its own queue (`Start`,
 `Deliver`), which are part of its checkpoint and can be repeated.
 """
 
+import hashlib
 import logging
-from collections.abc import AsyncIterator
-from typing import Final, Literal, TypeAlias
+from collections.abc import Sequence
+from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
@@ -19,11 +20,14 @@ from quorate.kernel.errors import UsageError
 from quorate.services.queues.queue import Queue
 from quorate.services.values import check_name, decode
 from quorate.services.workflows.history import Address, Error, Event, RunInfo
+from quorate.services.workflows.index import Index
 
 log = logging.getLogger("quorate.workflows")
 
 _PREFIX: Final = "quorate:workflow:"
 _NAME_BYTES_MAX: Final = 100
+# Events and states in one reply. Each may have 512 KiB.
+PAGE_ROW_COUNT: Final = 256
 
 
 class Wake(msgspec.Struct, tag=True):
@@ -69,20 +73,55 @@ class Records:
         self.db = db
         self.prefix = f"{_PREFIX}{{{tag}}}:"
         self.queue = Queue(db, tag, attempts=None, backoff=(1, 60), keep_keys=0)
+        self.index = Index(workflow)
 
-    def key(self, run_id: str, part: Literal["run", "history", "inbox"]) -> bytes:
+    def key(self, run_id: str, part: Literal["run", "history", "inbox", "progress"]) -> bytes:
         """Return one of the keys of a run."""
         return f"{self.prefix}{run_id}:{part}".encode()
+
+    def now(self) -> float:
+        """Return the time in seconds since 1970, with whole milliseconds."""
+        return self.db.executor.env.clock.wall_ns() // 1_000_000 / 1000
+
+    async def read(self, *args: bytes | int) -> Any:
+        """Run a read-only command."""
+        return await self.db.executor.read(
+            [b"%d" % arg if isinstance(arg, int) else arg for arg in args], "linearizable"
+        )
 
     async def info(self, run_id: str, tx: Transaction | None = None) -> RunInfo | None:
         """Return the state of a run, or None if it does not exist."""
         data = await (tx or self.db).get(self.key(run_id, "run"))
         return None if data is None else to_info(data)
 
+    async def infos(self, run_ids: Sequence[str]) -> list[RunInfo | None]:
+        """Return the states of many runs."""
+        keys, rows = [self.key(run_id, "run") for run_id in run_ids], []
+        for start in range(0, len(keys), PAGE_ROW_COUNT):
+            rows += await self.read(b"MGET", *keys[start : start + PAGE_ROW_COUNT])
+        return [None if row is None else to_info(row) for row in rows]
+
     async def history(self, run_id: str) -> list[Event]:
-        """Return the history of a run."""
-        rows = await self.db.executor.read([b"LRANGE", self.key(run_id, "history"), b"0", b"-1"], "linearizable")
-        return [decode(row, Event, "an event") for row in rows]
+        """Return the history of a run; empty if it does not exist."""
+        while first := await self.read(b"LINDEX", self.key(run_id, "history"), 0):
+            if (rows := await self.rows_after(run_id, 1, first)) is not None:
+                return to_events([first, *rows])
+        return []
+
+    async def rows_after(self, run_id: str, count: int, last: bytes) -> list[bytes] | None:
+        """Return the stored events after the first `count`, of which `last` is the last one.
+
+        Pages overlap by one event. If that differs, the history was replaced or cut, and the result is None.
+        """
+        rows, key = [last], self.key(run_id, "history")
+        while True:
+            start = count + len(rows) - 2
+            page = await self.read(b"LRANGE", key, start, start + PAGE_ROW_COUNT - 1)
+            if page[:1] != rows[-1:]:
+                return None
+            rows += page[1:]
+            if len(page) < PAGE_ROW_COUNT:
+                return rows[1:]
 
     async def receive(self, tx: Transaction, message: Start | Deliver) -> None:
         """Create a run unless it exists, or pass it an input unless it has ended."""
@@ -92,38 +131,54 @@ class Records:
             if info and info.address == address and not info.has_ended:
                 self.post(tx, address.id, message.event)
         elif info is None:
-            self.save(tx, message.info)
-            self.append(tx, address.id, Event("started", name=address.workflow, data=message.arguments))
-            self.queue.put_in(tx, Wake(address.id), turn=address.id)
-            if (timeout_s := message.info.timeout_s) is not None:
-                error = Error("TimeoutError", f"the run did not end within {timeout_s:g} s")
-                limit = Deliver(address, Event("cancelled", error=error))
-                self.queue.put_in(tx, limit, delay=timeout_s, key=f"{address.token}-timeout")
+            info = msgspec.structs.replace(message.info, started_at=self.now())
+            self.save(tx, info, None)
+            first = Event("started", name=address.workflow, data=message.arguments, at=info.started_at or 0.0)
+            self.append(tx, address.id, first)
+            self.begin(tx, info)
+
+    def begin(self, tx: Transaction, info: RunInfo) -> None:
+        """Wake a run that starts or restarts, and begin its time limit."""
+        address = info.address
+        self.queue.put_in(tx, Wake(address.id), turn=address.id)
+        if info.timeout_s is not None:
+            error = Error("TimeoutError", f"the run did not end within {info.timeout_s:g} s")
+            limit, key = Deliver(address, Event("cancelled", error=error)), f"{address.token}-timeout"
+            if info.restart_count:
+                self.queue.cancel_in(tx, key)
+            self.queue.put_in(tx, limit, delay=info.timeout_s, key=key)
 
     def post(self, tx: Transaction, run_id: str, event: Event) -> None:
         """Put an input into the inbox. The transaction must have read that the run has not ended."""
         tx.execute("RPUSH", self.key(run_id, "inbox"), msgspec.json.encode(event))
         self.queue.put_in(tx, Wake(run_id), turn=run_id)
 
-    def append(self, tx: Transaction, run_id: str, event: Event) -> None:
-        """Append an event to the history."""
-        tx.execute("RPUSH", self.key(run_id, "history"), msgspec.json.encode(event))
+    def append(self, tx: Transaction, run_id: str, event: Event) -> bytes:
+        """Append an event to the history, and return its stored form."""
+        row = msgspec.json.encode(event if event.at else msgspec.structs.replace(event, at=self.now()))
+        tx.execute("RPUSH", self.key(run_id, "history"), row)
+        return row
 
-    def save(self, tx: Transaction, info: RunInfo) -> None:
-        """Write the state of a run. If it has ended, start its retention and inform its parent."""
-        run_id = info.address.id
+    def save(self, tx: Transaction, info: RunInfo, before: RunInfo | None) -> None:
+        """Replace the state `before` of a run. If it has ended, start its retention and inform its parent.
+
+        The transaction must be refused if it arrives twice, because it changes the counts of runs.
+        """
+        run_id, keep_ms = info.address.id, round(info.keep_s * 1000)
+        info = msgspec.structs.replace(info, ended_at=self.now() if info.has_ended else None)
         tx.put(self.key(run_id, "run"), msgspec.json.encode(info))
-        # Nodes report the size of this set; see `server/monitor.py`.
-        tx.execute("SADD" if info.status == "paused" else "SREM", f"{self.prefix}paused", run_id)
+        if before is not None:
+            self.index.remove(tx, before)
+        self.index.add(tx, info, *(("PX", keep_ms) if info.has_ended else ()))
         if info.status == "paused":
             log.error("pausing run %r of %r: %s", run_id, info.address.workflow, info.error)
         if not info.has_ended:
             return
-        tx.delete(self.key(run_id, "inbox"))
+        tx.execute("DEL", self.key(run_id, "inbox"), self.key(run_id, "progress"))
         if info.timeout_s is not None:
             self.queue.cancel_in(tx, f"{info.address.token}-timeout")
         for key in (self.key(run_id, "run"), self.key(run_id, "history")):
-            tx.execute("PEXPIRE", key, round(info.keep_s * 1000))
+            tx.execute("PEXPIRE", key, keep_ms)
         if info.parent:
             parent, path = info.parent
             name = info.address.workflow
@@ -137,8 +192,24 @@ def to_info(data: bytes) -> RunInfo:
     return info
 
 
-async def scan_runs(db: Database, workflow: str | None) -> AsyncIterator[RunInfo]:
-    """Yield the runs of one workflow, or of all."""
-    async for item in db.scan(_PREFIX if workflow is None else Records(db, workflow).prefix):
-        if item.value is not None:  # the other keys are lists
-            yield to_info(item.value)
+def to_events(rows: Sequence[bytes]) -> list[Event]:
+    """Return stored events."""
+    return [decode(row, Event, "an event") for row in rows]
+
+
+def key_of(run: Address, path: str) -> str:
+    """Return a name for an operation that no other operation has."""
+    return f"{run.token}-{path}"
+
+
+def child_address(parent: Address, event: Event) -> Address:
+    """Return the child that an event is about."""
+    key = key_of(parent, event.path)
+    return Address(event.name, key, hashlib.blake2b(key.encode(), digest_size=16).hexdigest())
+
+
+def timer_of(event: Event) -> Event:
+    """Return the input that ends the delay of an event."""
+    if event.type == "delayed":
+        return Event("retried", event.path, event.kind, event.name, attempt=event.attempt + 1)
+    return Event("expired" if event.kind == "signal" else "succeeded", event.path, event.kind, event.name)

@@ -3,13 +3,14 @@
 import asyncio
 import contextlib
 import copy
-from collections.abc import AsyncIterator, Generator, Sequence
-from typing import Any, Final, Generic, TypeVar, get_args
+from collections.abc import Generator, Sequence
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import Overloaded, Refused, Stopped, UsageError
+from quorate.services.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import check_name, decode
@@ -26,7 +27,8 @@ from quorate.services.workflows.history import (
     to_data,
 )
 from quorate.services.workflows.interpreter import Interpreter
-from quorate.services.workflows.records import Records, Start, scan_runs
+from quorate.services.workflows.records import Records, Start, to_events
+from quorate.services.workflows.restart import Cut, restart
 
 T = TypeVar("T")
 
@@ -37,7 +39,7 @@ class Run(Generic[T]):
     """One run of a workflow. `await run` returns its result. All methods raise Refused if it does not exist."""
 
     def __init__(self, db: Database, workflow: AnyWorkflow | str, run_id: str) -> None:
-        self.workflow = _name_of(workflow)
+        self.workflow = name_of(workflow)
         self.id = check_name(run_id, "the id of a run")
         self._db = db
         self._records = Records(db, self.workflow)
@@ -82,11 +84,24 @@ class Run(Generic[T]):
 
     async def steps(self) -> list[StepInfo]:
         """Return the state of every step and other operation, in the order in which they started."""
-        return summarise(await self._history())
+        return summarise(await self.history())
+
+    async def history(self) -> list[Event]:
+        """Return all events of the run with their times, also signals, cancellations and restarts."""
+        await self.info()
+        return await self._records.history(self.id)
+
+    async def arguments(self) -> tuple[list[Any], dict[str, Any]]:
+        """Return the positional and the keyword arguments of the run, as plain JSON values."""
+        row = await self._records.read(b"LINDEX", self._records.key(self.id, "history"), 0)
+        if row is None:
+            raise Refused(f"{self} does not exist, or its retention has ended")
+        stored = decode_for_display(to_events([row])[0].data, "the arguments")
+        return (stored, {}) if isinstance(stored, list) else (stored["args"], stored["kwargs"])
 
     async def export(self) -> str:
         """Return the history as one line of JSON, for `Workflow.replay`."""
-        return msgspec.json.encode(await self._history()).decode()
+        return msgspec.json.encode(await self.history()).decode()
 
     async def query(self, name: str, *args: object) -> Any:
         """Return what the function that the workflow has passed to `answer` returns now, after all signals so far.
@@ -164,7 +179,7 @@ class Run(Generic[T]):
             else:
                 info = await self._read(tx, "paused")
                 error = Error("Cancelled", f"the run was cancelled without undoing its steps, after {info.error}")
-                self._records.save(tx, msgspec.structs.replace(info, status="cancelled", error=error))
+                self._records.save(tx, msgspec.structs.replace(info, status="cancelled", error=error), info)
 
         await self._db.run(stop)
 
@@ -177,10 +192,39 @@ class Run(Generic[T]):
 
         async def wake(tx: Transaction) -> None:
             info = await self._read(tx, "paused")
-            self._records.save(tx, msgspec.structs.replace(info, status="running", error=None))
+            self._records.save(tx, msgspec.structs.replace(info, status="running", error=None), info)
             self._records.post(tx, self.id, Event("resumed", data=to_data(skip, "skip")))
 
         await self._db.run(wake)
+
+    async def restart(self, step: str | None = None, *, keep_signals: bool = True) -> str:
+        """Run an ended or paused run again from a step on. Earlier steps keep their results. Nothing is undone.
+
+        Args:
+            step: The path or the unique name of a step or another operation. By default the step that failed, or the
+                first one that was undone; a run that has succeeded begins again.
+            keep_signals: Whether the run gets the signals again that arrived after that step had started.
+
+        Returns:
+            The path of the first operation that runs again; empty if there is none.
+
+        Raises:
+            Refused: The run is running or has no such step, or an earlier step was undone or has not succeeded.
+        """
+        records, inbox = self._records, self._records.key(self.id, "inbox")
+        step = None if step is None else check_name(step, "the name or path of a step")
+
+        async def begin_again(tx: Transaction) -> str:
+            info = await self._read(tx, "paused", "succeeded", "failed", "cancelled")
+            tx.expect(inbox, max(0, *await records.read(b"QUORATE.VERSIONS", inbox)))
+            unread = to_events(await records.read(b"LRANGE", inbox, 0, -1))
+            if not (history := await records.history(self.id)):
+                raise Refused(f"the retention of {self} has ended")
+            cut = Cut(info, history, unread, step)
+            restart(records, tx, info, cut, cut.inputs(keep_signals=keep_signals))
+            return cut.path
+
+        return await self._db.run(begin_again)
 
     async def _read(self, tx: Transaction | None, *expected: Status) -> RunInfo:
         info = await self._records.info(self.id, tx)
@@ -190,10 +234,6 @@ class Run(Generic[T]):
             raise Refused(f"{self} must be {' or '.join(expected)} for this, but its status is {info.status!r}")
         return info
 
-    async def _history(self) -> list[Event]:
-        await self.info()
-        return await self._records.history(self.id)
-
 
 def check_workflow(workflow: AnyWorkflow) -> AnyWorkflow:
     """Return a workflow. Raise UsageError for anything else."""
@@ -202,7 +242,8 @@ def check_workflow(workflow: AnyWorkflow) -> AnyWorkflow:
     return workflow
 
 
-def _name_of(workflow: AnyWorkflow | str) -> str:
+def name_of(workflow: AnyWorkflow | str) -> str:
+    """Return the name of a workflow, or the name itself."""
     return workflow if isinstance(workflow, str) else check_workflow(workflow).name
 
 
@@ -235,12 +276,3 @@ async def signal_run(
     run, message = _prepare(db, workflow, args, check_name(run_id, "the id of a run"))
     await run._signal(*signal, message)
     return run
-
-
-async def list_runs(db: Database, workflow: AnyWorkflow | str | None, status: Status | None) -> AsyncIterator[RunInfo]:
-    """See `Client.workflow_runs`."""
-    if status is not None and status not in get_args(Status):
-        raise UsageError(f"status must be one of {', '.join(get_args(Status))}, got {status!r}")
-    async for info in scan_runs(db, None if workflow is None else _name_of(workflow)):
-        if status in {None, info.status}:
-            yield info

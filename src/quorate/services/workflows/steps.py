@@ -14,7 +14,7 @@ from quorate.services.telemetry import observe
 from quorate.services.values import decode
 from quorate.services.workflows.history import Address, Error, Event, Undo, to_data
 from quorate.services.workflows.interpreter import Call
-from quorate.services.workflows.records import log
+from quorate.services.workflows.records import key_of, log
 
 Tx = TypeVar("Tx")
 
@@ -82,11 +82,6 @@ def current_step() -> Attempt[Transaction]:
     if (attempt := _current.get(None)) is None:
         raise UsageError("only a @step that a worker runs can call current_step()")
     return attempt
-
-
-def key_of(run: Address, path: str) -> str:
-    """Return a name for an operation that no other operation has."""
-    return f"{run.token}-{path}"
 
 
 async def run_attempt(run: Address, call: Call[Any], tx: Transaction) -> Event:

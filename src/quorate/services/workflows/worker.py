@@ -17,6 +17,7 @@ from quorate.services.workflows.definitions import AnyWorkflow
 from quorate.services.workflows.history import Error, Paused
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.records import Message, Records, Wake
+from quorate.services.workflows.repair import adopt
 from quorate.services.workflows.runs import check_workflow
 
 _CRASH_COUNT_MAX: Final = 10
@@ -61,11 +62,13 @@ async def _wake(
     # The version first: if the run changes during the other reads, the first checkpoint fails.
     [version] = await records.db.executor.read([b"QUORATE.VERSIONS", records.key(run_id, "history")], "linearizable")
     info = await records.info(run_id, job.tx if has_crashed else None)
+    if info is not None and info.started_at is None and not has_crashed:
+        info = await adopt(records, run_id)
     if info is None or info.status != "running":
         return
     if has_crashed:
         error = Error("Crashes", f"{_CRASH_COUNT_MAX} workers in a row stopped or failed while they ran it")
-        records.save(job.tx, msgspec.structs.replace(info, status="paused", error=error))
+        records.save(job.tx, msgspec.structs.replace(info, status="paused", error=error), info)
     elif history := await records.history(run_id):
         with (
             observe("workflow.run", workflow.name, parent=info.traceparent, state=info.tracestate),
