@@ -28,6 +28,7 @@ async def book(city: str, nights: int) -> str:
     assert_type(await branch(child, city), int)
     assert_type(await parallel(reserve, [city]), list[int])
     assert_type(await signal("paid", float, within="1d"), float | None)
+    assert_type(await child(city=city), int)
     await first(child(city), sleep(1))
     await reserve(nights)  # type: ignore[arg-type]
     return city
@@ -39,4 +40,8 @@ async def of_a_client(db: Client, twin: SyncDatabase) -> None:
     assert_type(await db.workflow_run(book, "trip-7"), str)
     assert_type(twin.start(book, "Rome", 2).result(), str)
     twin.workflow_run("book", "trip-7").signal("paid", 1.5)
-    await db.start(book, 2, "Rome")  # type: ignore[misc]
+    assert_type(await db.start(book, "Rome", nights=2), Run[str])
+    assert_type(await db.start(book.bind(city="Rome", nights=2), id="trip-7"), Run[str])
+    await db.start(book, 2, "Rome")  # type: ignore[call-overload]
+    await db.start(book, "Rome", nights="2")  # type: ignore[call-overload]
+    book.bind("Rome", nights="2")  # type: ignore[arg-type]

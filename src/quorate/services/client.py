@@ -25,9 +25,9 @@ from quorate.services.registry.release import Release
 from quorate.services.registry.service import Service
 from quorate.services.streams.stream import Stream
 from quorate.services.values import Span
-from quorate.services.workflows import AnyWorkflow, Workflow, WorkflowWorker
+from quorate.services.workflows import AnyWorkflow, Startable, Workflow, WorkflowWorker
 from quorate.services.workflows.listing import workflow_counts, workflow_page, workflow_runs
-from quorate.services.workflows.runs import Run, signal_run, start_run
+from quorate.services.workflows.runs import Run, bound, signal_run, start_run
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -78,34 +78,40 @@ class Client(Database):
         """Return a limit of `count` calls in the span `per`, for all clients together; see `ClusterRate`."""
         return ClusterRate(self, name, count, per, burst, wait, fail_open=fail_open)
 
-    async def start(self, workflow: Workflow[T, *Args], *args: *Args, id: str | None = None) -> Run[T]:  # noqa: A002
+    @overload
+    async def start(self, workflow: Workflow[T, P], /, *args: P.args, **kwargs: P.kwargs) -> Run[T]: ...
+    @overload
+    async def start(self, workflow: Startable[T, *Args], *args: *Args, id: str | None = None) -> Run[T]: ...
+    async def start(self, workflow: Any, *args: Any, id: str | None = None, **kwargs: Any) -> Run[Any]:  # noqa: A002
         """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
-        return await start_run(self, workflow, args, id)
+        return await start_run(self, bound(workflow, args, kwargs), id)
 
     async def start_in(
         self,
         tx: Transaction,
-        workflow: Workflow[T, *Args],
+        workflow: Startable[T, *Args],
         *args: *Args,
         id: str | None = None,  # noqa: A002
+        **kwargs: object,
     ) -> Run[T]:
         """Like `start`, when a transaction is applied. The run does not exist before that."""
-        return await start_run(self, workflow, args, id, tx)
+        return await start_run(self, bound(workflow, args, kwargs), id, tx)
 
     async def signal_with_start(
         self,
-        workflow: Workflow[T, *Args],
+        workflow: Startable[T, *Args],
         *args: *Args,
         id: str,  # noqa: A002
         signal: str,
         value: object = True,
         key: str | None = None,
+        **kwargs: object,
     ) -> Run[T]:
         """Send a signal, and in the same commit start the run unless it exists. Raise Refused if it has ended."""
-        return await signal_run(self, workflow, args, id, (signal, value, key))
+        return await signal_run(self, bound(workflow, args, kwargs), id, (signal, value, key))
 
     @overload
-    def workflow_run(self, workflow: Workflow[T, *Args], run_id: str) -> Run[T]: ...
+    def workflow_run(self, workflow: Workflow[T, ...], run_id: str) -> Run[T]: ...
     @overload
     def workflow_run(self, workflow: str, run_id: str) -> Run[Any]: ...
     def workflow_run(self, workflow: Any, run_id: str) -> Run[Any]:

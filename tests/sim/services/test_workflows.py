@@ -287,10 +287,9 @@ async def a_conflict_repeats_the_step():
     return str(max(await parallel(add, [1, 2, 4])))
 
 
-async def a_long_history_fails_the_run():
+async def a_history_may_be_longer_than_in_the_last_release():
     await book("a")
-    while True:
-        await echo(1)
+    return str(sum([await echo(1) for _ in range(30)]))
 
 
 async def a_wrong_result_fails_the_run() -> float:
@@ -315,7 +314,7 @@ CASES = {
     a_result_must_fit_its_annotation: ("BadPayload", "once"),
     large_checkpoints_are_split: ("[400000, 400000, 400000]", ""),
     a_conflict_repeats_the_step: ("7", ""),
-    a_long_history_fails_the_run: ("TooLarge: a history", "a -a"),
+    a_history_may_be_longer_than_in_the_last_release: ("30", "a"),
 }
 
 

@@ -23,6 +23,7 @@ from quorate.api.process_client import ProcessClient
 from quorate.client import CLOSE_GRACE_S, CONFLICT_COUNT_MAX
 from quorate.kernel.errors import Conflict, UsageError
 from quorate.services import Actor, AnyWorkflow, Client, Span, Workflow, WorkflowWorker, stop_on_sigterm
+from quorate.services.workflows import Startable
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -85,35 +86,41 @@ class SyncDatabase(SyncStateServices):
     workflow_page = blocking(Client.workflow_page)
     workflow_counts = blocking(Client.workflow_counts)
 
-    def start(self, workflow: Workflow[T, *Args], *args: *Args, id: str | None = None) -> SyncRun[T]:  # noqa: A002
+    @overload
+    def start(self, workflow: Workflow[T, P], /, *args: P.args, **kwargs: P.kwargs) -> SyncRun[T]: ...
+    @overload
+    def start(self, workflow: Startable[T, *Args], *args: *Args, id: str | None = None) -> SyncRun[T]: ...
+    def start(self, workflow: Any, *args: Any, id: str | None = None, **kwargs: Any) -> SyncRun[Any]:  # noqa: A002
         """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
-        return SyncRun(self._loop, self._loop.run(self._inner.start(workflow, *args, id=id)))
+        return SyncRun(self._loop, self._loop.run(self._inner.start(workflow, *args, id=id, **kwargs)))
 
     def start_in(
         self,
         tx: SyncTransaction,
-        workflow: Workflow[T, *Args],
+        workflow: Startable[T, *Args],
         *args: *Args,
         id: str | None = None,  # noqa: A002
+        **kwargs: object,
     ) -> SyncRun[T]:
         """Like `start`, when a transaction is applied. The run does not exist before that."""
-        return SyncRun(self._loop, tx._loop.run(self._inner.start_in(tx._inner, workflow, *args, id=id)))
+        return SyncRun(self._loop, tx._loop.run(self._inner.start_in(tx._inner, workflow, *args, id=id, **kwargs)))
 
     def signal_with_start(
         self,
-        workflow: Workflow[T, *Args],
+        workflow: Startable[T, *Args],
         *args: *Args,
         id: str,  # noqa: A002
         signal: str,
         value: object = True,
         key: str | None = None,
+        **kwargs: object,
     ) -> SyncRun[T]:
         """Send a signal, and in the same commit start the run unless it exists. Raise Refused if it has ended."""
-        started = self._inner.signal_with_start(workflow, *args, id=id, signal=signal, value=value, key=key)
+        started = self._inner.signal_with_start(workflow, *args, id=id, signal=signal, value=value, key=key, **kwargs)
         return SyncRun(self._loop, self._loop.run(started))
 
     @overload
-    def workflow_run(self, workflow: Workflow[T, *Args], run_id: str) -> SyncRun[T]: ...
+    def workflow_run(self, workflow: Workflow[T, ...], run_id: str) -> SyncRun[T]: ...
     @overload
     def workflow_run(self, workflow: str, run_id: str) -> SyncRun[Any]: ...
     def workflow_run(self, workflow: Any, run_id: str) -> SyncRun[Any]:

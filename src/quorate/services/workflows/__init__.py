@@ -8,6 +8,8 @@ Source: Garcia-Molina and Salem, "Sagas", 1987.
 
 from quorate.services.workflows.definitions import (
     AnyWorkflow,
+    BoundWorkflow,
+    Startable,
     Step,
     Workflow,
     answer,
@@ -24,8 +26,9 @@ from quorate.services.workflows.definitions import (
     workflow,
 )
 from quorate.services.workflows.history import AttemptInfo, Event, Failed, Paused, RunInfo, Status, StepInfo, Undo
-from quorate.services.workflows.interpreter import Operation, is_replaying
 from quorate.services.workflows.listing import RunPage
+from quorate.services.workflows.operations import Operation, is_replaying
+from quorate.services.workflows.pulse import StepCancelled
 from quorate.services.workflows.runs import Run
 from quorate.services.workflows.steps import Attempt, current_step
 from quorate.services.workflows.worker import WorkflowWorker
@@ -34,6 +37,7 @@ __all__ = [
     "AnyWorkflow",
     "Attempt",
     "AttemptInfo",
+    "BoundWorkflow",
     "Event",
     "Failed",
     "Operation",
@@ -41,8 +45,10 @@ __all__ = [
     "Run",
     "RunInfo",
     "RunPage",
+    "Startable",
     "Status",
     "Step",
+    "StepCancelled",
     "StepInfo",
     "Undo",
     "Workflow",

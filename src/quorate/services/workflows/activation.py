@@ -5,34 +5,40 @@ runs only after the checkpoint with its `started` event, which is therefore also
 
 The worker's tenure fences other workers. It covers all jobs of this worker, so a checkpoint also requires the version
 of the history that it continues. That refuses a request that arrives late or twice.
+
+An attempt that is asked to end stays pending in the interpreter until it has ended, so no undo step overtakes it.
 """
 
 import asyncio
 import contextlib
+import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
 
-from quorate.client import Contender, Held, Transaction
+from quorate.client import Contender, Transaction
 from quorate.kernel.errors import Conflict, DefiniteError, TooLarge
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.stopping import INTERRUPT
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import decode
 from quorate.services.workflows.definitions import Child
-from quorate.services.workflows.history import INTERRUPTED, NULL, STOPPED, VALUE_BYTES_MAX, Event, RunInfo
-from quorate.services.workflows.interpreter import Call, Interpreter
+from quorate.services.workflows.history import INTERRUPTED, NULL, STOPPED, VALUE_BYTES_MAX, Error, Event, RunInfo
+from quorate.services.workflows.live import LiveRun
+from quorate.services.workflows.operations import Call
+from quorate.services.workflows.pulse import Pulse, awaits_thread
 from quorate.services.workflows.records import Deliver, Records, Start, child_address, key_of, timer_of
-from quorate.services.workflows.steps import failure, run_attempt
+from quorate.services.workflows.steps import cancellation, failure, run_attempt
 from quorate.services.workflows.suspects import maybe_admit
 
-# While steps run, `Wake` jobs wait for the turn, so the inbox is read this often.
+# While steps run, `Wake` jobs wait for the turn, so the inbox is read this often. Progress is stored as often.
 _INBOX_S: Final = 0.5
 # A run whose next attempt must wait for a suspect asks again after this time.
 _SUSPECT_WAIT_S: Final = 0.5
 _CHECKPOINT_EVENT_COUNT_MAX: Final = 100
+_PROGRESS_COUNT_MAX: Final = 64
 # Delays between attempts are longer by up to this share, so that runs that failed together do not retry together.
 _JITTER_SHARE: Final = 0.25
 
@@ -44,34 +50,28 @@ class _Running:
     task: asyncio.Task[Event]
     tx: Transaction
     contender: Contender
+    pulse: Pulse
     # False while it waits for its turn after a conflict.
     has_begun: bool = False
+    saved_progress: bytes | None = None
+    is_cancelled: bool = False
 
 
 class Activation:
     """The work of one `Wake` job. After any exception the job is repeated, from what the store contains."""
 
-    def __init__(
-        self,
-        records: Records,
-        held: Held,
-        info: RunInfo,
-        interpreter: Interpreter,
-        *,
-        saved_count: int,
-        version: int,
-        is_stopping: Callable[[], bool],
-    ) -> None:
+    def __init__(self, records: Records, info: RunInfo, run: LiveRun, *, is_stopping: Callable[[], bool]) -> None:
         self._records = records
         self._db = records.db
-        self._held = held
         self._info = info
-        self._interpreter = interpreter
-        # This many events of the interpreter's history are in the store.
-        self._saved_count = saved_count
-        self._version = version
-        self._is_stopping = is_stopping
-        self._is_interrupted = False
+        self._run = run
+        self._interpreter = run.interpreter
+        self._is_stopping = lambda: is_stopping() or self._overflow is not None
+        self._is_interrupted = self._is_cancelled = False
+        # Why the store takes no more events. Then the running steps end as if the worker stopped, and the run pauses.
+        self._overflow: TooLarge | None = None
+        self._tick_at = asyncio.get_running_loop().time() + _INBOX_S
+        self._progress = records.key(info.address.id, "progress")
         self._history = records.key(info.address.id, "history")
         self._inbox = records.key(info.address.id, "inbox")
         self._inbox_head: bytes | None = None
@@ -79,6 +79,11 @@ class Activation:
         # What to call when the attempt of a step that had lost a worker is recorded; see `suspects`.
         self._admitted: dict[Call[Any], Callable[[], object]] = {}
         self._ended: asyncio.Queue[Call[Any]] = asyncio.Queue()
+
+    @property
+    def is_waiting(self) -> bool:
+        """After `run`: whether the interpreter can continue the stored history at the next wake-up."""
+        return self._info.status == "running" and not self._is_stopping() and not self._interpreter.continuation()
 
     async def run(self) -> float | None:
         """Apply inputs until the run ends, pauses, or waits without a running step.
@@ -88,19 +93,23 @@ class Activation:
         """
         try:
             await self._checkpoint(self._transaction())
-            former = [call for call in self._interpreter.pending.values() if isinstance(call, Call)]
+            former = [call for call in reversed(self._interpreter.running) if call not in self._attempts]
             while self._info.status == "running":
-                if continuation := self._interpreter.continuation():
+                if self._overflow is None and (continuation := self._interpreter.continuation()):
                     await self._begin_again(*continuation)
                     return 0
+                if self._attempts and asyncio.get_running_loop().time() >= self._tick_at:
+                    await self._tick()
                 is_stopping = self._is_stopping()
                 if not is_stopping and self._inbox_head is not None and await self._maybe_take_input(self._inbox_head):
                     continue
                 if not is_stopping and self._inbox_head is None and former:
                     # Only now: a worker that has stopped leaves the outcomes of its steps in the inbox.
-                    await self._record_if_lost(former.pop(0))
+                    await self._record_if_lost(former.pop())
                 elif self._attempts:
                     await self._wait()
+                elif self._overflow is not None:
+                    await self._pause_for(self._overflow)
                 elif is_stopping:
                     return 0
                 else:
@@ -108,6 +117,7 @@ class Activation:
             return None
         finally:
             for running in self._attempts.values():
+                running.pulse.stop("the worker has lost or paused the run")
                 running.task.cancel()
                 running.contender.leave()
             for release in self._admitted.values():
@@ -116,16 +126,18 @@ class Activation:
     def interrupt(self) -> None:
         """Cancel the running steps, because the grace time of a worker that stops has ended."""
         self._is_interrupted = True
-        for running in self._attempts.values():
+        for call, running in self._attempts.items():
+            if call.step.attempts > 1:  # otherwise a thread may still succeed
+                running.pulse.stop(INTERRUPT)
             running.task.cancel(INTERRUPT)
 
     def _transaction(self) -> Transaction:
-        return self._db.transaction(while_held=self._held)
+        return self._db.transaction(while_held=self._run.held)
 
     async def _begin_again(self, first: Event, unused: list[Event]) -> None:
         """Replace the history. Inputs that it has not used go back to the head of the inbox."""
         tx = self._transaction()
-        tx.delete(self._history)
+        tx.execute("DEL", self._history, self._progress)
         self._records.append(tx, self._info.address.id, first)
         for event in reversed(unused):
             tx.execute("LPUSH", self._inbox, msgspec.json.encode(event))
@@ -133,8 +145,7 @@ class Activation:
 
     async def _maybe_take_input(self, data: bytes) -> bool:
         tx, event = self._transaction(), decode(data, Event, "an input")
-        # By value: discarding an input does not change the version of the history, so it may be applied twice.
-        tx.execute("LREM", self._inbox, 1, data)
+        tx.execute("LPOP", self._inbox)
         if self._interpreter.accepts(event):
             if event.type == "retried" and isinstance(call := self._interpreter.pending[event.path], Call):
                 if (release := maybe_admit(self._db, call)) is None:
@@ -142,7 +153,21 @@ class Activation:
                 self._admitted[call] = release
             self._interpreter.apply(event)
         await self._checkpoint(tx)
+        if event.type == "cancelled" and self._overflow is None:
+            self._is_cancelled = True
+            self._stop_abandoned()
         return True
+
+    def _stop_abandoned(self) -> None:
+        """Ask the steps that the code has abandoned to end. If the run is cancelled, also cancel their tasks."""
+        for call, running in self._attempts.items():
+            if call.is_done:
+                running.pulse.stop("the run was cancelled or timed out" if self._is_cancelled else "it was abandoned")
+                # A thread cannot be cancelled, and what it returns must be recorded.
+                is_async = inspect.iscoroutinefunction(call.step.function) and not awaits_thread(running.task)
+                if self._is_cancelled and not running.is_cancelled and (is_async or not running.has_begun):
+                    running.is_cancelled = True
+                    running.task.cancel()
 
     async def _record_if_lost(self, call: Call[Any]) -> None:
         if call.is_running and call not in self._attempts and call.path in self._interpreter.pending:
@@ -151,13 +176,40 @@ class Activation:
 
     async def _wait(self) -> None:
         try:
-            async with asyncio.timeout(_INBOX_S):
+            async with asyncio.timeout_at(self._tick_at):
                 call = await self._ended.get()
         except TimeoutError:
-            with contextlib.suppress(*OUTAGES):  # a short outage must not interrupt the steps
-                await self._read_inbox()
+            await self._tick()
         else:
             await self._on_ended(call, self._attempts[call])
+
+    async def _tick(self) -> None:
+        """Read the inbox, and store the progress of the running steps."""
+        if self._overflow is None:
+            self._stop_abandoned()
+        with contextlib.suppress(*OUTAGES):  # a short outage must not interrupt the steps
+            await self._read_inbox()
+            await self._save_progress(list(self._attempts))
+        self._tick_at = asyncio.get_running_loop().time() + _INBOX_S
+
+    async def _save_progress(self, calls: list[Call[Any]]) -> None:
+        """Store new progress. A request that arrives late stores an older one, from which more work is repeated."""
+        latest = {call: self._attempts[call].pulse.progress for call in calls}
+        new = [(call, data) for call, data in latest.items() if data and data != self._attempts[call].saved_progress]
+        for start in range(0, len(new), _PROGRESS_COUNT_MAX):
+            async with self._transaction() as tx:
+                tx.expect(self._history, self._run.version)
+                for call, data in new[start : start + _PROGRESS_COUNT_MAX]:
+                    tx.execute("HSET", self._progress, call.path, data)
+        for call, data in new:
+            self._attempts[call].saved_progress = data
+
+    async def _read_progress(self, call: Call[Any]) -> bytes | None:
+        while True:
+            with contextlib.suppress(*OUTAGES):
+                data: bytes | None = await self._records.read(b"HGET", self._progress, call.path.encode())
+                return data
+            await asyncio.sleep(RETRY_S)
 
     async def _read_inbox(self) -> None:
         self._inbox_head = await self._db.executor.read([b"LINDEX", self._inbox, b"0"], "linearizable")
@@ -166,10 +218,16 @@ class Activation:
         """Record how an attempt has ended. Its own writes can be refused, so commit them before the code continues."""
         event, is_stopping, is_stored = self._outcome(call, running), self._is_stopping(), False
         if event.type == "succeeded" and not running.tx.is_empty:
+            command_count = len(running.tx._commands)
             try:
                 await self._store(running.tx, event, is_deferred=is_stopping)
                 is_stored = True
             except DefiniteError as error:  # if this worker has lost the run, recording the failure is refused too
+                if isinstance(error, TooLarge) and not is_stopping and not await self._has_room_for(event):
+                    self._overflow = error
+                    del running.tx._commands[command_count:]
+                    await self._on_ended(call, running)
+                    return
                 if not isinstance(error, Conflict) or call.is_done or not running.contender.may_repeat(running.tx):
                     event = failure(call, error, may_retry=not isinstance(error, TooLarge))
                 elif await self._has_history_changed():
@@ -179,15 +237,32 @@ class Activation:
                     return
         del self._attempts[call]
         running.contender.leave()
-        if not is_stopping:
+        if is_stopping and not is_stored:
+            await self._store(self._with_progress(call, running, event), event, is_deferred=True)
+        elif not is_stopping:
+            saved_count = self._run.saved_count
             self._interpreter.apply(event)
-            await self._checkpoint(self._transaction())
-        elif not is_stored:
-            await self._store(self._transaction(), event, is_deferred=True)
+            await self._checkpoint(self._with_progress(call, running, event))
+            if self._overflow is not None and not is_stored and self._run.saved_count == saved_count:
+                await self._store(self._with_progress(call, running, event), event, is_deferred=True)
         self._admitted.pop(call, lambda: None)()
 
+    def _with_progress(self, call: Call[Any], running: _Running, event: Event) -> Transaction:
+        """Return a transaction that leaves the progress of an attempt for the next one, or removes it."""
+        tx = self._transaction()
+        if event.type == "delayed" and running.pulse.progress:
+            tx.execute("HSET", self._progress, call.path, running.pulse.progress)
+        elif event.type != "delayed" and (running.saved_progress or running.pulse.inherited):
+            tx.execute("HDEL", self._progress, call.path)
+        return tx
+
     def _outcome(self, call: Call[Any], running: _Running) -> Event:
-        event = failure(call, INTERRUPTED.to_exception()) if running.task.cancelled() else running.task.result()
+        if not running.task.cancelled():
+            event = running.task.result()
+        elif running.is_cancelled:
+            return cancellation(call, running.pulse.stop_reason or "")
+        else:
+            event = failure(call, INTERRUPTED.to_exception())
         # With one attempt, a step asks to run at most once.
         if self._is_interrupted and event.type != "succeeded" and (call.step.attempts > 1 or not running.has_begun):
             return call._event("delayed", error=STOPPED, delay_s=0.0)
@@ -198,10 +273,36 @@ class Activation:
         if is_deferred:
             tx.execute("RPUSH", self._inbox, msgspec.json.encode(event))
             self._touch(tx)
+            await self._commit(tx)
         else:
-            self._records.append(tx, self._info.address.id, event)
+            await self._append(tx, [event])
+
+    async def _append(self, tx: Transaction, events: list[Event], info: RunInfo | None = None) -> None:
+        """Commit a transaction with these events, and with the new state of the run if there is one."""
+        rows = [self._records.append(tx, self._info.address.id, event) for event in events]
+        if not rows:
+            self._touch(tx)
+        if info is not None:
+            self._records.save(tx, info, self._info)
         await self._commit(tx)
-        self._saved_count += not is_deferred
+        self._info = info or self._info
+        self._run.saved_count += len(rows)
+        self._run.last_row = rows[-1] if rows else self._run.last_row
+
+    async def _has_room_for(self, event: Event) -> bool:
+        tx = self._transaction()
+        self._records.append(tx, self._info.address.id, event)
+        tx.execute("RPOP", self._history)
+        try:
+            await self._commit(tx)
+        except TooLarge:
+            return False
+        return True
+
+    async def _pause_for(self, overflow: TooLarge) -> None:
+        advice = "if the cluster has an old format, finalize its upgrade and resume the run"
+        error = Error("TooLarge", f"the history of the run cannot grow: {overflow}; {advice}")
+        await self._append(self._transaction(), [], msgspec.structs.replace(self._info, status="paused", error=error))
 
     def _touch(self, tx: Transaction) -> None:
         """Change the version of the history, so that a transaction cannot be applied twice."""
@@ -211,46 +312,50 @@ class Activation:
         while True:
             with contextlib.suppress(*OUTAGES):
                 [version] = await self._db.executor.read([b"QUORATE.VERSIONS", self._history], "linearizable")
-                return bool(version != self._version)
+                return bool(version != self._run.version)
             await asyncio.sleep(RETRY_S)
 
     async def _commit(self, tx: Transaction) -> None:
         """Apply a transaction, and repeat it during an outage. The end of the lease cancels this."""
-        tx.expect(self._history, self._version)
+        tx.expect(self._history, self._run.version)
         tx.execute("QUORATE.VERSIONS", self._history)
         tx.execute("LINDEX", self._inbox, 0)
         while True:
             with contextlib.suppress(*OUTAGES):
-                *_, [self._version], self._inbox_head = await tx.commit()
+                *_, [self._run.version], self._inbox_head = await tx.commit()
                 return
             await asyncio.sleep(RETRY_S)
 
     async def _checkpoint(self, tx: Transaction) -> None:
         """Store the new events, in several transactions if they are large. Then run the steps that they start."""
-        events = self._interpreter.history[self._saved_count :]
-        event_count = data_bytes = 0
-        for event in events:
-            if event_count == _CHECKPOINT_EVENT_COUNT_MAX or data_bytes + len(event.data) > VALUE_BYTES_MAX:
-                await self._commit(tx)
-                tx, event_count, data_bytes = self._transaction(), 0, 0
-            self._records.append(tx, self._info.address.id, event)
-            self._put_jobs(tx, event)
-            event_count += 1
-            data_bytes += len(event.data)
-        status, result, error = self._interpreter.outcome()
-        # A run that was resumed replays into its former pause, and stays there until it reads that from its inbox.
-        if status != "running" and (status != "paused" or events or self._interpreter.defect):
-            before = self._info
-            self._info = msgspec.structs.replace(before, status=status, result=result or NULL, error=error)
-            self._touch(tx)
-            self._records.save(tx, self._info, before)
-        await (self._read_inbox() if tx.is_empty else self._commit(tx))
-        self._saved_count += len(events)
-        for event in events:
+        start = self._run.saved_count
+        try:
+            await self._save(tx, self._interpreter.history[start:])
+        except TooLarge as error:
+            self._overflow = error
+        for event in self._interpreter.history[start : self._run.saved_count]:
             if event.type in {"started", "retried"} and isinstance(
                 call := self._interpreter.pending.get(event.path), Call
             ):
                 self._launch(call)
+
+    async def _save(self, tx: Transaction, events: list[Event]) -> None:
+        batch: list[Event] = []
+        data_bytes = 0
+        for event in events:
+            if len(batch) == _CHECKPOINT_EVENT_COUNT_MAX or data_bytes + len(event.data) > VALUE_BYTES_MAX:
+                await self._append(tx, batch)
+                tx, batch, data_bytes = self._transaction(), [], 0
+            self._put_jobs(tx, event)
+            batch.append(event)
+            data_bytes += len(event.data)
+        status, result, error = self._interpreter.outcome()
+        # A run that was resumed replays into its former pause, and stays there until it reads that from its inbox.
+        if status != "running" and (status != "paused" or events or self._interpreter.defect):
+            info = msgspec.structs.replace(self._info, status=status, result=result or NULL, error=error)
+            await self._append(tx, batch, info)
+        else:
+            await (self._append(tx, batch) if batch or not tx.is_empty else self._read_inbox())
 
     def _launch(self, call: Call[Any], conflicted: _Running | None = None) -> None:
         """Run an attempt, or repeat one whose transaction had a conflict."""
@@ -258,13 +363,16 @@ class Activation:
         async def attempt() -> Event:
             if conflicted is not None:
                 await running.contender.wait(conflicted.tx)
+                running.pulse.inherited = conflicted.pulse.inherited
+            elif call._attempt > 1:
+                running.pulse.inherited = await self._read_progress(call)
             running.has_begun = True
-            return await run_attempt(self._info.address, call, running.tx)
+            return await run_attempt(self._info.address, call, running.tx, running.pulse)
 
         task = asyncio.create_task(attempt(), name=f"step {call.name}", context=call.context.copy())
         task.add_done_callback(lambda _: self._ended.put_nowait(call))
         contender = conflicted.contender if conflicted else self._db._contender()
-        running = self._attempts[call] = _Running(task, self._transaction(), contender)
+        running = self._attempts[call] = _Running(task, self._transaction(), contender, Pulse())
         if self._is_interrupted:
             task.cancel(INTERRUPT)
 

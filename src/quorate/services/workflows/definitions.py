@@ -7,7 +7,7 @@ import inspect
 import itertools
 import logging
 import typing
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import (
     Any,
@@ -28,21 +28,15 @@ import msgspec
 
 from quorate.kernel.errors import UsageError
 from quorate.services.values import Span, check_integer, check_name, check_type, decode, encode, to_seconds
+from quorate.services.workflows import arguments
 from quorate.services.workflows.history import Event, Paused, to_data
-from quorate.services.workflows.interpreter import (
-    Branch,
-    Call,
-    Continued,
-    Interpreter,
-    Operation,
-    Wait,
-    current,
-    is_replaying,
-)
+from quorate.services.workflows.interpreter import Interpreter
+from quorate.services.workflows.operations import Branch, Call, Continued, Operation, Wait, current, is_replaying
 from quorate.services.workflows.records import check_workflow_name
 
 P = ParamSpec("P")
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 Item = TypeVar("Item")
 Args = TypeVarTuple("Args")
 
@@ -101,6 +95,7 @@ class StepOptions(TypedDict, total=False):
     delays: Sequence[Span]
     retry_on: type[Exception] | tuple[type[Exception], ...]
     timeout: Span
+    heartbeat: Span
     undo: Callable[..., object]
 
 
@@ -116,6 +111,7 @@ class Step(_Definition, Generic[P, T]):
         delays: Sequence[Span] = (1, 2, 4, 8, 15, 30, 60),
         retry_on: type[Exception] | tuple[type[Exception], ...] = Exception,
         timeout: Span = "1h",
+        heartbeat: Span | None = None,
         undo: Callable[..., object] | None = None,
     ) -> None:
         super().__init__(function, name)
@@ -125,9 +121,10 @@ class Step(_Definition, Generic[P, T]):
         self.delays_s = [to_seconds(delay, "a delay") for delay in delays]
         self.retry_on = retry_on
         self.timeout_s = to_seconds(timeout, "timeout", least=0.001)
+        self.heartbeat_s = None if heartbeat is None else to_seconds(heartbeat, "heartbeat", least=0.001)
         self.undo: Step[..., Any] | None = undo if undo is None or isinstance(undo, Step) else Step(undo)
 
-    def __call__(self, *args: P.args, **options: P.kwargs) -> Operation[T]:
+    def __call__(self, /, *args: P.args, **options: P.kwargs) -> Operation[T]:
         """Start the step. `await` returns its result, or raises Failed after the last attempt."""
         self._check_arguments(*args, **options)
         if self.undo:
@@ -159,17 +156,18 @@ def step(function: Any = None, /, **options: Any) -> Any:
         delays: The time after the first failed attempt, after the second, and so on; the last one repeats.
         retry_on: The exceptions after which another attempt follows; by default all except `Undo`.
         timeout: An attempt fails after this time (1 hour).
+        heartbeat: An attempt fails if it does not call `current_step().heartbeat()` for this long.
         undo: A function or step with the same parameters. It runs if the run fails after this step has started.
     """
     return functools.partial(Step, **options) if function is None else Step(function, **options)
 
 
-class Workflow(_Definition, Generic[T, *Args]):
+class Workflow(_Definition, Generic[T, P]):
     """A function that continues after its process has stopped."""
 
     def __init__(
         self,
-        function: Callable[[*Args], Awaitable[T]],
+        function: Callable[P, Awaitable[T]],
         name: str | None = None,
         keep: Span = "7d",
         *,
@@ -187,32 +185,44 @@ class Workflow(_Definition, Generic[T, *Args]):
         self.pause_on = kinds
         self.timeout_s = None if timeout is None else to_seconds(timeout, "timeout", least=0.001)
 
-    def __call__(self, *args: *Args) -> Operation[T]:
+    def __class_getitem__(cls, types: Any) -> Any:
+        # Release 0.2.0 has Workflow[Result, First, Second] in place of Workflow[Result, [First, Second]].
+        result, *rest = types if isinstance(types, tuple) else (types,)
+        is_current = len(rest) == 1 and (rest[0] is ... or isinstance(rest[0], list | ParamSpec))
+        return super().__class_getitem__((result, rest[0] if is_current else rest))  # type: ignore[misc]
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Operation[T]:
         """Start the workflow as a child of the calling one. It is a run with its own history and undo steps."""
         current().require(self._check_result_type)
-        return current().start(Child(self), data=self.encode_arguments(args))
+        return current().start(Child(self), data=self.encode_arguments(args, kwargs))
 
-    def encode_arguments(self, args: Sequence[object]) -> msgspec.Raw:
+    def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> "BoundWorkflow[T]":
+        """Return the workflow with its arguments, for `db.start`. They cannot clash with options such as `id`."""
+        return BoundWorkflow(self, args, kwargs)
+
+    def encode_arguments(self, args: Sequence[object], kwargs: Mapping[str, object] | None = None) -> msgspec.Raw:
         """Return arguments as JSON. Raise an error if a worker with this code could not read them."""
         what = f"the arguments of {self.name!r}"
-        self._check_arguments(*args)
-        kinds = [self._types.get(name, Any) for name in self._names_of(args)]
-        data = to_data([msgspec.Raw(encode(arg, what, kind)) for arg, kind in zip(args, kinds, strict=True)], what)
-        self.decode_arguments(data)
+
+        def to_json(value: object, name: str) -> msgspec.Raw:
+            return msgspec.Raw(encode(value, what, self._types.get(name, Any)))
+
+        self._check_arguments(*args, **(kwargs or {}))
+        data = to_data(arguments.pack(*arguments.convert(self._signature, args, kwargs or {}, to_json)), what)
+        self._decode_call(data)
         return data
 
     def decode_arguments(self, data: msgspec.Raw) -> list[Any]:
-        """Return stored arguments as the types of the parameters."""
-        args = decode(data, list[msgspec.Raw], "the arguments")
-        self._check_arguments(*args)
-        return [
-            decode(value, self._types.get(name, Any), f"the argument {name!r} of {self.name!r}")
-            for name, value in zip(self._names_of(args), args, strict=True)
-        ]
+        """Return the stored positional arguments as the types of the parameters."""
+        return self._decode_call(data)[0]
 
-    def _names_of(self, args: Sequence[object]) -> list[str]:
-        names = list(self._signature.parameters)
-        return (names + names[-1:] * len(args))[: len(args)]  # the last one repeats for *args
+    def _decode_call(self, data: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
+        def from_json(value: msgspec.Raw, name: str) -> Any:
+            return decode(value, self._types.get(name, Any), f"the argument {name!r} of {self.name!r}")
+
+        args, kwargs = arguments.unpack(data)
+        self._check_arguments(*args, **kwargs)
+        return arguments.convert(self._signature, args, kwargs, from_json)
 
     def replay(self, history: str | bytes) -> None:
         """Check that this code fits a history from `Run.export`. It needs no cluster and runs no step.
@@ -228,7 +238,30 @@ class Workflow(_Definition, Generic[T, *Args]):
                 raise Paused(str(interpreter.defect))
 
 
-AnyWorkflow: TypeAlias = Workflow[Any, *tuple[Any, ...]]
+AnyWorkflow: TypeAlias = Workflow[Any, ...]
+
+
+class BoundWorkflow(Generic[T]):
+    """A workflow with its arguments."""
+
+    def __init__(self, definition: Workflow[T, ...], args: Sequence[object], kwargs: Mapping[str, object]) -> None:
+        self.workflow = definition
+        self.args = args
+        self.kwargs = kwargs
+        self.keep_s = definition.keep_s
+
+    def __call__(self) -> Operation[T]:
+        """Start it as a child of the calling workflow."""
+        return self.workflow(*self.args, **self.kwargs)
+
+
+class Startable(Protocol[T_co, *Args]):
+    """For type checkers: a workflow that takes these positional arguments, or a bound one."""
+
+    keep_s: float
+
+    def __call__(self, *args: *Args) -> Operation[T_co]:
+        """Start it as a child."""
 
 
 class Child(Operation[Any]):
@@ -242,11 +275,11 @@ class Child(Operation[Any]):
 
 
 class _WorkflowDecorator(Protocol):
-    def __call__(self, function: Callable[[*Args], Awaitable[T]], /) -> Workflow[T, *Args]: ...
+    def __call__(self, function: Callable[P, Awaitable[T]], /) -> Workflow[T, P]: ...
 
 
 @overload
-def workflow(function: Callable[[*Args], Awaitable[T]], /) -> Workflow[T, *Args]: ...
+def workflow(function: Callable[P, Awaitable[T]], /) -> Workflow[T, P]: ...
 @overload
 def workflow(
     *, name: str | None = None, keep: Span = "7d", pause_on: _Errors = ..., timeout: Span | None = None
@@ -306,9 +339,9 @@ def answer(name: str, function: Callable[..., object]) -> None:
     current().queries[check_name(name, "the name of a query")] = function
 
 
-def continue_as_new(*args: object) -> NoReturn:
+def continue_as_new(*args: object, **kwargs: object) -> NoReturn:
     """Begin this run again with other arguments and an empty history. Its earlier steps are never undone."""
-    raise Continued(current().workflow.encode_arguments(args))
+    raise Continued(current().workflow.encode_arguments(args, kwargs))
 
 
 def branch(function: Callable[[*Args], Awaitable[T]], *args: *Args, name: str = "branch") -> Operation[T]:

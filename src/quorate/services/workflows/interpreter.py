@@ -7,11 +7,11 @@ already contains are compared; the others are appended. Every prefix of a histor
 """
 
 import contextlib
-import contextvars
+import itertools
 import traceback
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Generator, Sequence
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
@@ -22,21 +22,20 @@ from quorate.services.workflows.history import (
     STOPPED,
     Error,
     Event,
-    EventType,
     Failed,
-    Kind,
     Status,
     Undo,
     to_data,
 )
 from quorate.services.workflows.isolation import use_of_asyncio, without_event_loop
+from quorate.services.workflows.operations import Branch, Call, Continued, Operation, Wait, _current
 
 if TYPE_CHECKING:
     from quorate.services.workflows.definitions import AnyWorkflow, Step
 
 T_co = TypeVar("T_co", covariant=True)
 
-# A run that reaches one of these limits starts no more operations. Changing them changes the replay of such runs.
+# Release 0.2.0 started no operations beyond these limits, and the events that it has stored are replayed that way.
 EVENT_COUNT_MAX: Final = 10_000
 HISTORY_BYTES_MAX: Final = 8 * 1024 * 1024
 _TOO_LONG: Final = (
@@ -46,123 +45,16 @@ _TOO_LONG: Final = (
 
 _CANCELLED: Final = Error("Cancelled", "the run was cancelled")
 
-_current: contextvars.ContextVar["Interpreter | None"] = contextvars.ContextVar("workflow", default=None)
-
-
-def current() -> "Interpreter":
-    """Return the interpreter that runs the calling code."""
-    if (interpreter := _current.get()) is None or interpreter._is_closed:
-        raise UsageError("only the code of a @workflow can call this; start a workflow with db.start(…)")
-    return interpreter
-
-
-def is_replaying() -> bool:
-    """Return whether the calling code is a workflow that repeats what it has done before."""
-    return (interpreter := _current.get()) is not None and interpreter.is_replaying
-
-
-class Continued(BaseException):
-    """Ends the code of a workflow, which then begins again with these arguments. `except Exception` misses it."""
-
-    def __init__(self, arguments: msgspec.Raw) -> None:
-        self.arguments = arguments
-
-
-class Operation(Generic[T_co]):
-    """A step, sleep, signal, child workflow or branch. It starts when it is created; `await` returns its result."""
-
-    def __init__(self, kind: Kind, name: str, result_type: Any = Any) -> None:
-        self.kind: Kind = kind
-        self.name = name
-        self.path = ""
-        # What `await` raises.
-        self.error: Exception | None = None
-        self._value: Any = None
-        self._result_type = result_type
-        self._attempt = 1
-        # Its place in the order in which operations ended; 0 until then.
-        self._end_index = 0
-        self._waiters: dict[Branch[Any], None] = {}
-        # It has lost a race, and no branch has waited for it since. Such a wait takes no signal.
-        self._has_lost = False
-
-    @property
-    def is_done(self) -> bool:
-        """Whether `await` returns or raises at once."""
-        return self._end_index > 0
-
-    def cancel(self) -> None:
-        """Abandon the operation. The current attempt of a step still ends; a child workflow is cancelled."""
-        current().abandon(self)
-
-    def __await__(self) -> Generator[Any, None, T_co]:
-        if self._has_lost and not self.is_done:
-            current().rejoin([self])
-        if not self.is_done:
-            yield Wait([self])
-        if self.error is not None:
-            raise self.error
-        result: T_co = self._value
-        return result
-
-    def _event(self, event_type: EventType, **fields: Any) -> Event:
-        return Event(event_type, self.path, self.kind, self.name, attempt=self._attempt, **fields)
-
-
-class Wait:
-    """Suspends a branch until one of some operations ends."""
-
-    def __init__(self, operations: Sequence[Operation[Any]]) -> None:
-        self.operations = operations
-
-    def __await__(self) -> Generator[Any, None, None]:
-        yield self
-
-
-class Branch(Operation[T_co]):
-    """A function that runs concurrently with others. When it ends, the operations that it started are abandoned."""
-
-    def __init__(self, kind: Kind, name: str, function: Callable[[], Awaitable[T_co]]) -> None:
-        def run() -> Generator[Any, None, T_co]:
-            return (yield from function().__await__())
-
-        super().__init__(kind, name)
-        self.code = run()
-        self.context = contextvars.copy_context()
-        self.started: list[Operation[Any]] = []
-        self.awaited: Sequence[Operation[Any]] = ()
-
-
-class Call(Operation[T_co]):
-    """The call of a step, or of the step that undoes another call."""
-
-    def __init__(self, step: "Step[..., T_co]", arguments: Any, undoes: "Call[Any] | None" = None) -> None:
-        super().__init__("undo" if undoes else "step", step.name, step.result_type)
-        self.step = step
-        # Positional and keyword arguments.
-        self.arguments = arguments
-        self.undoes = undoes
-        # False between two attempts.
-        self.is_running = True
-        self.has_succeeded = False
-        # Attempts whose worker died / stopped on purpose.
-        self.loss_count = self.stop_count = 0
-        # The context variables of the branch that made the call.
-        self.context: contextvars.Context = undoes.context if undoes else contextvars.copy_context()
-        self.context.run(_current.set, None)
-
-    @property
-    def used_count(self) -> int:
-        """The attempts that count towards the limit of the step, including the latest one."""
-        return self._attempt - self.stop_count
-
 
 class Interpreter:
-    """The state of one run. Creating it replays the history; `close` must follow."""
+    """The state of one run. Creating it replays the history, unless that is deferred; `close` must follow."""
 
-    def __init__(self, workflow: "AnyWorkflow", history: Sequence[Event], *, is_silent: bool = False) -> None:
+    def __init__(
+        self, workflow: "AnyWorkflow", history: Sequence[Event], *, is_silent: bool = False, is_deferred: bool = False
+    ) -> None:
         self.workflow = workflow
         self.history = list(history)
+        self._is_silent = is_silent
         self.is_replaying = is_silent or len(history) > 1
         self.queries: dict[str, Callable[..., Any]] = {}
         # The arguments with which the run begins again, and the inputs that arrived too late for this history.
@@ -175,6 +67,9 @@ class Interpreter:
         self.operations: dict[str, Operation[Any]] = {}
         # Operations that wait for an input. Steps and children stay here after they were abandoned, until they end.
         self.pending: dict[str, Operation[Any]] = {}
+        # Those of them that are steps with a running attempt, and those that wait for a signal, by its name.
+        self.running: dict[Call[Any], None] = {}
+        self._signal_waits: defaultdict[str, dict[Operation[Any], None]] = defaultdict(dict)
         # Why the code cannot continue this history. Nothing is appended after it is set.
         self.defect: Error | None = None
         # Whether the defect is in code that no worker has run before, so that another worker would not do better.
@@ -182,7 +77,7 @@ class Interpreter:
         # What a defect leaves of the history: all up to the last input, so that corrected code is free to differ.
         self._kept_count = len(history)
         self._cursor = 1
-        self._history_bytes = len(history[0].data)
+        self.history_bytes = len(history[0].data)
         self._end_count = 0
         self._patches: dict[str, bool] = {}
         self._signals: defaultdict[str, deque[Event]] = defaultdict(deque)
@@ -196,13 +91,29 @@ class Interpreter:
             branch.context.run(_current.set, self)
         self._branch: Branch[Any] = self._main
         self._ready: deque[Branch[Any]] = deque([self._saga, self._main])
+        if not is_deferred:
+            self.replay()
+
+    def extend(self, events: Sequence[Event]) -> None:
+        """Add events that another worker has stored. `replay` must follow."""
+        self.history += events
+        self._kept_count = len(self.history)
+        self.is_replaying = True
+
+    def replay(self, input_count_max: int | None = None) -> bool:
+        """Run the code through the recorded inputs, or through some of them. Return whether none is left."""
         self._run_ready()
-        while not self.defect and (event := self._next_recorded()):
+        for count in itertools.count():
+            if self.defect or (event := self._next_recorded()) is None:
+                break
+            if count == input_count_max:
+                return False
             if self.accepts(event):
                 self.apply(event)
             else:
                 self._report("Mismatch", f"event {self._cursor + 1} is: {event}; the code does not get there")
-        self.is_replaying = is_silent
+        self.is_replaying = self._is_silent
+        return True
 
     def outcome(self) -> tuple[Status, msgspec.Raw | None, Error | None]:
         """Return the status of the run, its result and its error."""
@@ -269,12 +180,16 @@ class Interpreter:
         if isinstance(operation, Call):
             operation._attempt = event.attempt
             operation.is_running = event.type == "retried"
+            if operation.is_running:
+                self.running[operation] = None
+            else:
+                self.running.pop(operation, None)
             operation.has_succeeded = event.type == "succeeded"
             operation.loss_count += event.error == INTERRUPTED
             operation.stop_count += event.error == STOPPED
         if event.type in {"delayed", "retried"} and not operation.is_done:  # an abandoned step is not retried
             return
-        del self.pending[event.path]
+        self._forget(operation)
         value = None
         if event.type == "succeeded":
             try:
@@ -283,11 +198,16 @@ class Interpreter:
                 self._report("BadPayload", str(error))
         self._end(operation, value, event.error.to_exception() if event.error else None)
 
+    def _forget(self, operation: Operation[Any]) -> None:
+        self.pending.pop(operation.path, None)
+        if operation.kind == "signal":
+            self._signal_waits[operation.name].pop(operation, None)
+
     def _on_signal(self, event: Event) -> None:
         if event.key:
             self._signal_keys.add(event.key)
         self._signals[event.name].append(event)
-        waiting = [each for each in self.pending.values() if (each.kind, each.name) == ("signal", event.name)]
+        waiting = self._signal_waits[event.name]
         if self._is_full():
             self._end_branch(self._main, None, TooLarge(_TOO_LONG))
             return
@@ -329,6 +249,10 @@ class Interpreter:
             self._ready.append(operation)
         else:
             self.pending[path] = operation
+        if isinstance(operation, Call):
+            self.running[operation] = None
+        elif operation.kind == "signal":
+            self._signal_waits[operation.name][operation] = None
         if operation.kind == "signal" and self._signals[operation.name]:
             self._receive(operation)
         return operation
@@ -363,7 +287,7 @@ class Interpreter:
             self.abandon(started)
         self._record(operation._event("abandoned"))
         if operation.kind != "child" and not (isinstance(operation, Call) and operation.is_running):
-            self.pending.pop(operation.path, None)
+            self._forget(operation)
         self._end(operation, None, Failed("Cancelled", f"{operation.kind} {operation.name!r} was abandoned"))
 
     def patched(self, name: str) -> bool:
@@ -396,11 +320,13 @@ class Interpreter:
             self.history.append(event)
         elif (old.type, old.path, old.kind, old.name) != (event.type, event.path, event.kind, event.name):
             self._report("Mismatch", f"event {self._cursor + 1} is: {old}; the code produces: {event}")
-        self._history_bytes += len(self.history[self._cursor].data)
+        self.history_bytes += len(self.history[self._cursor].data)
         self._cursor += 1
 
     def _is_full(self) -> bool:
-        return self._cursor >= EVENT_COUNT_MAX or self._history_bytes >= HISTORY_BYTES_MAX
+        if self._cursor < EVENT_COUNT_MAX and self.history_bytes < HISTORY_BYTES_MAX:
+            return False
+        return (recorded := self._next_recorded()) is not None and not recorded.at
 
     def _report(self, error_type: str, message: str) -> None:
         """Note a defect. It is not raised, because the workflow could catch it."""
@@ -474,13 +400,13 @@ class Interpreter:
 
     async def _run_workflow(self, workflow: "AnyWorkflow") -> msgspec.Raw:
         try:
-            args = workflow.decode_arguments(self.history[0].data)
+            args, kwargs = workflow._decode_call(self.history[0].data)
         except Exception as error:
             self._report(type(error).__name__, str(error))
             raise
         self.require(workflow._check_result_type)
         what = f"the result of {workflow.name!r}"
-        result = to_data(await workflow.function(*args), what, workflow.result_type)
+        result = to_data(await workflow.function(*args, **kwargs), what, workflow.result_type)
         decode(result, workflow.result_type, what)  # a run whose result cannot be read must not succeed
         return result
 

@@ -103,10 +103,17 @@ class Records:
 
     async def history(self, run_id: str) -> list[Event]:
         """Return the history of a run; empty if it does not exist."""
-        while first := await self.read(b"LINDEX", self.key(run_id, "history"), 0):
-            if (rows := await self.rows_after(run_id, 1, first)) is not None:
-                return to_events([first, *rows])
-        return []
+        return to_events(await self.rows(run_id))
+
+    async def rows(self, run_id: str) -> list[bytes]:
+        """Return the stored events of a run."""
+        while (
+            len(rows := await self.read(b"LRANGE", self.key(run_id, "history"), 0, PAGE_ROW_COUNT - 1))
+            == PAGE_ROW_COUNT
+        ):
+            if (rest := await self.rows_after(run_id, len(rows), rows[-1])) is not None:
+                return [*rows, *rest]
+        return list(rows)
 
     async def rows_after(self, run_id: str, count: int, last: bytes) -> list[bytes] | None:
         """Return the stored events after the first `count`, of which `last` is the last one.

@@ -3,7 +3,8 @@
 import asyncio
 import contextlib
 import copy
-from collections.abc import Generator, Sequence
+from collections import deque
+from collections.abc import Generator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
@@ -14,7 +15,7 @@ from quorate.services.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import check_name, decode
-from quorate.services.workflows.definitions import AnyWorkflow, Workflow
+from quorate.services.workflows.definitions import AnyWorkflow, BoundWorkflow, Workflow
 from quorate.services.workflows.history import (
     Address,
     Error,
@@ -27,12 +28,15 @@ from quorate.services.workflows.history import (
     to_data,
 )
 from quorate.services.workflows.interpreter import Interpreter
+from quorate.services.workflows.live import replay
 from quorate.services.workflows.records import Records, Start, to_events
 from quorate.services.workflows.restart import Cut, restart
 
 T = TypeVar("T")
 
 INBOX_COUNT_MAX: Final = 1_000
+# Of the methods that start a run.
+_OPTIONS: Final = ("id", "signal", "value", "key", "tx", "workflow")
 
 
 class Run(Generic[T]):
@@ -111,17 +115,16 @@ class Run(Generic[T]):
         if self._definition is None:
             raise UsageError("a query needs the code; pass the workflow, not its name, to db.workflow_run")
         await self.info()
-        async with self._db.transaction() as tx:
-            for part in ("history", "inbox"):
-                tx.execute("LRANGE", self._records.key(self.id, part), 0, -1)
-        history, inbox = ([decode(row, Event, "an event") for row in rows] for rows in tx.replies)
+        history, inbox = await self._snapshot()
         while history:
-            with contextlib.closing(Interpreter(self._definition, history, is_silent=True)) as interpreter:
+            interpreter = Interpreter(self._definition, history, is_silent=True, is_deferred=True)
+            with contextlib.closing(interpreter):
+                await replay(interpreter)
                 while inbox and not interpreter.defect and not interpreter.continuation():
-                    if interpreter.accepts(event := inbox.pop(0)):
+                    if interpreter.accepts(event := inbox.popleft()):
                         interpreter.apply(event)
                 if continuation := interpreter.continuation():
-                    history, inbox = [continuation[0]], continuation[1] + inbox
+                    history, inbox = [continuation[0]], deque([*continuation[1], *inbox])
                 elif interpreter.defect and not interpreter.is_defect_new:
                     raise Paused(f"this code does not fit {self}: {interpreter.defect}")
                 elif name not in interpreter.queries:
@@ -129,6 +132,17 @@ class Run(Generic[T]):
                 else:
                     return copy.deepcopy(interpreter.queries[name](*args))
         raise Refused(f"the retention of {self} has ended")
+
+    async def _snapshot(self) -> tuple[list[Event], deque[Event]]:
+        """Return the history and the inbox as they were at one moment."""
+        while rows := await self._records.rows(self.id):
+            async with self._db.transaction() as tx:
+                tx.execute("LRANGE", self._records.key(self.id, "history"), len(rows) - 1, -1)
+                tx.execute("LRANGE", self._records.key(self.id, "inbox"), 0, -1)
+            newer, inbox = tx.replies
+            if newer[:1] == rows[-1:]:
+                return to_events(rows + newer[1:]), deque(to_events(inbox))
+        return [], deque()
 
     async def signal(self, name: str, value: object = True, *, key: str | None = None) -> None:  # noqa: FBT002
         """Send a value to the workflow. It is kept until the workflow asks for it.
@@ -166,7 +180,7 @@ class Run(Generic[T]):
         await self._db.run(send)
 
     async def cancel(self, *, undo: bool = True) -> None:
-        """Ask the run to stop and to undo its steps. It may still succeed first. Raise Refused if it has ended.
+        """Ask the run to interrupt and undo its steps. It may still succeed first. Raise Refused if it has ended.
 
         Args:
             undo: If False, end a paused run at once, without running any code.
@@ -235,7 +249,7 @@ class Run(Generic[T]):
         return info
 
 
-def check_workflow(workflow: AnyWorkflow) -> AnyWorkflow:
+def check_workflow(workflow: object) -> AnyWorkflow:
     """Return a workflow. Raise UsageError for anything else."""
     if not isinstance(workflow, Workflow):
         raise UsageError(f"expected a function with the decorator @workflow, got {workflow!r}")
@@ -247,9 +261,27 @@ def name_of(workflow: AnyWorkflow | str) -> str:
     return workflow if isinstance(workflow, str) else check_workflow(workflow).name
 
 
-def _prepare(db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id: str | None) -> tuple[Run[Any], Start]:
+def bound(workflow: object, args: Sequence[object], kwargs: Mapping[str, object]) -> BoundWorkflow[Any]:
+    """Return the workflow and the arguments of a call such as `Client.start`."""
+    if isinstance(workflow, BoundWorkflow):
+        if args or kwargs:
+            raise UsageError(f"pass all arguments of {workflow.workflow.name!r} to bind(), or none")
+        return workflow
+    definition = check_workflow(workflow)
+    try:
+        definition._check_arguments(*args, **kwargs)
+    except UsageError as cause:
+        if clashes := [name for name in _OPTIONS if name in definition._signature.parameters]:
+            advice = f"{clashes[0]}= is an option here, so pass {definition.name}.bind({clashes[0]}=…)"
+            raise UsageError(f"{cause}; {advice}") from None
+        raise
+    return BoundWorkflow(definition, args, kwargs)
+
+
+def _prepare(db: Database, call: BoundWorkflow[Any], run_id: str | None) -> tuple[Run[Any], Start]:
+    workflow = call.workflow
     token = f"{db.executor.rng.getrandbits(128):032x}"
-    run: Run[Any] = Run(db, check_workflow(workflow), token if run_id is None else run_id)
+    run: Run[Any] = Run(db, workflow, token if run_id is None else run_id)
     info = RunInfo(
         Address(workflow.name, run.id, token),
         workflow.keep_s,
@@ -257,22 +289,22 @@ def _prepare(db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id
         tracestate=tracestate(),
         timeout_s=workflow.timeout_s,
     )
-    return run, Start(info, workflow.encode_arguments(args))
+    return run, Start(info, workflow.encode_arguments(call.args, call.kwargs))
 
 
 async def start_run(
-    db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id: str | None, tx: Transaction | None = None
+    db: Database, call: BoundWorkflow[Any], run_id: str | None, tx: Transaction | None = None
 ) -> Run[Any]:
     """See `Client.start` and `Client.start_in`."""
-    run, message = _prepare(db, workflow, args, run_id)
+    run, message = _prepare(db, call, run_id)
     await (db.run(lambda own: run._records.receive(own, message)) if tx is None else run._records.receive(tx, message))
     return run
 
 
 async def signal_run(
-    db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id: str, signal: tuple[str, object, str | None]
+    db: Database, call: BoundWorkflow[Any], run_id: str, signal: tuple[str, object, str | None]
 ) -> Run[Any]:
     """See `Client.signal_with_start`."""
-    run, message = _prepare(db, workflow, args, check_name(run_id, "the id of a run"))
+    run, message = _prepare(db, call, check_name(run_id, "the id of a run"))
     await run._signal(*signal, message)
     return run

@@ -4,7 +4,7 @@ import asyncio
 import contextvars
 import copy
 import inspect
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 from quorate.client import Transaction
@@ -13,7 +13,8 @@ from quorate.services.running import run_function
 from quorate.services.telemetry import observe
 from quorate.services.values import decode
 from quorate.services.workflows.history import Address, Error, Event, Undo, to_data
-from quorate.services.workflows.interpreter import Call
+from quorate.services.workflows.operations import Call
+from quorate.services.workflows.pulse import Pulse, StepCancelled
 from quorate.services.workflows.records import key_of, log
 
 Tx = TypeVar("Tx")
@@ -45,6 +46,27 @@ class Attempt(Generic[Tx]):
     undoes: Original | None
     # The event loop of the worker, for steps that run in a thread.
     loop: asyncio.AbstractEventLoop
+    # None in an attempt that a test has made.
+    _pulse: Pulse | None = field(default=None, repr=False)
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the step should end: it is no longer needed or has timed out, or its worker must give it up."""
+        return self._pulse is not None and self._pulse.stop_reason is not None
+
+    def heartbeat(self, progress: object = None) -> None:
+        """Report that the step is alive, and optionally how far it is. It needs no `await`, and sends no request.
+
+        Raises:
+            StepCancelled: The step should end; see `is_cancelled`.
+        """
+        if self._pulse is not None:
+            self._pulse.beat(progress)
+
+    def progress(self, kind: Any = Any) -> Any:
+        """Return the last progress that earlier attempts have reported, as this type; None if there is none."""
+        data = self._pulse and self._pulse.inherited
+        return decode(data, kind, "the progress of an earlier attempt") if data else None
 
 
 class _ThreadTransaction:
@@ -84,17 +106,18 @@ def current_step() -> Attempt[Transaction]:
     return attempt
 
 
-async def run_attempt(run: Address, call: Call[Any], tx: Transaction) -> Event:
+async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pulse) -> Event:
     """Run the current attempt of a call, and return its outcome."""
     step, undone = call.step, call.undoes
     original = Original(key_of(run, undone.path), undone.has_succeeded, undone._value) if undone else None
     watched = _ThreadTransaction(tx)
     own = tx if inspect.iscoroutinefunction(step.function) else cast("Transaction", watched)
-    _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, own, original, asyncio.get_running_loop()))
+    loop = asyncio.get_running_loop()
+    _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, own, original, loop, pulse))
     args, options = copy.deepcopy(call.arguments)  # a replay would not repeat the step's changes to them
     try:
         with observe(f"workflow.{call.kind}", step.name):
-            async with asyncio.timeout(step.timeout_s):
+            async with pulse.limit(step):
                 try:
                     result = await run_function(step.function, *args, **options)
                 except Exception:
@@ -102,6 +125,8 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction) -> Event:
                     raise
         watched.require_awaited()
     except Exception as error:  # noqa: BLE001  (recorded as the outcome)
+        if isinstance(error, StepCancelled) and pulse.stop_reason:
+            return cancellation(call, pulse.stop_reason) if call.is_done else failure(call, error)
         log.warning("attempt %d of %s in run %r failed", call._attempt, step.name, run.id, exc_info=True)
         return failure(call, error, may_retry=isinstance(error, step.retry_on) and not isinstance(error, Undo))
     what = f"the result of {step.name!r}"
@@ -111,6 +136,11 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction) -> Event:
     except (UsageError, TooLarge, BadPayload, TypeError) as error:
         return failure(call, error, may_retry=False)
     return call._event("succeeded", data=data)
+
+
+def cancellation(call: Call[Any], reason: str) -> Event:
+    """Return the event for an attempt that has ended because its result was no longer needed."""
+    return call._event("failed", error=Error("Cancelled", reason))
 
 
 def failure(call: Call[Any], error: Exception, *, may_retry: bool = True) -> Event:

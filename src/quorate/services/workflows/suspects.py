@@ -9,7 +9,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from quorate.client import Database
-from quorate.services.workflows.interpreter import Call
+from quorate.services.workflows.operations import Call
 
 _FREE_LOSS_COUNT: Final = 2
 # For all workflows of a client: the running steps that have lost a worker, and whether each is a suspect.

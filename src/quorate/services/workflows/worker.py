@@ -1,25 +1,26 @@
 """Takes the jobs of some workflows."""
 
 import asyncio
-import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 
 from quorate.client import Database
-from quorate.kernel.errors import UsageError
-from quorate.services.queues.worker import Job, Worker
+from quorate.kernel.errors import QuorateError, UsageError
+from quorate.services.queues.worker import Job
 from quorate.services.telemetry import observe
 from quorate.services.values import Span
 from quorate.services.workflows.activation import Activation
 from quorate.services.workflows.definitions import AnyWorkflow
-from quorate.services.workflows.history import Error, Paused
-from quorate.services.workflows.interpreter import Interpreter
-from quorate.services.workflows.records import Message, Records, Wake
-from quorate.services.workflows.repair import adopt
+from quorate.services.workflows.history import Error, Paused, RunInfo
+from quorate.services.workflows.live import LiveRuns
+from quorate.services.workflows.records import Message, Records, Wake, log
+from quorate.services.workflows.repair import Sweep, adopt
 from quorate.services.workflows.runs import check_workflow
 
+# A worker that has jobs checks a page of the index this often.
+_SWEEP_S: Final = 10
 _CRASH_COUNT_MAX: Final = 10
 # During a rolling deployment another worker may fit the history, so the job is returned this often before a pause.
 _RETURN_COUNT_MAX: Final = 8
@@ -32,53 +33,84 @@ class WorkflowWorker:
         names = [check_workflow(workflow).name for workflow in workflows]
         if not names or len(set(names)) < len(names):
             raise UsageError(f"a worker needs one or more workflows with different names, got {names}")
-        self._workers = [_work(db, workflow, concurrency, lease) for workflow in workflows]
+        live = LiveRuns()
+        self._workers = [_Runner(db, workflow, live, concurrency, lease) for workflow in workflows]
+        self._upkeep = db.spawn(self._keep(live), "keep the runs of workflows")
+
+    @staticmethod
+    async def _keep(live: LiveRuns) -> None:
+        """Close the kept runs in order. Left to the garbage collector, their `finally` blocks would raise errors."""
+        try:
+            await asyncio.Event().wait()
+        finally:
+            live.close()
 
     async def stop(self, grace: Span = 30) -> None:
         """Start no more steps, and wait for the running ones. After `grace`, interrupt them; threads continue."""
-        await asyncio.gather(*(worker.stop(grace) for worker in self._workers))
+        await asyncio.gather(*(runner.worker.stop(grace) for runner in self._workers))
+        self._upkeep.cancel()
 
 
-def _work(db: Database, workflow: AnyWorkflow, concurrency: int, lease: Span) -> Worker:
-    records = Records(db, workflow.name)
+class _Runner:
+    """Handles the jobs of one workflow."""
 
-    @records.queue.worker(concurrency=concurrency, lease=lease)
-    async def handle(job: Job[Message]) -> None:
-        message = job.payload
+    def __init__(self, db: Database, workflow: AnyWorkflow, live: LiveRuns, concurrency: int, lease: Span) -> None:
+        self._records = Records(db, workflow.name)
+        self._workflow = workflow
+        self._live = live
+        self._sweep_at = 0.0
+        self.worker = self._records.queue.worker(concurrency=concurrency, lease=lease)(self._handle)
+
+    async def _handle(self, job: Job[Message]) -> None:
+        message, db = job.payload, self._records.db
+        if asyncio.get_running_loop().time() >= self._sweep_at:
+            self._sweep_at = float("inf")
+            db.spawn(self._sweep(), f"check the index of {self._workflow.name}")
         if isinstance(message, Wake):
-            await _wake(records, workflow, job, message.id, lambda: not handle.concurrency)
-        elif (name := message.address.workflow) == workflow.name:
-            await records.receive(job.tx, message)
+            await self._wake(job, message.id)
+        elif (name := message.address.workflow) == self._workflow.name:
+            await self._records.receive(job.tx, message)
         else:  # possibly in another group, so not atomic with the acknowledgement
             await db.run(lambda tx: Records(db, name).receive(tx, message))
 
-    return handle
+    async def _sweep(self) -> None:
+        try:
+            await Sweep(self._records).run()
+        except QuorateError as error:
+            log.info("the index of %r is checked later: %s", self._workflow.name, error)
+        self._sweep_at = asyncio.get_running_loop().time() + _SWEEP_S
 
+    async def _wake(self, job: Job[Message], run_id: str) -> None:
+        records, has_crashed = self._records, job.attempt > _CRASH_COUNT_MAX
+        # The version first: if the run changes during the other reads, the first checkpoint fails.
+        [version] = await records.read(b"QUORATE.VERSIONS", records.key(run_id, "history"))
+        info = await records.info(run_id, job.tx if has_crashed else None)
+        if info is not None and info.started_at is None and not has_crashed:
+            info = await adopt(records, run_id)
+        if info is None or info.status != "running":
+            return
+        if has_crashed:
+            error = Error("Crashes", f"{_CRASH_COUNT_MAX} workers in a row stopped or failed while they ran it")
+            records.save(job.tx, msgspec.structs.replace(info, status="paused", error=error), info)
+            return
+        with observe("workflow.run", self._workflow.name, parent=info.traceparent, state=info.tracestate):
+            await self._continue(job, info, version)
 
-async def _wake(
-    records: Records, workflow: AnyWorkflow, job: Job[Message], run_id: str, is_stopping: Callable[[], bool]
-) -> None:
-    has_crashed = job.attempt > _CRASH_COUNT_MAX
-    # The version first: if the run changes during the other reads, the first checkpoint fails.
-    [version] = await records.db.executor.read([b"QUORATE.VERSIONS", records.key(run_id, "history")], "linearizable")
-    info = await records.info(run_id, job.tx if has_crashed else None)
-    if info is not None and info.started_at is None and not has_crashed:
-        info = await adopt(records, run_id)
-    if info is None or info.status != "running":
-        return
-    if has_crashed:
-        error = Error("Crashes", f"{_CRASH_COUNT_MAX} workers in a row stopped or failed while they ran it")
-        records.save(job.tx, msgspec.structs.replace(info, status="paused", error=error), info)
-    elif history := await records.history(run_id):
-        with (
-            observe("workflow.run", workflow.name, parent=info.traceparent, state=info.tracestate),
-            contextlib.closing(Interpreter(workflow, history)) as interpreter,
-        ):
+    async def _continue(self, job: Job[Message], info: RunInfo, version: int) -> None:
+        records, run_id = self._records, info.address.id
+        if (run := await self._live.take(records, self._workflow, info, version=version, held=job.held)) is None:
+            return
+        interpreter, is_kept = run.interpreter, False
+        try:
             if interpreter.defect and not interpreter.is_defect_new and job.attempt <= _RETURN_COUNT_MAX:
                 raise Paused(f"leaving run {run_id!r} to a worker with other code: {interpreter.defect}")
-            activation = Activation(
-                records, job.held, info, interpreter, saved_count=len(history), version=version, is_stopping=is_stopping
-            )
+            activation = Activation(records, info, run, is_stopping=lambda: not self.worker.concurrency)
             job._interrupt = activation.interrupt
             if (delay_s := await activation.run()) is not None:
                 records.queue.put_in(job.tx, Wake(run_id), delay=delay_s, turn=run_id)
+            is_kept = activation.is_waiting
+        finally:
+            if is_kept:
+                self._live.keep(info.address, run)
+            else:
+                interpreter.close()

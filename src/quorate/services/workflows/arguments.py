@@ -1,0 +1,48 @@
+"""The arguments of a workflow as JSON.
+
+Positional arguments alone are a list. With keywords they are an object, which release 0.2.0 cannot read: its worker
+leaves the run to another one, instead of running it with default values.
+"""
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeVar
+
+import msgspec
+
+from quorate.services.values import decode
+
+T = TypeVar("T")
+
+
+class _WithKeywords(msgspec.Struct, forbid_unknown_fields=True):
+    args: list[msgspec.Raw]
+    kwargs: dict[str, msgspec.Raw]
+
+
+def pack(args: list[msgspec.Raw], kwargs: dict[str, msgspec.Raw]) -> object:
+    """Return the value to store."""
+    return msgspec.Raw(msgspec.json.encode(_WithKeywords(args, kwargs))) if kwargs else args
+
+
+def unpack(data: msgspec.Raw) -> tuple[list[msgspec.Raw], dict[str, msgspec.Raw]]:
+    """Return the stored positional and keyword arguments."""
+    if bytes(data).startswith(b"{"):
+        stored = msgspec.json.decode(data, type=_WithKeywords)
+        return stored.args, stored.kwargs
+    return decode(data, list[msgspec.Raw], "the arguments"), {}
+
+
+def convert(
+    signature: inspect.Signature, args: Sequence[Any], kwargs: Mapping[str, Any], function: Callable[[Any, str], T]
+) -> tuple[list[T], dict[str, T]]:
+    """Call a function with each argument and the name of its parameter. The arguments must fit the signature."""
+    parameters = signature.parameters.values()
+    positional = [each.name for each in parameters if each.kind <= each.VAR_POSITIONAL]
+    positional += positional[-1:] * len(args)  # the last one repeats for *args
+    named = {each.name for each in parameters if each.kind in {each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY}}
+    rest = next((each.name for each in parameters if each.kind == each.VAR_KEYWORD), "")
+    return (
+        [function(value, name) for value, name in zip(args, positional, strict=False)],
+        {name: function(value, name if name in named else rest) for name, value in kwargs.items()},
+    )

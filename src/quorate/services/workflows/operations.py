@@ -1,0 +1,126 @@
+"""What the code of a workflow starts and awaits, and how it finds its interpreter."""
+
+import contextvars
+from collections.abc import Awaitable, Callable, Generator, Sequence
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+import msgspec
+
+from quorate.kernel.errors import UsageError
+from quorate.services.workflows.history import Event, EventType, Kind
+
+if TYPE_CHECKING:
+    from quorate.services.workflows.definitions import Step
+    from quorate.services.workflows.interpreter import Interpreter
+
+T_co = TypeVar("T_co", covariant=True)
+
+_current: contextvars.ContextVar["Interpreter | None"] = contextvars.ContextVar("workflow", default=None)
+
+
+def current() -> "Interpreter":
+    """Return the interpreter that runs the calling code."""
+    if (interpreter := _current.get()) is None or interpreter._is_closed:
+        raise UsageError("only the code of a @workflow can call this; start a workflow with db.start(…)")
+    return interpreter
+
+
+def is_replaying() -> bool:
+    """Return whether the calling code is a workflow that repeats what it has done before."""
+    return (interpreter := _current.get()) is not None and interpreter.is_replaying
+
+
+class Continued(BaseException):
+    """Ends the code of a workflow, which then begins again with these arguments. `except Exception` misses it."""
+
+    def __init__(self, arguments: msgspec.Raw) -> None:
+        self.arguments = arguments
+
+
+class Operation(Generic[T_co]):
+    """A step, sleep, signal, child workflow or branch. It starts when it is created; `await` returns its result."""
+
+    def __init__(self, kind: Kind, name: str, result_type: Any = Any) -> None:
+        self.kind: Kind = kind
+        self.name = name
+        self.path = ""
+        # What `await` raises.
+        self.error: Exception | None = None
+        self._value: Any = None
+        self._result_type = result_type
+        self._attempt = 1
+        # Its place in the order in which operations ended; 0 until then.
+        self._end_index = 0
+        self._waiters: dict[Branch[Any], None] = {}
+        # It has lost a race, and no branch has waited for it since. Such a wait takes no signal.
+        self._has_lost = False
+
+    @property
+    def is_done(self) -> bool:
+        """Whether `await` returns or raises at once."""
+        return self._end_index > 0
+
+    def cancel(self) -> None:
+        """Abandon the operation. A step runs until its end or its next heartbeat; a child is cancelled."""
+        current().abandon(self)
+
+    def __await__(self) -> Generator[Any, None, T_co]:
+        if self._has_lost and not self.is_done:
+            current().rejoin([self])
+        if not self.is_done:
+            yield Wait([self])
+        if self.error is not None:
+            raise self.error
+        result: T_co = self._value
+        return result
+
+    def _event(self, event_type: EventType, **fields: Any) -> Event:
+        return Event(event_type, self.path, self.kind, self.name, attempt=self._attempt, **fields)
+
+
+class Wait:
+    """Suspends a branch until one of some operations ends."""
+
+    def __init__(self, operations: Sequence[Operation[Any]]) -> None:
+        self.operations = operations
+
+    def __await__(self) -> Generator[Any, None, None]:
+        yield self
+
+
+class Branch(Operation[T_co]):
+    """A function that runs concurrently with others. When it ends, the operations that it started are abandoned."""
+
+    def __init__(self, kind: Kind, name: str, function: Callable[[], Awaitable[T_co]]) -> None:
+        def run() -> Generator[Any, None, T_co]:
+            return (yield from function().__await__())
+
+        super().__init__(kind, name)
+        self.code = run()
+        self.context = contextvars.copy_context()
+        self.started: list[Operation[Any]] = []
+        self.awaited: Sequence[Operation[Any]] = ()
+
+
+class Call(Operation[T_co]):
+    """The call of a step, or of the step that undoes another call."""
+
+    def __init__(self, step: "Step[..., T_co]", arguments: Any, undoes: "Call[Any] | None" = None) -> None:
+        super().__init__("undo" if undoes else "step", step.name, step.result_type)
+        self.step = step
+        # Positional and keyword arguments.
+        self.arguments = arguments
+        self.undoes = undoes
+        # False between two attempts.
+        self.is_running = True
+        self.has_succeeded = False
+        # Attempts whose worker died / stopped on purpose.
+        self.loss_count = self.stop_count = 0
+        # The context variables of the branch that made the call.
+        self.context: contextvars.Context = undoes.context if undoes else contextvars.copy_context()
+        self.context.run(_current.set, None)
+
+    @property
+    def used_count(self) -> int:
+        """The attempts that count towards the limit of the step, including the latest one."""
+        return self._attempt - self.stop_count
