@@ -123,6 +123,15 @@ def workflows(rounds: int = 5, seconds: float = 2.0) -> None:
 
 
 @app.command()
+def long_runs(steps: int = 100_000, children: int = 10_000) -> None:
+    """Measure how the cost of a run, its replay and its deletion grows with its steps and children."""
+    from benchmarks.workflows import compare_long_runs
+    from quorate.runtime import run
+
+    run(compare_long_runs(steps, children, typer.echo))
+
+
+@app.command()
 def protocols(
     designs: Annotated[list[str] | None, typer.Argument(help="Such as primary-backup:mode=async; none: all.")] = None,
     clients: int = 256,

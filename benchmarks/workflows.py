@@ -1,11 +1,15 @@
 """Steps per second in one Python process, next to the least that any durable engine does: one write per step."""
 
 import contextlib
+import itertools
 import statistics
+import time
+from collections.abc import Callable
 
 import quorate
 from benchmarks.locks import _leader_address, _rate
 from quorate.services import step, workflow
+from quorate.services.workflows import current_step, parallel, signal
 
 STEP_COUNT = 10
 
@@ -19,6 +23,60 @@ async def _echo(number: int) -> int:
 async def _count() -> None:
     for number in range(STEP_COUNT):
         await _echo(number)
+
+
+@workflow
+async def _child(number: int) -> int:
+    return number
+
+
+@workflow
+async def _long(shape: str, count: int) -> int:
+    if shape == "steps":
+        results = [await _echo(number) for number in range(count)]
+    elif shape == "parallel":
+        results = await parallel(_echo, range(count))
+    elif shape == "children":
+        results = [await _child(number) for number in range(count)]
+    else:
+        results = [await child for child in [_child(number) for number in range(count)]]
+    await _report()
+    await signal("end")
+    return sum(results)
+
+
+@step
+async def _report() -> None:
+    current_step().tx.put("waiting", 1)
+
+
+async def _long_run_s(shape: str, count: int) -> tuple[float, ...]:
+    """Return the processor time of a run, of its replay by another worker, and of its deletion."""
+    async with quorate.open(":memory:") as db:
+        times = [time.process_time()]
+        worker, run = db.workflow_worker(_long, _child), await db.start(_long, shape, count, id="long")
+        async for _ in db.follow("waiting"):
+            break
+        await worker.stop()
+        times.append(time.process_time())
+        db.workflow_worker(_long)
+        await run.signal("end")
+        assert await run == sum(range(count)), "the run has the results of all its steps"
+        times.append(time.process_time())
+        assert await db.execute("DEL", run._records.key(run.id, "history")) == 1, "this is what its expiry does"
+        times.append(time.process_time())
+    return tuple(end - start for start, end in itertools.pairwise(times))
+
+
+async def compare_long_runs(step_count: int, child_count: int, report: Callable[[str], None]) -> None:
+    """Report for each shape of run its processor time, and the ratio to a run of a tenth of the size (linear: 10)."""
+    counts = {"steps": step_count, "parallel": child_count, "children": child_count, "children at once": child_count}
+    for shape, count in counts.items():
+        small, large = await _long_run_s(shape, count // 10), await _long_run_s(shape, count)
+        report(
+            f"{count:>7,} {shape:<16}  run {large[0]:6.2f} s, ratio {large[0] / small[0]:4.1f}   "
+            f"replay {large[1]:5.2f} s, ratio {large[1] / small[1]:4.1f}   deletion {large[2]:.3f} s"
+        )
 
 
 async def compare_workflows(round_count: int, length_s: float) -> str:

@@ -1,5 +1,6 @@
 """Work in a thread is not handed on or undone while the thread runs."""
 
+import asyncio
 import signal
 import subprocess
 import sys
@@ -109,3 +110,64 @@ def test_sigterm_lets_the_running_job_end_and_starts_no_other(tmp_path):
     assert process.returncode == -signal.SIGTERM
     with quorate.sync.open(tmp_path) as db:
         assert (db.get("first"), db.queue("q").counts().ready) == (b"done", 1)
+
+
+@pytest.mark.parametrize("how", ["cancel", "silence"])
+def test_a_heartbeat_ends_the_thread_of_a_step_before_it_is_undone(how):
+    events, has_begun = [], threading.Event()
+
+    @step(attempts=1, heartbeat=0.05 if how == "silence" else 60, undo=lambda: events.append("undone"))
+    def convert() -> None:
+        attempt = quorate.sync.current_step()
+        has_begun.set()
+        while not attempt.is_cancelled:
+            time.sleep(0.01)
+        try:
+            attempt.heartbeat()
+        finally:
+            time.sleep(0.1)
+            events.append("ended")
+
+    @workflow
+    async def upload() -> None:
+        await convert()
+
+    with quorate.sync.open(":memory:") as db:
+        db.workflow_worker(upload)
+        run = db.start(upload)
+        assert has_begun.wait(60)
+        if how == "cancel":
+            run.cancel()
+        with pytest.raises(Failed, match="Cancelled" if how == "cancel" else "TimeoutError: no heartbeat"):
+            run.result()
+        assert run.steps()[0].status == "failed"
+    assert events == ["ended", "undone"]
+
+
+def test_a_cancelled_step_is_not_undone_while_it_waits_for_a_thread():
+    events, has_begun = [], threading.Event()
+
+    def block():
+        has_begun.set()
+        while not quorate.sync.current_step().is_cancelled:
+            time.sleep(0.01)
+        time.sleep(0.1)
+        events.append("ended")
+
+    @step(undo=lambda: events.append("undone"))
+    async def convert() -> None:
+        await asyncio.to_thread(block)
+        await asyncio.Event().wait()
+
+    @workflow
+    async def upload() -> None:
+        await convert()
+
+    with quorate.sync.open(":memory:") as db:
+        db.workflow_worker(upload)
+        run = db.start(upload)
+        assert has_begun.wait(60)
+        run.cancel()
+        with pytest.raises(Failed, match="Cancelled"):
+            run.result()
+    assert events == ["ended", "undone"]

@@ -68,9 +68,16 @@ def check_saga(address: str, program: Path) -> None:
                 run.result()
             assert command("list", "--status", "paused").startswith("pay\tp\tpaused\tUndoFailed")
             assert "2-undo undo refund failed 1 Undo: closed" in " ".join(command("show", "pay", "p").split())
+            assert "pay\tpaused\t1\n" in command("counts")
+            assert (command("list", "--until", "1h"), command("list", "--since", "2020-01-01", "--limit", "1")[:5]) == (
+                "",
+                "pay\tp",
+            )
+            assert "Interrupted" in command("show", "pay", "p", "--times")
             command("resume", "pay", "p", "--skip")
             with pytest.raises(Failed, match="Cancelled"):
                 run.result()
+        assert command("restart", "pay", "p", "charge") == "restarted from step 2\n"
         pay.replay(command("export", "pay"))
 
 

@@ -42,6 +42,6 @@ async def of_a_client(db: Client, twin: SyncDatabase) -> None:
     twin.workflow_run("book", "trip-7").signal("paid", 1.5)
     assert_type(await db.start(book, "Rome", nights=2), Run[str])
     assert_type(await db.start(book.bind(city="Rome", nights=2), id="trip-7"), Run[str])
-    await db.start(book, 2, "Rome")  # type: ignore[call-overload]
-    await db.start(book, "Rome", nights="2")  # type: ignore[call-overload]
+    await db.start(book, 2, "Rome")  # type: ignore[call-arg, misc]
+    await db.start(book, "Rome", nights="2")  # type: ignore[arg-type]
     book.bind("Rome", nights="2")  # type: ignore[arg-type]

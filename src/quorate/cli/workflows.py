@@ -104,7 +104,8 @@ def show(
         if not times:
             table.add_row(step.path, step.kind, step.name, step.status, str(step.attempt), str(step.error or result))
             continue
-        for number, each in enumerate(step.attempts or (step,), 1):
+        attempts: Any = step.attempts or (step,)
+        for number, each in enumerate(attempts, 1):
             when = _time(each.started_at), _span(each.started_at, each.ended_at)
             table.add_row(step.path, step.kind, step.name, *when, str(number), str(each.error or ""))
     Console(markup=False, emoji=False).print(table)

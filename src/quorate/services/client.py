@@ -82,7 +82,7 @@ class Client(Database):
     async def start(self, workflow: Workflow[T, P], /, *args: P.args, **kwargs: P.kwargs) -> Run[T]: ...
     @overload
     async def start(self, workflow: Startable[T, *Args], *args: *Args, id: str | None = None) -> Run[T]: ...
-    async def start(self, workflow: Any, *args: Any, id: str | None = None, **kwargs: Any) -> Run[Any]:  # noqa: A002
+    async def start(self, workflow: Any, *args: Any, id: Any = None, **kwargs: Any) -> Run[Any]:  # type: ignore[misc]  # noqa: A002
         """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
         return await start_run(self, bound(workflow, args, kwargs), id)
 

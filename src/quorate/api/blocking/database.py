@@ -90,7 +90,7 @@ class SyncDatabase(SyncStateServices):
     def start(self, workflow: Workflow[T, P], /, *args: P.args, **kwargs: P.kwargs) -> SyncRun[T]: ...
     @overload
     def start(self, workflow: Startable[T, *Args], *args: *Args, id: str | None = None) -> SyncRun[T]: ...
-    def start(self, workflow: Any, *args: Any, id: str | None = None, **kwargs: Any) -> SyncRun[Any]:  # noqa: A002
+    def start(self, workflow: Any, *args: Any, id: Any = None, **kwargs: Any) -> SyncRun[Any]:  # type: ignore[misc]  # noqa: A002
         """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
         return SyncRun(self._loop, self._loop.run(self._inner.start(workflow, *args, id=id, **kwargs)))
 

@@ -66,7 +66,7 @@ class Activation:
         self._info = info
         self._run = run
         self._interpreter = run.interpreter
-        self._is_stopping = lambda: is_stopping() or self._overflow is not None
+        self._is_stopping: Callable[[], bool] = lambda: is_stopping() or self._overflow is not None
         self._is_interrupted = self._is_cancelled = False
         # Why the store takes no more events. Then the running steps end as if the worker stopped, and the run pauses.
         self._overflow: TooLarge | None = None

@@ -50,6 +50,7 @@ class Pulse:
         """Cancel a block and raise TimeoutError when it takes too long, or has no heartbeat for too long."""
         loop, started_at = self._loop, self._loop.time()
         self._beat_at, reason = started_at, ""
+        timer: asyncio.TimerHandle
 
         def check(checked_at: float) -> None:
             nonlocal timer, reason
@@ -62,7 +63,6 @@ class Pulse:
                 self.stop(reason := text)
                 scope.reschedule(loop.time())
 
-        timer: asyncio.TimerHandle
         try:
             async with asyncio.timeout(None) as scope:
                 check(started_at)
