@@ -1,6 +1,8 @@
 """A wake-up costs what is new, and a long history is no reason to undo a run."""
 
 import asyncio
+import contextlib
+import contextvars
 import functools
 import json
 
@@ -18,7 +20,9 @@ from quorate.services.workflows import (
     live,
     records,
     signal,
+    sleep,
     step,
+    worker,
     workflow,
 )
 from quorate.sim import World
@@ -95,15 +99,35 @@ def test_a_worker_keeps_a_limited_number_of_runs_until_it_stops(fleet, monkeypat
     monkeypatch.setattr(live, limit, value)
 
     async def main(db):
-        worker = db.workflow_worker(collect)
+        working = db.workflow_worker(collect)
         for run in [await db.start(collect, []) for _ in range(4)]:
             await send(run, [1])
         assert LOG.count("begins") - LOG.count("ends") == kept_count
-        await worker.stop()
+        await working.stop()
         await asyncio.sleep(0)
         assert LOG.count("begins") == LOG.count("ends")
 
     fleet.run(main)
+
+
+def test_steps_of_a_kept_run_get_the_context_of_their_own_job_and_of_their_branch(fleet, monkeypatch):
+    job, own, numbers = contextvars.ContextVar("job"), contextvars.ContextVar("own"), iter(range(100))
+    monkeypatch.setattr(worker, "observe", lambda *_, **__: contextlib.nullcontext(job.set(next(numbers))))
+
+    @step
+    async def read() -> tuple[int, str]:
+        return job.get(), own.get()
+
+    @workflow
+    async def twice() -> list[tuple[int, str]]:
+        own.set("mine")
+        return [await read(), await sleep(1) or await read()]
+
+    async def main(db):
+        db.workflow_worker(twice)
+        return await (await db.start(twice))
+
+    assert fleet.run(main) == [(0, "mine"), (1, "mine")]
 
 
 def test_a_run_that_the_last_release_has_failed_at_its_limit_replays_unchanged(monkeypatch):

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.client import Contender, Transaction
+from quorate.client import Contender, Held, Transaction
 from quorate.kernel.errors import Conflict, DefiniteError, TooLarge
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.stopping import INTERRUPT
@@ -60,10 +60,13 @@ class _Running:
 class Activation:
     """The work of one `Wake` job. After any exception the job is repeated, from what the store contains."""
 
-    def __init__(self, records: Records, info: RunInfo, run: LiveRun, *, is_stopping: Callable[[], bool]) -> None:
+    def __init__(
+        self, records: Records, held: Held, info: RunInfo, run: LiveRun, *, is_stopping: Callable[[], bool]
+    ) -> None:
         self._records = records
         self._db = records.db
         self._info = info
+        self._held = held
         self._run = run
         self._interpreter = run.interpreter
         self._is_stopping: Callable[[], bool] = lambda: is_stopping() or self._overflow is not None
@@ -132,7 +135,7 @@ class Activation:
             running.task.cancel(INTERRUPT)
 
     def _transaction(self) -> Transaction:
-        return self._db.transaction(while_held=self._run.held)
+        return self._db.transaction(while_held=self._held)
 
     async def _begin_again(self, first: Event, unused: list[Event]) -> None:
         """Replace the history. Inputs that it has not used go back to the head of the inbox."""
@@ -369,7 +372,7 @@ class Activation:
             running.has_begun = True
             return await run_attempt(self._info.address, call, running.tx, running.pulse)
 
-        task = asyncio.create_task(attempt(), name=f"step {call.name}", context=call.context.copy())
+        task = asyncio.create_task(attempt(), name=f"step {call.name}", context=self._run.context_for(call))
         task.add_done_callback(lambda _: self._ended.put_nowait(call))
         contender = conflicted.contender if conflicted else self._db._contender()
         running = self._attempts[call] = _Running(task, self._transaction(), contender, Pulse())

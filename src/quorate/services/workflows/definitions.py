@@ -307,7 +307,7 @@ def workflow(
 
 
 def sleep(span: Span, *, name: str = "sleep") -> Operation[None]:
-    """Wait for some time. No process holds the run meanwhile."""
+    """Wait for some time. The run needs no worker meanwhile."""
     return current().start(Operation("sleep", check_name(name, "name")), delay_s=to_seconds(span, "the sleep"))
 
 

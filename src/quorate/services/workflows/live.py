@@ -5,14 +5,15 @@ history has only grown, and otherwise replayed from the start.
 """
 
 import asyncio
+import contextvars
 from collections import OrderedDict
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
-from quorate.client import Held
 from quorate.services.workflows.definitions import AnyWorkflow
 from quorate.services.workflows.history import Address, RunInfo
 from quorate.services.workflows.interpreter import Interpreter
+from quorate.services.workflows.operations import Call
 from quorate.services.workflows.records import Records, to_events
 
 RUN_COUNT_MAX: Final = 1_000
@@ -34,13 +35,21 @@ class LiveRun:
     # Of the stored history.
     version: int
     restart_count: int
-    # The code has copied the context of this tenure.
-    held: Held
+    # Of the job that began the replay. The workflow's code has copies of it.
+    context: contextvars.Context
 
     @property
     def size_bytes(self) -> int:
         """An estimate of its memory. Values count twice, as JSON and decoded."""
         return self.saved_count * _EVENT_BYTES + 2 * self.interpreter.history_bytes
+
+    def context_for(self, call: Call[Any]) -> contextvars.Context:
+        """Return the context of a step: that of the current job, with the variables that the workflow has set."""
+        context = contextvars.copy_context()
+        for variable, value in call.context.items():
+            if variable not in self.context or self.context[variable] is not value:
+                context.run(variable.set, value)
+        return context
 
 
 async def replay(interpreter: Interpreter) -> None:
@@ -61,13 +70,11 @@ class LiveRuns:
         self._size_bytes = 0
         self._is_closed = False
 
-    async def take(
-        self, records: Records, workflow: AnyWorkflow, info: RunInfo, *, version: int, held: Held
-    ) -> LiveRun | None:
+    async def take(self, records: Records, workflow: AnyWorkflow, info: RunInfo, *, version: int) -> LiveRun | None:
         """Return a run that has replayed its history, or None if it has none. Keep it, or close its interpreter."""
         run_id, run = info.address.id, self._runs.get(info.address)
         rows: list[bytes] | None = None
-        if run is not None and run.held is held and run.restart_count == info.restart_count:
+        if run is not None and run.restart_count == info.restart_count:
             rows = [] if run.version == version else await records.rows_after(run_id, run.saved_count, run.last_row)
         if rows is not None and run is not None and self._runs.get(info.address) is run:  # not evicted meanwhile
             events = to_events(rows)
@@ -79,7 +86,7 @@ class LiveRuns:
             if not (rows := await records.rows(run_id)):
                 return None
             interpreter = Interpreter(workflow, to_events(rows), is_deferred=True)
-            run = LiveRun(interpreter, len(rows), rows[-1], version, info.restart_count, held)
+            run = LiveRun(interpreter, len(rows), rows[-1], version, info.restart_count, contextvars.copy_context())
         await replay(run.interpreter)
         return run
 

@@ -98,13 +98,13 @@ class _Runner:
 
     async def _continue(self, job: Job[Message], info: RunInfo, version: int) -> None:
         records, run_id = self._records, info.address.id
-        if (run := await self._live.take(records, self._workflow, info, version=version, held=job.held)) is None:
+        if (run := await self._live.take(records, self._workflow, info, version=version)) is None:
             return
         interpreter, is_kept = run.interpreter, False
         try:
             if interpreter.defect and not interpreter.is_defect_new and job.attempt <= _RETURN_COUNT_MAX:
                 raise Paused(f"leaving run {run_id!r} to a worker with other code: {interpreter.defect}")
-            activation = Activation(records, info, run, is_stopping=lambda: not self.worker.concurrency)
+            activation = Activation(records, job.held, info, run, is_stopping=lambda: not self.worker.concurrency)
             job._interrupt = activation.interrupt
             if (delay_s := await activation.run()) is not None:
                 records.queue.put_in(job.tx, Wake(run_id), delay=delay_s, turn=run_id)
