@@ -6,7 +6,7 @@ from datetime import date
 import pytest
 
 from quorate.lab.campaigns import Fleet
-from quorate.services.workflows import Failed, current_step, first, sleep, step, workflow
+from quorate.services.workflows import Failed, Paused, current_step, first, sleep, step, workflow
 from quorate.sim import World
 
 pytestmark = pytest.mark.slow
@@ -93,6 +93,39 @@ def test_the_end_of_a_run_reaches_the_steps_of_its_children_and_undo_waits_for_t
 
     assert fleet.run(main, timeout_s=15) == ("Cancelled", None)
     assert (sorted(log[:2]), log[2:]) == (["inner ends", "outer ends"], ["undo inner", "undo outer"])
+
+
+@pytest.mark.parametrize(("remedy", "expected"), [("resume", b"1"), ("give up", None)])
+def test_a_pause_does_not_interrupt_running_steps(fleet, remedy, expected):
+    typos = [NameError]
+
+    @step(attempts=1)
+    async def charge() -> None:
+        for _ in range(4):
+            await asyncio.sleep(1)
+            current_step().heartbeat()
+        current_step().tx.execute("INCR", "charged")
+
+    @workflow
+    async def order() -> None:
+        call = charge()
+        await sleep(1)
+        if typos:
+            raise typos.pop()
+        await call
+
+    async def main(db):
+        db.workflow_worker(order)
+        run = await db.start(order, id="r")
+        with pytest.raises(Paused):
+            await run
+        await (run.resume() if remedy == "resume" else run.cancel(undo=False))
+        await asyncio.sleep(6)
+        assert await run.status() == ("succeeded" if expected else "cancelled")
+        assert not await db.execute("EXISTS", "quorate:workflow:{workflow.order}:r:inbox")
+        return await db.get("charged")
+
+    assert fleet.run(main) == expected
 
 
 def test_an_abandoned_step_ends_at_its_next_heartbeat(fleet):

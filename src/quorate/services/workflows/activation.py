@@ -69,9 +69,9 @@ class Activation:
         self._held = held
         self._run = run
         self._interpreter = run.interpreter
-        self._is_stopping: Callable[[], bool] = lambda: is_stopping() or self._overflow is not None
+        self._is_stopping: Callable[[], bool] = lambda: is_stopping() or self._is_halted
         self._is_interrupted = self._is_cancelled = False
-        # Why the store takes no more events. Then the running steps end as if the worker stopped, and the run pauses.
+        # Why the store takes no more events.
         self._overflow: TooLarge | None = None
         self._tick_at = asyncio.get_running_loop().time() + _INBOX_S
         self._progress = records.key(info.address.id, "progress")
@@ -82,6 +82,14 @@ class Activation:
         # What to call when the attempt of a step that had lost a worker is recorded; see `suspects`.
         self._admitted: dict[Call[Any], Callable[[], object]] = {}
         self._ended: asyncio.Queue[Call[Any]] = asyncio.Queue()
+
+    @property
+    def _is_halted(self) -> bool:
+        """Whether the run pauses. Then the interpreter may be ahead of the store, and only running steps continue."""
+        return self._overflow is not None or self._interpreter.defect is not None
+
+    def _is_abandoned(self, call: Call[Any]) -> bool:
+        return call.is_done and not self._is_halted
 
     @property
     def is_waiting(self) -> bool:
@@ -97,7 +105,7 @@ class Activation:
         try:
             await self._checkpoint(self._transaction())
             former = [call for call in reversed(self._interpreter.running) if call not in self._attempts]
-            while self._info.status == "running":
+            while self._info.status == "running" or self._attempts:
                 if self._overflow is None and (continuation := self._interpreter.continuation()):
                     await self._begin_again(*continuation)
                     return 0
@@ -118,13 +126,23 @@ class Activation:
                 else:
                     return None if self._inbox_head is None else _SUSPECT_WAIT_S
             return None
+        except Exception:
+            # The repeated job records these attempts as interrupted, and may undo them. So their threads must end.
+            if tasks := self._cancel_attempts():
+                await asyncio.wait(tasks)
+            raise
         finally:
+            self._cancel_attempts()
             for running in self._attempts.values():
-                running.pulse.stop("the worker has lost or paused the run")
-                running.task.cancel()
                 running.contender.leave()
             for release in self._admitted.values():
                 release()
+
+    def _cancel_attempts(self) -> list[asyncio.Task[Event]]:
+        for running in self._attempts.values():
+            running.pulse.stop("the worker has lost the run")
+            running.task.cancel()
+        return [running.task for running in self._attempts.values()]
 
     def interrupt(self) -> None:
         """Cancel the running steps, because the grace time of a worker that stops has ended."""
@@ -156,7 +174,7 @@ class Activation:
                 self._admitted[call] = release
             self._interpreter.apply(event)
         await self._checkpoint(tx)
-        if event.type == "cancelled" and self._overflow is None:
+        if event.type == "cancelled":
             self._is_cancelled = True
             self._stop_abandoned()
         return True
@@ -164,7 +182,7 @@ class Activation:
     def _stop_abandoned(self) -> None:
         """Ask the steps that the code has abandoned to end. If the run is cancelled, also cancel their tasks."""
         for call, running in self._attempts.items():
-            if call.is_done:
+            if self._is_abandoned(call):
                 running.pulse.stop("the run was cancelled or timed out" if self._is_cancelled else "it was abandoned")
                 # A thread cannot be cancelled, and what it returns must be recorded.
                 is_async = inspect.iscoroutinefunction(call.step.function) and not awaits_thread(running.task)
@@ -188,8 +206,7 @@ class Activation:
 
     async def _tick(self) -> None:
         """Read the inbox, and store the progress of the running steps."""
-        if self._overflow is None:
-            self._stop_abandoned()
+        self._stop_abandoned()
         with contextlib.suppress(*OUTAGES):  # a short outage must not interrupt the steps
             await self._read_inbox()
             await self._save_progress(list(self._attempts))
@@ -231,7 +248,7 @@ class Activation:
                     del running.tx._commands[command_count:]
                     await self._on_ended(call, running)
                     return
-                if not isinstance(error, Conflict) or call.is_done or not running.contender.may_repeat(running.tx):
+                if not isinstance(error, Conflict) or self._is_abandoned(call) or not running.contender.may_repeat(running.tx):
                     event = failure(call, error, may_retry=not isinstance(error, TooLarge))
                 elif await self._has_history_changed():
                     raise  # an earlier request with this commit may have been applied

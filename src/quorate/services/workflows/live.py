@@ -19,7 +19,7 @@ from quorate.services.workflows.records import Records, to_events
 RUN_COUNT_MAX: Final = 1_000
 BYTES_MAX: Final = 256 * 1024 * 1024
 # The memory of an event with its share of an operation, without its data.
-_EVENT_BYTES: Final = 600
+_EVENT_BYTES: Final = 800
 # A replay leaves the event loop its turn after this many inputs.
 _SLICE_INPUT_COUNT: Final = 200
 

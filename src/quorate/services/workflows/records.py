@@ -27,7 +27,7 @@ log = logging.getLogger("quorate.workflows")
 _PREFIX: Final = "quorate:workflow:"
 _NAME_BYTES_MAX: Final = 100
 # Events and states in one reply. Each may have 512 KiB.
-PAGE_ROW_COUNT: Final = 256
+PAGE_ROW_COUNT: Final = 64
 
 
 class Wake(msgspec.Struct, tag=True):
