@@ -94,9 +94,9 @@ def _queues(replica: Replica, node: Node) -> Iterator[tuple[str, dict[str, int]]
     """Yield the counts of the queues of a group; those of a workflow include its runs, as `runs_STATUS`."""
     for name, counts in queue_counts(replica.state.spaces[0]):
         if name.startswith(_WORKFLOW):
-            from quorate.services.workflows.index import Index, count_runs  # slow to import
+            from quorate.services import count_runs, run_counts_key  # slow to import
 
-            fields: Any = replica.query(Command(0, [b"HGETALL", Index(name.removeprefix(_WORKFLOW)).counts]))
+            fields: Any = replica.query(Command(0, [b"HGETALL", run_counts_key(name.removeprefix(_WORKFLOW))]))
             runs = count_runs(fields if isinstance(fields, dict) else {}, node.env.clock.wall_ns() / 1e9)
             counts.update({f"runs_{status}": count for status, count in runs.items()}, paused=runs["paused"])
         yield name, counts

@@ -38,7 +38,8 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.streams.events import Event, StoredEvent
     from quorate.services.streams.stream import GroupCounts, Stream
     from quorate.services.values import Span, decode, encode, to_seconds
-    from quorate.services.workflows import AnyWorkflow, Run, Undo, Workflow, WorkflowWorker, step, workflow
+    from quorate.services.workflows import AnyWorkflow, Run, Startable, Undo, Workflow, WorkflowWorker, step, workflow
+    from quorate.services.workflows.index import count_runs, run_counts_key
 
 __all__ = [
     "Actor",
@@ -74,6 +75,7 @@ __all__ = [
     "Run",
     "Service",
     "Span",
+    "Startable",
     "StoredEvent",
     "Stream",
     "Undo",
@@ -81,11 +83,13 @@ __all__ = [
     "Workflow",
     "WorkflowWorker",
     "check_label",
+    "count_runs",
     "decode",
     "encode",
     "fence_sql",
     "health_check",
     "leaving_on_sigterm",
+    "run_counts_key",
     "run_function",
     "step",
     "stop_on_sigterm",

@@ -22,8 +22,7 @@ from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
 from quorate.api.process_client import ProcessClient
 from quorate.client import CLOSE_GRACE_S, CONFLICT_COUNT_MAX
 from quorate.kernel.errors import Conflict, UsageError
-from quorate.services import Actor, AnyWorkflow, Client, Span, Workflow, WorkflowWorker, stop_on_sigterm
-from quorate.services.workflows import Startable
+from quorate.services import Actor, AnyWorkflow, Client, Span, Startable, Workflow, WorkflowWorker, stop_on_sigterm
 
 P = ParamSpec("P")
 T = TypeVar("T")

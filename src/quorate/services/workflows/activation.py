@@ -125,7 +125,6 @@ class Activation:
                     return 0
                 else:
                     return None if self._inbox_head is None else _SUSPECT_WAIT_S
-            return None
         except Exception:
             # The repeated job records these attempts as interrupted, and may undo them. So their threads must end.
             if tasks := self._cancel_attempts():
@@ -137,6 +136,7 @@ class Activation:
                 running.contender.leave()
             for release in self._admitted.values():
                 release()
+        return None
 
     def _cancel_attempts(self) -> list[asyncio.Task[Event]]:
         for running in self._attempts.values():
@@ -248,7 +248,11 @@ class Activation:
                     del running.tx._commands[command_count:]
                     await self._on_ended(call, running)
                     return
-                if not isinstance(error, Conflict) or self._is_abandoned(call) or not running.contender.may_repeat(running.tx):
+                if (
+                    not isinstance(error, Conflict)
+                    or self._is_abandoned(call)
+                    or not running.contender.may_repeat(running.tx)
+                ):
                     event = failure(call, error, may_retry=not isinstance(error, TooLarge))
                 elif await self._has_history_changed():
                     raise  # an earlier request with this commit may have been applied

@@ -38,6 +38,11 @@ def run_id_at(position: bytes) -> str:
     return position.partition(b"}")[2].decode()
 
 
+def run_counts_key(workflow: str) -> bytes:
+    """Return the key of the hash of counts."""
+    return Index(workflow).counts
+
+
 def count_runs(fields: dict[bytes, bytes], now: float) -> dict[Status, int]:
     """Return the numbers of runs by status, given the hash of counts."""
     sums = dict.fromkeys(STATUSES, 0)
