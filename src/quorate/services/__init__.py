@@ -39,7 +39,8 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.streams.events import Event, StoredEvent
     from quorate.services.streams.stream import GroupCounts, Stream
     from quorate.services.values import Span, decode, encode, to_seconds
-    from quorate.services.workflows import AnyWorkflow, Run, Undo, Workflow, WorkflowWorker, step, workflow
+    from quorate.services.workflows import AnyWorkflow, Run, Startable, Undo, Workflow, WorkflowWorker, step, workflow
+    from quorate.services.workflows.index import count_runs, run_counts_key
 
 __all__ = [
     "Actor",
@@ -79,6 +80,7 @@ __all__ = [
     "Run",
     "Service",
     "Span",
+    "Startable",
     "StoredEvent",
     "Stream",
     "Undo",
@@ -87,6 +89,7 @@ __all__ = [
     "WorkflowWorker",
     "check_handler",
     "check_label",
+    "count_runs",
     "decode",
     "encode",
     "fence_sql",
@@ -94,6 +97,7 @@ __all__ = [
     "leaving_on_sigterm",
     "payload_type",
     "result_type",
+    "run_counts_key",
     "run_function",
     "running_job",
     "step",

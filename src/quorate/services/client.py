@@ -3,7 +3,7 @@
 import asyncio
 import functools
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, overload
 
 from quorate.client import Database, Lock, Transaction
@@ -25,8 +25,9 @@ from quorate.services.registry.release import Release
 from quorate.services.registry.service import Service
 from quorate.services.streams.stream import Stream
 from quorate.services.values import Span
-from quorate.services.workflows import AnyWorkflow, RunInfo, Status, Workflow, WorkflowWorker
-from quorate.services.workflows.runs import Run, list_runs, signal_run, start_run
+from quorate.services.workflows import AnyWorkflow, Startable, Workflow, WorkflowWorker
+from quorate.services.workflows.listing import workflow_counts, workflow_page, workflow_runs
+from quorate.services.workflows.runs import Run, bound, signal_run, start_run
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -77,45 +78,49 @@ class Client(Database):
         """Return a limit of `count` calls in the span `per`, for all clients together; see `ClusterRate`."""
         return ClusterRate(self, name, count, per, burst, wait, fail_open=fail_open)
 
-    async def start(self, workflow: Workflow[T, *Args], *args: *Args, id: str | None = None) -> Run[T]:  # noqa: A002
+    @overload
+    async def start(self, workflow: Workflow[T, P], /, *args: P.args, **kwargs: P.kwargs) -> Run[T]: ...
+    @overload
+    async def start(self, workflow: Startable[T, *Args], *args: *Args, id: str | None = None) -> Run[T]: ...
+    async def start(self, workflow: Any, *args: Any, id: Any = None, **kwargs: Any) -> Run[Any]:  # type: ignore[misc]  # noqa: A002
         """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
-        return await start_run(self, workflow, args, id)
+        return await start_run(self, bound(workflow, args, kwargs), id)
 
     async def start_in(
         self,
         tx: Transaction,
-        workflow: Workflow[T, *Args],
+        workflow: Startable[T, *Args],
         *args: *Args,
         id: str | None = None,  # noqa: A002
+        **kwargs: object,
     ) -> Run[T]:
         """Like `start`, when a transaction is applied. The run does not exist before that."""
-        return await start_run(self, workflow, args, id, tx)
+        return await start_run(self, bound(workflow, args, kwargs), id, tx)
 
     async def signal_with_start(
         self,
-        workflow: Workflow[T, *Args],
+        workflow: Startable[T, *Args],
         *args: *Args,
         id: str,  # noqa: A002
         signal: str,
         value: object = True,
         key: str | None = None,
+        **kwargs: object,
     ) -> Run[T]:
         """Send a signal, and in the same commit start the run unless it exists. Raise Refused if it has ended."""
-        return await signal_run(self, workflow, args, id, (signal, value, key))
+        return await signal_run(self, bound(workflow, args, kwargs), id, (signal, value, key))
 
     @overload
-    def workflow_run(self, workflow: Workflow[T, *Args], run_id: str) -> Run[T]: ...
+    def workflow_run(self, workflow: Workflow[T, ...], run_id: str) -> Run[T]: ...
     @overload
     def workflow_run(self, workflow: str, run_id: str) -> Run[Any]: ...
     def workflow_run(self, workflow: Any, run_id: str) -> Run[Any]:
         """Return a run that was started earlier. The name of the workflow is enough."""
         return Run(self, workflow, run_id)
 
-    def workflow_runs(
-        self, workflow: AnyWorkflow | str | None = None, *, status: Status | None = None
-    ) -> AsyncIterator[RunInfo]:
-        """Yield the runs of one workflow or of all. With a `status` it still reads all of them."""
-        return list_runs(self, workflow, status)
+    workflow_runs = workflow_runs
+    workflow_page = workflow_page
+    workflow_counts = workflow_counts
 
     def workflow_worker(self, *workflows: AnyWorkflow, concurrency: int = 100, lease: Span = 15) -> WorkflowWorker:
         """Run these workflows in the background, up to `concurrency` runs of each. Runs that wait do not count."""

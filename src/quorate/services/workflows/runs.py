@@ -3,17 +3,19 @@
 import asyncio
 import contextlib
 import copy
-from collections.abc import AsyncIterator, Generator, Sequence
-from typing import Any, Final, Generic, TypeVar, get_args
+from collections import deque
+from collections.abc import Generator, Mapping, Sequence
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import Overloaded, Refused, Stopped, UsageError
+from quorate.services.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import check_name, decode
-from quorate.services.workflows.definitions import AnyWorkflow, Workflow
+from quorate.services.workflows.definitions import AnyWorkflow, BoundWorkflow, Workflow
 from quorate.services.workflows.history import (
     Address,
     Error,
@@ -26,18 +28,22 @@ from quorate.services.workflows.history import (
     to_data,
 )
 from quorate.services.workflows.interpreter import Interpreter
-from quorate.services.workflows.records import Records, Start, scan_runs
+from quorate.services.workflows.live import replay
+from quorate.services.workflows.records import Records, Start, to_events
+from quorate.services.workflows.restart import Cut, restart
 
 T = TypeVar("T")
 
 INBOX_COUNT_MAX: Final = 1_000
+# Of the methods that start a run.
+_OPTIONS: Final = ("id", "signal", "value", "key", "tx", "workflow")
 
 
 class Run(Generic[T]):
     """One run of a workflow. `await run` returns its result. All methods raise Refused if it does not exist."""
 
     def __init__(self, db: Database, workflow: AnyWorkflow | str, run_id: str) -> None:
-        self.workflow = _name_of(workflow)
+        self.workflow = name_of(workflow)
         self.id = check_name(run_id, "the id of a run")
         self._db = db
         self._records = Records(db, self.workflow)
@@ -83,11 +89,24 @@ class Run(Generic[T]):
 
     async def steps(self) -> list[StepInfo]:
         """Return the state of every step and other operation, in the order in which they started."""
-        return summarise(await self._history())
+        return summarise(await self.history())
+
+    async def history(self) -> list[Event]:
+        """Return all events of the run with their times, also signals, cancellations and restarts."""
+        await self.info()
+        return await self._records.history(self.id)
+
+    async def arguments(self) -> tuple[list[Any], dict[str, Any]]:
+        """Return the positional and the keyword arguments of the run, as plain JSON values."""
+        row = await self._records.read(b"LINDEX", self._records.key(self.id, "history"), 0)
+        if row is None:
+            raise Refused(f"{self} does not exist, or its retention has ended")
+        stored = decode_for_display(to_events([row])[0].data, "the arguments")
+        return (stored, {}) if isinstance(stored, list) else (stored["args"], stored["kwargs"])
 
     async def export(self) -> str:
         """Return the history as one line of JSON, for `Workflow.replay`."""
-        return msgspec.json.encode(await self._history()).decode()
+        return msgspec.json.encode(await self.history()).decode()
 
     async def query(self, name: str, *args: object) -> Any:
         """Return what the function that the workflow has passed to `answer` returns now, after all signals so far.
@@ -97,17 +116,16 @@ class Run(Generic[T]):
         if self._definition is None:
             raise UsageError("a query needs the code; pass the workflow, not its name, to db.workflow_run")
         await self.info()
-        async with self._db.transaction() as tx:
-            for part in ("history", "inbox"):
-                tx.execute("LRANGE", self._records.key(self.id, part), 0, -1)
-        history, inbox = ([decode(row, Event, "an event") for row in rows] for rows in tx.replies)
+        history, inbox = await self._snapshot()
         while history:
-            with contextlib.closing(Interpreter(self._definition, history, is_silent=True)) as interpreter:
+            interpreter = Interpreter(self._definition, history, is_silent=True, is_deferred=True)
+            with contextlib.closing(interpreter):
+                await replay(interpreter)
                 while inbox and not interpreter.defect and not interpreter.continuation():
-                    if interpreter.accepts(event := inbox.pop(0)):
+                    if interpreter.accepts(event := inbox.popleft()):
                         interpreter.apply(event)
                 if continuation := interpreter.continuation():
-                    history, inbox = [continuation[0]], continuation[1] + inbox
+                    history, inbox = [continuation[0]], deque([*continuation[1], *inbox])
                 elif interpreter.defect and not interpreter.is_defect_new:
                     raise Paused(f"this code does not fit {self}: {interpreter.defect}")
                 elif name not in interpreter.queries:
@@ -115,6 +133,17 @@ class Run(Generic[T]):
                 else:
                     return copy.deepcopy(interpreter.queries[name](*args))
         raise Refused(f"the retention of {self} has ended")
+
+    async def _snapshot(self) -> tuple[list[Event], deque[Event]]:
+        """Return the history and the inbox as they were at one moment."""
+        while rows := await self._records.rows(self.id):
+            async with self._db.transaction() as tx:
+                tx.execute("LRANGE", self._records.key(self.id, "history"), len(rows) - 1, -1)
+                tx.execute("LRANGE", self._records.key(self.id, "inbox"), 0, -1)
+            newer, inbox = tx.replies
+            if newer[:1] == rows[-1:]:
+                return to_events(rows + newer[1:]), deque(to_events(inbox))
+        return [], deque()
 
     async def signal(self, name: str, value: object = True, *, key: str | None = None) -> None:  # noqa: FBT002
         """Send a value to the workflow. It is kept until the workflow asks for it.
@@ -152,7 +181,7 @@ class Run(Generic[T]):
         await self._db.run(send)
 
     async def cancel(self, *, undo: bool = True) -> None:
-        """Ask the run to stop and to undo its steps. It may still succeed first. Raise Refused if it has ended.
+        """Ask the run to interrupt and undo its steps. It may still succeed first. Raise Refused if it has ended.
 
         Args:
             undo: If False, end a paused run at once, without running any code.
@@ -165,7 +194,7 @@ class Run(Generic[T]):
             else:
                 info = await self._read(tx, "paused")
                 error = Error("Cancelled", f"the run was cancelled without undoing its steps, after {info.error}")
-                self._records.save(tx, msgspec.structs.replace(info, status="cancelled", error=error))
+                self._records.save(tx, msgspec.structs.replace(info, status="cancelled", error=error), info)
 
         await self._db.run(stop)
 
@@ -178,10 +207,39 @@ class Run(Generic[T]):
 
         async def wake(tx: Transaction) -> None:
             info = await self._read(tx, "paused")
-            self._records.save(tx, msgspec.structs.replace(info, status="running", error=None))
+            self._records.save(tx, msgspec.structs.replace(info, status="running", error=None), info)
             self._records.post(tx, self.id, Event("resumed", data=to_data(skip, "skip")))
 
         await self._db.run(wake)
+
+    async def restart(self, step: str | None = None, *, keep_signals: bool = True) -> str:
+        """Run an ended or paused run again from a step on. Earlier steps keep their results. Nothing is undone.
+
+        Args:
+            step: The path or the unique name of a step or another operation. By default the step that failed, or the
+                first one that was undone; a run that has succeeded begins again.
+            keep_signals: Whether the run gets the signals again that arrived after that step had started.
+
+        Returns:
+            The path of the first operation that runs again; empty if there is none.
+
+        Raises:
+            Refused: The run is running or has no such step, or an earlier step was undone or has not succeeded.
+        """
+        records, inbox = self._records, self._records.key(self.id, "inbox")
+        step = None if step is None else check_name(step, "the name or path of a step")
+
+        async def begin_again(tx: Transaction) -> str:
+            info = await self._read(tx, "paused", "succeeded", "failed", "cancelled")
+            tx.expect(inbox, max(0, *await records.read(b"QUORATE.VERSIONS", inbox)))
+            unread = to_events(await records.read(b"LRANGE", inbox, 0, -1))
+            if not (history := await records.history(self.id)):
+                raise Refused(f"the retention of {self} has ended")
+            cut = Cut(info, history, unread, step)
+            restart(records, tx, info, cut, cut.inputs(keep_signals=keep_signals))
+            return cut.path
+
+        return await self._db.run(begin_again)
 
     async def _read(self, tx: Transaction | None, *expected: Status) -> RunInfo:
         info = await self._records.info(self.id, tx)
@@ -191,25 +249,40 @@ class Run(Generic[T]):
             raise Refused(f"{self} must be {' or '.join(expected)} for this, but its status is {info.status!r}")
         return info
 
-    async def _history(self) -> list[Event]:
-        await self.info()
-        return await self._records.history(self.id)
 
-
-def check_workflow(workflow: AnyWorkflow) -> AnyWorkflow:
+def check_workflow(workflow: object) -> AnyWorkflow:
     """Return a workflow. Raise UsageError for anything else."""
     if not isinstance(workflow, Workflow):
         raise UsageError(f"expected a function with the decorator @workflow, got {workflow!r}")
     return workflow
 
 
-def _name_of(workflow: AnyWorkflow | str) -> str:
+def name_of(workflow: AnyWorkflow | str) -> str:
+    """Return the name of a workflow, or the name itself."""
     return workflow if isinstance(workflow, str) else check_workflow(workflow).name
 
 
-def _prepare(db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id: str | None) -> tuple[Run[Any], Start]:
+def bound(workflow: object, args: Sequence[object], kwargs: Mapping[str, object]) -> BoundWorkflow[Any]:
+    """Return the workflow and the arguments of a call such as `Client.start`."""
+    if isinstance(workflow, BoundWorkflow):
+        if args or kwargs:
+            raise UsageError(f"pass all arguments of {workflow.workflow.name!r} to bind(), or none")
+        return workflow
+    definition = check_workflow(workflow)
+    try:
+        definition._check_arguments(*args, **kwargs)
+    except UsageError as cause:
+        if clashes := [name for name in _OPTIONS if name in definition._signature.parameters]:
+            advice = f"{clashes[0]}= is an option here, so pass {definition.name}.bind({clashes[0]}=…)"
+            raise UsageError(f"{cause}; {advice}") from None
+        raise
+    return BoundWorkflow(definition, args, kwargs)
+
+
+def _prepare(db: Database, call: BoundWorkflow[Any], run_id: str | None) -> tuple[Run[Any], Start]:
+    workflow = call.workflow
     token = f"{db.executor.rng.getrandbits(128):032x}"
-    run: Run[Any] = Run(db, check_workflow(workflow), token if run_id is None else run_id)
+    run: Run[Any] = Run(db, workflow, token if run_id is None else run_id)
     info = RunInfo(
         Address(workflow.name, run.id, token),
         workflow.keep_s,
@@ -217,31 +290,22 @@ def _prepare(db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id
         tracestate=tracestate(),
         timeout_s=workflow.timeout_s,
     )
-    return run, Start(info, workflow.encode_arguments(args))
+    return run, Start(info, workflow.encode_arguments(call.args, call.kwargs))
 
 
 async def start_run(
-    db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id: str | None, tx: Transaction | None = None
+    db: Database, call: BoundWorkflow[Any], run_id: str | None, tx: Transaction | None = None
 ) -> Run[Any]:
     """See `Client.start` and `Client.start_in`."""
-    run, message = _prepare(db, workflow, args, run_id)
+    run, message = _prepare(db, call, run_id)
     await (db.run(lambda own: run._records.receive(own, message)) if tx is None else run._records.receive(tx, message))
     return run
 
 
 async def signal_run(
-    db: Database, workflow: AnyWorkflow, args: Sequence[object], run_id: str, signal: tuple[str, object, str | None]
+    db: Database, call: BoundWorkflow[Any], run_id: str, signal: tuple[str, object, str | None]
 ) -> Run[Any]:
     """See `Client.signal_with_start`."""
-    run, message = _prepare(db, workflow, args, check_name(run_id, "the id of a run"))
+    run, message = _prepare(db, call, check_name(run_id, "the id of a run"))
     await run._signal(*signal, message)
     return run
-
-
-async def list_runs(db: Database, workflow: AnyWorkflow | str | None, status: Status | None) -> AsyncIterator[RunInfo]:
-    """See `Client.workflow_runs`."""
-    if status is not None and status not in get_args(Status):
-        raise UsageError(f"status must be one of {', '.join(get_args(Status))}, got {status!r}")
-    async for info in scan_runs(db, None if workflow is None else _name_of(workflow)):
-        if status in {None, info.status}:
-            yield info
