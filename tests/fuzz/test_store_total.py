@@ -68,7 +68,8 @@ def test_apply_answers_every_command(seed: int) -> None:
         for space in store.spaces:
             assert space.count == sum(entry is not None for entry in space.table.values()), command
             ends = {key: entry.expires_ms for key, entry in space.table.items() if entry and entry.expires_ms}
-            assert space.due == ends, command
+            assert space.expiring_count == len(ends), command
+            assert {(due_ms, space.db, key) for key, due_ms in ends.items()} <= set(store.expiries.heap), command
 
 
 def test_arguments_of_any_bytes_are_answered() -> None:

@@ -33,7 +33,7 @@ def plain(value: Value) -> object:
 def content(store: KeyValueStore) -> object:
     rows = []
     for space in store.spaces[:2]:
-        rows.append((space.count, dict(space.due)))
+        rows.append((space.count, space.expiring_count))
         for key in list(keys_in_order(space)):
             entry = space.find(key)
             assert entry.size_bytes in (None, value_bytes(entry.value)), "replicas must refuse the same insertions"

@@ -155,7 +155,17 @@ class LocalExecutor:
 
         return end
 
+    def _on_flush(self, revision: int, removed_keys: Callable[[bytes], list[bytes] | None]) -> None:
+        for prefix, listeners in [pair for prefixes in self._watches.values() for pair in prefixes.items()]:
+            keys = removed_keys(prefix)
+            for change in [None] if keys is None else [KeyChange(key, "delete", revision) for key in keys]:
+                for listener in list(listeners.values()):
+                    listener(change)
+
     def _on_change(self, change: Change) -> None:
+        if change.removed_keys is not None and change.db == 0:
+            self._on_flush(change.revision, change.removed_keys)
+            return
         for length, prefixes in list(self._watches.items()) if change.db == 0 else ():
             for listener in list(prefixes.get(change.key[:length], {}).values()):
                 listener(KeyChange(change.key, change.kind, change.revision))

@@ -79,6 +79,8 @@ class Group:
 
     # Called before the first command of a batch is accepted; it may write commands that then precede that one.
     on_batch: Callable[[], None] | None = None
+    # Set by the node: returns whether the last entry may have left expired keys or unused pages behind.
+    is_expiry_behind: Callable[[], bool] = staticmethod(lambda: False)
 
     def __init__(
         self,
@@ -126,7 +128,7 @@ class Group:
         self.applying = Applying(state, vocabulary, env.node, self._origin, self._own_commands)
         self._budget = Budget()
         self.callers = Callers(turn.ask)
-        self._ticker = Ticker(lambda ticker: self.write(vocabulary.tick(), ticker), self.serve_reads)
+        self._ticker = Ticker(lambda ticker: self.write(vocabulary.tick(), ticker), self._on_ticked)
         self.reads = Reads(
             env.clock,
             turn,
@@ -566,6 +568,11 @@ class Group:
             if is_due or (not self.write_refusal and self.stamps.needs_entry(self.stamps.next())):
                 self._ticker.tick()
         self.env.clock.call_after(self.config.tick_interval, self._tick)
+
+    def _on_ticked(self) -> None:
+        self.serve_reads()
+        if self.is_leader and self.is_expiry_behind():  # one TICK per interval would remove too few keys
+            self._ticker.tick()
 
     def _expire(self, now: Instant) -> None:
         """Fail requests after their deadline, oldest first; the error tells whether they may have been executed."""

@@ -6,6 +6,7 @@ from typing import Final
 
 from quorate.kernel import Instant, seconds
 from quorate.kernel.errors import DiskFull, Stopped, StorageError
+from quorate.server.memory import CHECKPOINT_SHARE, STEP_INTERVAL
 from quorate.server.part import Part
 
 log = logging.getLogger("quorate.checkpoints")
@@ -13,10 +14,18 @@ log = logging.getLogger("quorate.checkpoints")
 _RETRY_AFTER: Final = seconds(5)
 _SEGMENT_COUNT_KEPT: Final = 2
 """Number of log files that may be kept. Above it, a part writes a checkpoint if only it still needs the oldest file."""
+# Unless the files were made smaller than this to keep the log short, as many are kept as hold this much: the entries
+# that stay after a checkpoint fill several of them.
+_SEGMENT_BYTES_MIN, _KEPT_BYTES = 16 << 20, 128 << 20
 # Changes in memory, in units of the growth that starts a checkpoint: those that `Throttle` allows at full speed / those
 # that it adds every 200 ms. The smallest unit is large enough that no write waits for a small checkpoint.
 _BACKLOG_MAX, _BACKLOG_STEP = 2.0, 0.02
 _UNIT_ENTRY_COUNT_MIN, _UNIT_BYTES_MIN = 25_000, 16 << 20
+# Memory is measured again after this growth, in entries and in bytes; near the limit after every entry.
+_MEASURED_ENTRY_COUNT, _MEASURED_BYTES = 50, 64 << 10
+# After keys were removed, a part with this much data takes a checkpoint within this time, even without further writes.
+_RECLAIM_BYTES_MIN: Final = 4 << 20
+_RECLAIM_AFTER: Final = seconds(5)
 
 
 class Throttle:
@@ -29,9 +38,12 @@ class Throttle:
         self.held_count = 0
         self._part = part
         self._allowed = _BACKLOG_MAX
+        self._share = 0.0
+        self._measured_growth = (0, 0)
+        self._is_stepping = False
 
-    def _backlog(self) -> float:
-        (entry_count, log_bytes), storage = self._part.growth, self._part.context.config.storage
+    def _backlog(self, entry_count: int, log_bytes: int) -> float:
+        storage = self._part.context.config.storage
         return max(
             entry_count / max(storage.checkpoint_entry_count, _UNIT_ENTRY_COUNT_MIN),
             log_bytes / max(storage.checkpoint_log_bytes, _UNIT_BYTES_MIN),
@@ -39,11 +51,30 @@ class Throttle:
 
     def is_held(self) -> bool:
         """Return whether the next entry must wait."""
-        return self._backlog() > self._allowed
+        entry_count, log_bytes = growth = self._part.growth
+        old_count, old_bytes = self._measured_growth
+        has_grown = entry_count - old_count > _MEASURED_ENTRY_COUNT or log_bytes - old_bytes > _MEASURED_BYTES
+        if has_grown or (self._share > CHECKPOINT_SHARE and growth != self._measured_growth):
+            self._share, self._measured_growth = self._part.measure_memory(), growth
+        if self._share <= self._part.context.memory.allowed_share:
+            return self._backlog(entry_count, log_bytes) > self._allowed
+        if not self._is_stepping:
+            self._is_stepping = True
+            self._part.context.env.clock.call_after(STEP_INTERVAL, self._step)
+        return True
+
+    def _step(self) -> None:
+        self._is_stepping = False
+        self._share = self._part.measure_memory()
+        context = self._part.context
+        if self._share > context.memory.allowed_share:
+            self.held_count += 1
+            context.memory.allow_more(context.env.clock.now())
+        self._part.context.turn.ask()
 
     def look(self) -> None:
         """Allow some more changes; called every 200 ms."""
-        if self.is_held():
+        if self._backlog(*self._part.growth) > self._allowed:
             self.held_count += 1
             self._allowed += _BACKLOG_STEP
             self._part.context.turn.ask()
@@ -51,6 +82,7 @@ class Throttle:
     def reset(self) -> None:
         """Handle the end of a checkpoint."""
         self._allowed = _BACKLOG_MAX
+        self._share, self._measured_growth = self._part.measure_memory(), self._part.growth
 
 
 class Checkpoints:
@@ -69,16 +101,23 @@ class Checkpoints:
             task.add_done_callback(lambda _done: self._tasks.pop(part))
 
     def _is_due(self, part: Part) -> bool:
-        context = part.context
+        context, share = part.context, part.measure_memory()
         if self._has_failed(part) and context.env.clock.now() < self._failed_at[part] + _RETRY_AFTER:
             return False
         entry_count, log_bytes = part.growth
         storage = context.config.storage
         if log_bytes >= storage.checkpoint_log_bytes or entry_count >= storage.checkpoint_entry_count:
             return True
+        if entry_count and (share >= CHECKPOINT_SHARE or self._frees_space(part, log_bytes)):
+            return True
         if entry_count and context.space.wants_checkpoint(log_bytes, part.checkpointed_at):
             return True
         return self._holds_back(part) or (entry_count > 0 and context.env.buggify("checkpoint: early"))
+
+    def _frees_space(self, part: Part, log_bytes: int) -> bool:
+        if not part.has_removals or part.context.env.clock.now() < part.checkpointed_at + _RECLAIM_AFTER:
+            return False
+        return part.base.usage.used_bytes + log_bytes >= _RECLAIM_BYTES_MIN
 
     def _has_failed(self, part: Part) -> bool:
         """Return whether the disk was too full for a checkpoint, and none has succeeded since."""
@@ -86,8 +125,9 @@ class Checkpoints:
 
     def _holds_back(self, part: Part) -> bool:
         """Return whether old log files are kept only because of this part."""
-        wal = part.context.wal
-        return wal.segment_count > _SEGMENT_COUNT_KEPT and part.group_id in wal.holding_back()
+        wal, segment_bytes = part.context.wal, part.context.config.storage.segment_bytes_max
+        kept_count = _KEPT_BYTES // segment_bytes if segment_bytes >= _SEGMENT_BYTES_MIN else 0
+        return wal.segment_count > max(_SEGMENT_COUNT_KEPT, kept_count) and part.group_id in wal.holding_back()
 
     async def _take(self, part: Part) -> None:
         clock = part.context.env.clock

@@ -10,6 +10,7 @@ from quorate.kernel import GroupId, LogIndex, NodeId, Record, marks, millisecond
 from quorate.kernel.errors import ForeignData
 from quorate.protocols.ordering import Configuration, Design, Replicator, Settings, SnapshotMarker
 from quorate.protocols.raft import RECORDS, Append, Raft
+from quorate.server.memory import trailing_bytes_max
 from quorate.server.part import PartContext
 from quorate.server.raft_recovery import Mark, initial_records, require_complete
 
@@ -86,6 +87,7 @@ class Journal:
             election_timeout=milliseconds(config.timing.election_timeout_ms),
             heartbeat_interval=milliseconds(config.timing.heartbeat_interval_ms),
             trailing_entry_count=config.storage.trailing_entry_count,
+            trailing_bytes_max=trailing_bytes_max(config),
             keys=config.signing.keys(log, config.node_id, config.node_ids) if signs else None,
         )
 

@@ -288,6 +288,7 @@ class Node:
             if part is self.first:
                 self.time.look()
                 self.members.look()
+                self.context.memory.divide_cache([replica.state for replica in self.replicas.values()], self.config)
                 for listener in self.on_look:
                     listener()
                 if self.members.is_replaced:

@@ -8,7 +8,7 @@ only its `PartContext`, not the node.
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from quorate.env import Env, Tracer
@@ -17,6 +17,7 @@ from quorate.kernel.errors import QuorateError, TimedOut
 from quorate.protocols.raft import Raft
 from quorate.replication import Host, Kind, Links, Timings, TrustedClock, Turn
 from quorate.server.config import Config, Keyspace, group_of
+from quorate.server.memory import MemoryBudget
 from quorate.server.space import DiskSpace
 from quorate.storage import Base, WriteAheadLog
 from quorate.store import Caller, Command, Reply, leaderless
@@ -82,6 +83,7 @@ class PartContext:
     links: Links
     wal: WriteAheadLog
     space: DiskSpace
+    memory: MemoryBudget = field(default_factory=MemoryBudget)
     cluster: Cluster
     # Completed with the cause when the node cannot continue.
     failed: asyncio.Future[QuorateError]
@@ -178,6 +180,20 @@ class Part(ABC):
     @abstractmethod
     def growth(self) -> tuple[int, int]:
         """The number of entries since the last checkpoint, and their approximate size in the log in bytes."""
+
+    @property
+    def changed_bytes(self) -> int:
+        """The memory that the next checkpoints release. The default assumes three copies of the log."""
+        return 3 * self.growth[1]
+
+    @property
+    def has_removals(self) -> bool:
+        """Whether a checkpoint would free disk space, because data was removed since the last one."""
+        return False
+
+    def measure_memory(self) -> float:
+        """Return the result of `MemoryBudget.report` for the current changes."""
+        return self.context.memory.report(self, self.changed_bytes, self.context.config)
 
     @abstractmethod
     async def checkpoint(self) -> object:

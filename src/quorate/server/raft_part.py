@@ -45,6 +45,7 @@ from quorate.server.checkpoints import Throttle
 from quorate.server.eviction import Evictor
 from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
+from quorate.server.memory import PAGE_BYTES, cache_bytes_max
 from quorate.server.part import Lanes, Part, PartContext, Seat
 from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
 from quorate.server.reconfiguration import Reconfiguration
@@ -100,12 +101,14 @@ class Replica(Part):
         self.on_committed: Callable[[Sequence[Entry]], None] | None = None
         # What `Applying.applied_bytes` was at the last checkpoint.
         self._checkpointed_bytes = 0
+        self._stored_bytes = base.usage.used_bytes
         self._checkpointed_index = self.state.applied_index
         self._promises = context.config.design.promises(context.config.node_ids)
         self.group = self._make_group()
         self.state.on_query_write = self.group.reads.writes.add
         self._throttle = Throttle(self)
         self.group.applying.is_held = self._throttle.is_held
+        self.group.is_expiry_behind = lambda: self.state.is_expiry_behind or self.state.pages.has_work
         self._journal = open_journal(context, group_id)
         self.machine = self.make_machine()
         self._tentative = TentativeEntries(self.machine, self.group, self._reload)
@@ -175,7 +178,7 @@ class Replica(Part):
         """Return the state machine at its last checkpoint."""
         config = self.context.config
         return open_state(
-            base, cache_bytes_max=config.limits.cache_bytes_max, group=self.group_id, group_count=config.group_count
+            base, cache_bytes_max=cache_bytes_max(config), group=self.group_id, group_count=config.group_count
         )
 
     def make_machine(self) -> Replicator:
@@ -341,6 +344,18 @@ class Replica(Part):
         log_bytes = self.group.applying.applied_bytes - self._checkpointed_bytes if entry_count else 0
         return max(entry_count, self.state.applied_element_count // _ELEMENTS_PER_ENTRY), log_bytes
 
+    @property
+    def changed_bytes(self) -> int:
+        """The memory of the changed values, of their log entries, and of the pages that their checkpoint writes."""
+        key_count, size_bytes = self.state.unstored()
+        page_bytes = min(key_count * PAGE_BYTES, self._stored_bytes + size_bytes // 2)
+        return size_bytes + page_bytes + self.growth[1]
+
+    @property
+    def has_removals(self) -> bool:
+        """Whether keys were removed since the last checkpoint."""
+        return self.state.has_removals
+
     async def checkpoint(self) -> LogIndex:
         """Make the applied state durable and release the log before it; return the index."""
         async with self._lock:
@@ -355,6 +370,7 @@ class Replica(Part):
                 self._checkpointed_index, self._checkpointed_bytes = index, applied_bytes
                 self.checkpointed_at = self.context.env.clock.now()
                 self.checkpoint_count += 1
+                self._stored_bytes = self.base.usage.used_bytes
                 self._throttle.reset()
                 if not self.context.failed.done():
                     is_whole = self.context.wal.is_tight
@@ -408,6 +424,7 @@ class Replica(Part):
                 await sink.finish()
                 self.state.reload()
                 self._checkpointed_index = self.state.applied_index
+                self._stored_bytes = self.base.usage.used_bytes
                 self.group.applied_epoch = marker.epoch
                 self.group.configuration = marker.configuration
                 log.info("group %d: installed a snapshot at index %d", self.group_id, marker.index)

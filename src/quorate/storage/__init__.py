@@ -1,6 +1,6 @@
 """Durable storage of a node: one write-ahead log for all its groups, bases for applied state, snapshots."""
 
-from quorate.storage.base import REMEDY, Base, Changes, Restorer, Snapshot, Usage
+from quorate.storage.base import REMEDY, Base, Changes, Erasure, Restorer, Snapshot, Usage
 from quorate.storage.chunks import ChunkReader, chunks_of, read_stream, split_chunks, split_streams
 from quorate.storage.diskbase import DiskBase
 from quorate.storage.doctor import inspect, inspect_lmdb
@@ -23,6 +23,7 @@ __all__ = [
     "ChunkReader",
     "Cut",
     "DiskBase",
+    "Erasure",
     "LMDBBase",
     "Log",
     "MemoryBase",

@@ -1,10 +1,22 @@
 """The interface of a base, which stores applied state on disk."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 Changes = Mapping[bytes, bytes | None] | Iterable[tuple[bytes, bytes | None]]
 """The changes of a checkpoint: keys with their new value. None removes the key; the last pair of a key wins."""
+
+
+class Erasure(NamedTuple):
+    """A span of keys that a checkpoint removes before its changes. Its functions may be called in another thread."""
+
+    start: bytes
+    # None: no end. Both bounds have at most 100 bytes.
+    end: bytes | None
+    # Returns whether to remove a key, of which it may get only the first 100 bytes. None: all keys.
+    covers: Callable[[bytes], bool] | None = None
+    # Given a removed key and its value, returns a key outside the span that is removed too, or None.
+    dependent: Callable[[bytes, bytes], bytes | None] | None = None
 
 
 REMEDY = (
@@ -69,8 +81,8 @@ class Base(Protocol):
     def count(self) -> int:
         """Return the number of keys."""
 
-    async def checkpoint(self, changes: Changes, meta: bytes) -> None:
-        """Make changes and metadata durable atomically; block the event loop for at most about 10 ms at a time.
+    async def checkpoint(self, changes: Changes, meta: bytes, erasures: Sequence[Erasure] = ()) -> None:
+        """Make erasures, changes and metadata durable atomically; block the event loop for about 10 ms at a time.
 
         Raises:
             DiskFull: nothing has changed.

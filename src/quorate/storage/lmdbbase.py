@@ -28,9 +28,9 @@ import logging
 import struct
 import tempfile
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, TypeVar
 
@@ -40,7 +40,7 @@ import msgspec
 
 from quorate.kernel import marks
 from quorate.kernel.errors import Corrupt, QuorateError
-from quorate.storage.base import REMEDY, Changes, Usage, pairs_of
+from quorate.storage.base import REMEDY, Changes, Erasure, Usage, pairs_of
 from quorate.storage.chunks import ChunkReader, chunks_of
 from quorate.storage.lmdbfile import LMDBFile, translate
 
@@ -54,6 +54,8 @@ PREFIX_BYTES = 480
 SLICE_COUNT = 1_000
 # A file with less unused space than this is not compacted.
 UNUSED_BYTES_MAX = 16 << 20
+# With more unused space than this, a checkpoint first makes all of it reusable, which costs a sync.
+RECYCLED_BYTES_MIN = 4 << 20
 # A restore commits after this many bytes.
 RESTORE_COMMIT_BYTES = 8 << 20
 
@@ -283,17 +285,17 @@ class LMDBBase:
         with self._file.translated():
             return await asyncio.get_running_loop().run_in_executor(self._executor, work, *args)
 
-    async def checkpoint(self, changes: Changes, meta: bytes) -> None:
-        """Make changes and metadata durable atomically, in slices.
+    async def checkpoint(self, changes: Changes, meta: bytes, erasures: Sequence[Erasure] = ()) -> None:
+        """Make erasures, changes and metadata durable atomically, in slices.
 
-        Complexity: O(changes · log state).
+        Complexity: O((changes + keys in the erased spans) · log state).
         """
         async with self._lock:
             try:
                 spool = tempfile.SpooledTemporaryFile(RESTORE_COMMIT_BYTES, dir=str(self._path))  # noqa: SIM115
                 with self._file.translated(), spool:
                     slices = _Slices(changes, spool)
-                    while not await self._maybe_commit(slices, meta):
+                    while not await self._maybe_commit(slices, meta, erasures):
                         await self._work(self._abort)
                         await self._work(self._file.grow)
             except BaseException:
@@ -304,17 +306,23 @@ class LMDBBase:
             self._renew(meta)
             await self._maybe_shrink()
 
-    async def _maybe_commit(self, slices: _Slices, meta: bytes) -> bool:
+    async def _maybe_commit(self, slices: _Slices, meta: bytes, erasures: Sequence[Erasure]) -> bool:
         """Write a checkpoint; return False if the map is too small."""
         await self._work(self._begin)
         # LMDB reuses a free page only when no reader is older than the commit that freed it.
         self._renew(self.meta)
+        spans = deque(erasures)
+        while spans:
+            if not await self._work(self._fits, partial(self._erase, spans)):
+                return False
         for slice_ in slices:
             if not await self._work(self._fits, partial(self._put, slice_)):
                 return False
         return await self._work(self._fits, partial(self._commit, meta))
 
     def _begin(self) -> None:
+        if self.usage.reusable_bytes > RECYCLED_BYTES_MIN:
+            self._file.recycle()
         self._transaction = self._file.begin_write()
 
     def _fits(self, step: Callable[["lmdb.Transaction[bytes]"], None]) -> bool:
@@ -327,6 +335,25 @@ class LMDBBase:
 
     def _put(self, pairs: _Slice, transaction: "lmdb.Transaction[bytes]") -> None:
         _put_all(transaction, self._file.tables[self._file.active(transaction)], pairs)
+
+    def _erase(self, spans: deque[Erasure], transaction: "lmdb.Transaction[bytes]") -> None:
+        """Erase a slice of the first span, and replace the span by its rest."""
+        span, table = spans.popleft(), self._file.tables[self._file.active(transaction)]
+        with transaction.cursor(table) as cursor:
+            found = cursor.iternext(keys=True, values=False) if cursor.set_range(b"\1" + span.start) else iter(())
+            end = b"\2" if span.end is None else b"\1" + span.end
+            keys: list[bytes] = list(islice(takewhile(end.__gt__, found), SLICE_COUNT + 1))
+        if len(keys) > SLICE_COUNT:
+            spans.appendleft(span._replace(start=keys.pop()[1:]))
+        for stored in keys:
+            if span.covers is not None and not span.covers(stored[1:]):
+                continue
+            if span.dependent is not None:
+                sealed = transaction.get(stored, b"", db=table)
+                other = span.dependent(*_decode(stored, unseal(self._path, stored, sealed)))
+                if other is not None:
+                    transaction.delete(_encode_key(other), db=table)
+            transaction.delete(stored, db=table)
 
     def _commit(self, meta: bytes, transaction: "lmdb.Transaction[bytes]") -> None:
         transaction.put(b"meta", _seal(b"meta", meta))
@@ -408,16 +435,26 @@ def _other(table: bytes) -> bytes:
 
 def _put_all(transaction: lmdb.Transaction, table: Any, pairs: Iterable[tuple[bytes, bytes | None]]) -> None:
     # Sorted, so that adjacent keys use the same pages; `putmulti` loops in C.
-    items: list[tuple[bytes, bytes, bytes]] = []
-    for key, value in sorted(dict(pairs).items()):
+    latest = dict(pairs)
+    for key in sorted(key for key, value in latest.items() if value is None):
+        transaction.delete(_encode_key(key), db=table)
+    with transaction.cursor(table) as cursor:
+        cursor.putmulti(_sealed_pairs(latest))
+
+
+def _sealed_pairs(pairs: dict[bytes, bytes | None]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the pairs that have a value, as stored. Sealing copies a value, so only one at a time is sealed."""
+    checksum, pack = google_crc32c.value, _CRC.pack
+    for key in sorted(pairs):
+        value = pairs[key]
         if value is None:
-            transaction.delete(_encode_key(key), db=table)
+            continue
+        if len(key) <= PREFIX_BYTES:  # the same without calls, which would take a third of the time
+            stored = b"\1" + key
+            yield stored, value + pack(checksum(stored + value))
         else:
-            items.append((_encode_key(key), key, value))
-    if items:
-        with transaction.cursor(table) as cursor:
-            # Sealing copies a value, so only one at a time is sealed.
-            cursor.putmulti((stored, _seal(stored, _encode_value(key, value))) for stored, key, value in items)
+            stored = _encode_key(key)
+            yield stored, _seal(stored, _encode_value(key, value))
 
 
 def _stored_pairs(cursor: Any, start: bytes, end: bytes | None, *, is_reverse: bool) -> Iterator[tuple[bytes, bytes]]:

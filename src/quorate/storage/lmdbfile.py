@@ -241,9 +241,11 @@ class LMDBFile:
     def trim(self) -> None:
         """Truncate the pages that a failed write added to the file, so that the next write may fit."""
         os.truncate(self._path / "data.mdb", self._file_bytes())
-        # LMDB reuses the pages freed by a commit only after another commit.
-        with self.environment.begin(write=True) as transaction:
-            transaction.put(b"format", FORMAT)
+        self.recycle()
+
+    def recycle(self) -> None:
+        """Commit no change, because LMDB reuses the pages freed by a commit only after another commit."""
+        self.write(lambda transaction: transaction.put(b"format", FORMAT))
 
     def has_space_for_copy(self) -> bool:
         """Return whether a compacted copy leaves enough space for the log."""

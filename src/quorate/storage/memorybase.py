@@ -1,11 +1,12 @@
 """A base in memory without durability, for tests, examples and backups; `DiskBase` adds an image on disk."""
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 
 from sortedcontainers import SortedDict
 
-from quorate.storage.base import Changes, Usage, pairs_of
+from quorate.storage.base import Changes, Erasure, Usage, pairs_of
 from quorate.storage.chunks import ChunkReader, chunks_of
 
 # Changes applied before yielding to the event loop.
@@ -80,14 +81,14 @@ class MemoryBase:
         """Return the number of keys."""
         return len(self._pairs)
 
-    async def checkpoint(self, changes: Changes, meta: bytes) -> None:
-        """Apply changes and metadata atomically.
+    async def checkpoint(self, changes: Changes, meta: bytes, erasures: Sequence[Erasure] = ()) -> None:
+        """Apply erasures, changes and metadata atomically.
 
         Complexity: O(state), not O(changes).
         """
         async with self._lock:
             pairs: dict[bytes, bytes] = dict(self._pairs)
-            for place, (key, value) in enumerate(pairs_of(changes), 1):
+            for place, (key, value) in enumerate(chain(self._erased(erasures), pairs_of(changes)), 1):
                 if value is None:
                     pairs.pop(key, None)
                 else:
@@ -95,6 +96,14 @@ class MemoryBase:
                 if place % SLICE_COUNT == 0:
                     await asyncio.sleep(0)
             await self._write(meta, SortedDict(pairs))
+
+    def _erased(self, erasures: Sequence[Erasure]) -> Iterator[tuple[bytes, None]]:
+        for start, end, covers, dependent in erasures:
+            for key, value in self.scan(start, end):
+                if covers is None or covers(key):
+                    yield key, None
+                    if dependent is not None and (other := dependent(key, value)) is not None:
+                        yield other, None
 
     async def _write(self, meta: bytes | None, pairs: "SortedDict[bytes, bytes]") -> None:
         """Replace the whole state."""

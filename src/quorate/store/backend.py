@@ -183,7 +183,7 @@ def key_counters(stores: Sequence["KeyValueStore"]) -> dict[str, int]:
         if key_count and db != stores[0].limits.system_database:
             counters["keys"] += key_count
             counters[f"keys_db{db}"] = key_count
-            counters[f"expires_db{db}"] = sum(len(space.due) for space in spaces)
+            counters[f"expires_db{db}"] = sum(space.expiring_count for space in spaces)
     return counters
 
 

@@ -85,7 +85,7 @@ class Limits:
     created_bytes_max: int = 64 * 1024 * 1024
     # Client sessions remembered; the least recently used one is evicted first.
     session_count_max: int = 10_000
-    # Expired keys removed at the start of a batch. The rest are already invisible and are removed by later batches.
+    # Expired keys removed at the start of a batch. The rest are already invisible and are removed by later commands.
     expire_count_max: int = 200
-    # Approximate bytes of unmodified values (already in the checkpoint) that are cached in decoded form.
+    # Approximate heap of the unmodified values (already in the checkpoint) that are cached in decoded form.
     cache_bytes_max: int = 64 * 1024 * 1024

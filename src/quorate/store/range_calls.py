@@ -107,8 +107,7 @@ def run_calls(
     store.log_time.offset_ms = ahead_ms
     space, times = store.spaces[0], {prefix + key: time for key, time, _value in read.rows}
     space.table = {prefix + key: _decode(value) for key, _time, value in read.rows if value is not None}
-    space.due = {key: entry.expires_ms for key, entry in space.table.items() if entry and entry.expires_ms}
-    for key in list(space.due):
+    for key in list(space.table):
         space.find(key)  # deletes it if it has expired, so it cannot return on a node with a slower clock
 
     def run(command: Command) -> Reply:

@@ -65,11 +65,11 @@ class Slow(MemoryBase):
         self.meanwhile = lambda: None
         self.fails = False
 
-    async def checkpoint(self, changes: Mapping[bytes, bytes | None], meta: bytes) -> None:
+    async def checkpoint(self, changes: Mapping[bytes, bytes | None], meta: bytes, erasures=()) -> None:
         self.meanwhile()
         if self.fails:
             raise DiskFull("no space")
-        await super().checkpoint(changes, meta)
+        await super().checkpoint(changes, meta, erasures)
 
 
 def slow(driven) -> Slow:
@@ -153,7 +153,7 @@ def test_a_flush_deletes_stored_keys(driven, when: str) -> None:
     assert looks(driven) == expected
     driven.restart()
     assert looks(driven) == expected
-    assert len(driven.store.spaces[0].due) == 1
+    assert driven.store.spaces[0].expiring_count == len(list(base.scan(b"\xff", None))) == 1
 
 
 def test_flushed_keys_are_not_read_from_the_base_while_they_are_deleted(driven) -> None:

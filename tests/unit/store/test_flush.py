@@ -19,12 +19,12 @@ class FailingBase(MemoryBase):
 
     fails = False
 
-    async def checkpoint(self, changes, meta):
+    async def checkpoint(self, changes, meta, erasures=()):
         for _ in range(20):
             await asyncio.sleep(0)
         if self.fails:
             raise errors.DiskFull("full")
-        await super().checkpoint(changes, meta)
+        await super().checkpoint(changes, meta, erasures)
 
 
 def content(store):
@@ -33,7 +33,8 @@ def content(store):
     assert space.count == len(list(live_keys(space, b"", None)))
     assert all(space.find(key.encode()) is None for key in KEYS if key.encode() not in keys)
     entries = [space.find(key) for key in keys]
-    return keys, [(list(entry.value), entry.expires_ms) for entry in entries], space.count, space.due
+    counts = space.count, space.expiring_count, space.service_count, space.service_expiring_count
+    return keys, [(list(entry.value), entry.expires_ms) for entry in entries], counts, store.next_expiry_ms()
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -125,3 +126,15 @@ def test_a_flush_logs_the_services_that_it_removed_unless_it_is_undone(drive, ca
         ("INFO", "FLUSHDB at log index 3 removed 1 keys of database 0 and kept 3 keys of services"),
         ("WARNING", f"FLUSHALL at log index 4 removed 3 keys of database 0, including the state of services: {kinds}"),
     ]
+
+
+def test_a_large_flush_reads_no_keys_and_is_reported_once(drive, monkeypatch):
+    """Neither the removed keys nor the spared ones."""
+    driven, changes = drive(), []
+    driven.do("MSET " + " ".join(f"k{one} 1 quorate:{one} 1" for one in range(1_001)))
+    asyncio.run(driven.store.checkpoint())
+    driven.restart()
+    driven.store.on_change = changes.append
+    monkeypatch.setattr(driven.base, "scan", lambda start, end: iter(()) if start > b"\x20" else pytest.fail("a scan"))
+    assert (driven.do("FLUSHDB KEEPSERVICES"), driven.ask("DBSIZE")) == (OK, 1_001)
+    assert [(change.db, change.kind) for change in changes] == [(0, "flush")]

@@ -26,7 +26,7 @@ def test_flushed_keys_are_freed_in_small_steps(drive) -> None:
     driven.do("MSET a 1 b 2")
     driven.do("SET c 3 EX 100")
     driven.do("FLUSHALL")
-    assert sum(map(len, driven.store.waste)) == 4
+    assert sum(map(len, driven.store.waste)) == 3
     for _ in range(20):
         driven.store.tidy()
     assert driven.store.waste == []

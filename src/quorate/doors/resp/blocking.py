@@ -218,6 +218,9 @@ class Blocking:
 
     def _on_change(self, change: Change) -> None:
         """Record a change. Called while the node applies it, when the store must not be accessed."""
+        if change.kind == "flush":
+            self._schedule_check(one for one in self._queues if one[:2] == (change.db, XREADY))
+            return
         counts = _COUNTS if change.kind == "put" else (XREADY,)
         self._schedule_check((change.db, count, change.key) for count in counts)
 

@@ -90,6 +90,8 @@ class Notifications:
         return self._letters.replace(_ALL, "A")
 
     def _on_change(self, change: Change) -> None:
+        if change.kind == "flush":  # as in Redis, it has no event
+            return
         if change.db >= self._database_count or change.key.startswith(GRANTED_PREFIX) or change == self._last:
             return
         self._last = change  # a command may change a key in several steps

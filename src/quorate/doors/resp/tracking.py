@@ -99,6 +99,9 @@ class Tracking:
         key = change.key
         if change.db >= self._server.settings.database_count or key.startswith(GRANTED_PREFIX):
             return
+        if change.kind == "flush":
+            self.invalidate_all()
+            return
         connections = dict(self.keys.get(key, {}))
         for connection in connections:
             self.keys.remove(connection, key)

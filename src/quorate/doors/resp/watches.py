@@ -1,6 +1,7 @@
 """QUORATE.WATCH: pushes key changes to connections as this node applies them."""
 
 from collections import Counter
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from quorate.doors.resp.pubsub import Subscribers, push
@@ -44,8 +45,21 @@ class Watches(Subscribers[tuple[int, bytes]]):
 
         Complexity: O(different lengths of watched prefixes) per change.
         """
+        if change.removed_keys is not None:
+            self._on_flush(change, change.removed_keys)
+            return
         for length in list(self._lengths):
             prefix = change.key[:length]
             if len(prefix) == length and (watchers := self.get((change.db, prefix))):
                 kind = change.kind.encode()
                 push(watchers, [b"quorate.change", prefix, kind, change.key, change.revision, change.db])
+
+    def _on_flush(self, change: Change, removed_keys: Callable[[bytes], list[bytes] | None]) -> None:
+        """Push the removed keys of each prefix. If they are too many, close its connections, which then read again."""
+        for db, prefix in [name for name in self if name[0] == change.db]:
+            keys = removed_keys(prefix)
+            if keys is None:
+                for connection in list(self.get((db, prefix), ())):
+                    connection.abort()
+            for key in keys or ():
+                push(self.get((db, prefix), {}), [b"quorate.change", prefix, b"delete", key, change.revision, db])

@@ -8,7 +8,6 @@ from quorate.server import Replica
 from quorate.storage import Base
 from quorate.store import Command, KeyValueStore, Reply
 from quorate.store.random_stream import Stream
-from quorate.store.state.expiry_index import Expiries
 from quorate.store.state.sessions import Sessions
 
 RESTARTS = {
@@ -144,10 +143,7 @@ class CheckpointWithoutExpiry(KeyValueStore):
 
     def _begin(self, base: Base) -> None:
         super()._begin(base)
-        for space in self.spaces:
-            space.due.clear()
-            space.rested_due.clear()
-        self.expiries = Expiries(self.spaces)
+        self.expiries.unread = None
 
 
 @exhibit(

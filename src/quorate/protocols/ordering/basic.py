@@ -5,7 +5,7 @@ from abc import abstractmethod
 from collections.abc import Sequence
 from functools import cache
 from random import Random
-from typing import Final, Self, assert_never
+from typing import Self, assert_never
 
 from quorate.kernel import (
     Called,
@@ -25,8 +25,6 @@ from quorate.protocols.ordering.entries import Configuration, Entry, SnapshotMar
 from quorate.protocols.ordering.outputs import Committed, InstallSnapshot, Refused, RoleChanged, SnapshotRefused
 from quorate.protocols.ordering.replicator import Replicator
 from quorate.protocols.ordering.settings import Settings
-
-_TRAILING_BYTES_MAX: Final = 64 << 20
 
 
 @cache
@@ -145,7 +143,7 @@ class BasicReplicator(Replicator):
         covered = self.committed[: call.index - self.base_index]
         self._snapshot = SnapshotMarker(call.index, covered[-1].epoch, self.configuration)
         trailing = covered[::-1][: self.settings.trailing_entry_count]
-        del self.committed[: len(covered) - len(first_entries(trailing, _TRAILING_BYTES_MAX))]
+        del self.committed[: len(covered) - len(first_entries(trailing, self.settings.trailing_bytes_max))]
         self._persist(self._snapshot)
         self._on_checkpoint()
 

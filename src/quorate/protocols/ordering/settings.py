@@ -29,6 +29,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     heartbeat_interval: Duration = Duration(100 * MILLISECOND)
     # Entries kept in memory before a checkpoint, so that a peer needs no snapshot after a short absence.
     trailing_entry_count: int = 5_000
+    # … and their payload bytes.
+    trailing_bytes_max: int = 64 << 20
     # Payload bytes in one message; a larger entry is sent alone.
     message_bytes_max: int = 1 << 20
     # Entries that are proposed and not committed; further proposals are refused.

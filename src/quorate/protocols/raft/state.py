@@ -100,6 +100,7 @@ class RaftState(Replicator):
             election_timeout=settings.election_timeout,
             heartbeat_interval=settings.heartbeat_interval,
             trailing_entry_count=settings.trailing_entry_count,
+            trailing_bytes_max=settings.trailing_bytes_max,
             append_bytes_max=settings.message_bytes_max,
             inflight_count_max=settings.inflight_count_max,
             **switches,

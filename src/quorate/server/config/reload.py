@@ -25,6 +25,7 @@ RELOADABLE: Final = (
     "password",
     "storage.checkpoint_entry_count",
     "storage.checkpoint_log_bytes",
+    "storage.memory_bytes_max",
     "storage.state_bytes_max",
     "timing.request_timeout_ms",
     "tls.authority",

@@ -101,8 +101,9 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     client_bytes_max: int = 128 << 20
     # Memory that all clients together use on the node. Above: the clients that use the most are disconnected.
     all_clients_bytes_max: int = 512 << 20
-    # Memory for values that are also on disk. Above: the oldest are dropped, and read from disk when needed.
-    cache_bytes_max: int = 256 << 20
+    # Memory of each group for values that are also on disk, instead of its share of `storage.memory_bytes_max`.
+    # 0: that share.
+    cache_bytes_max: int = 0
     # Deprecated; see docs/deprecated.md. The default means that the key is not set.
     value_bytes_max: int = 1 << 40
     # Deprecated, in the same way.
@@ -130,8 +131,8 @@ class Storage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     checkpoint_entry_count: int = 200_000
     # Log entries kept after a checkpoint, so that a peer that is slightly behind does not need a snapshot.
     trailing_entry_count: int = 5_000
-    # Size of one log file.
-    segment_bytes_max: int = 64 << 20
+    # Size of one log file. Greater: fewer files, and more of the log stays on disk after a checkpoint.
+    segment_bytes_max: int = 16 << 20
     # Zeros preallocated after the end of the log, so that most syncs do not change the file length. Greater: rarer but
     # longer pauses.
     reserve_bytes: int = 2 << 20
@@ -141,6 +142,9 @@ class Storage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     free_bytes_min: int = 64 << 20
     # A quota: a node whose checkpoints hold more counts as short of space. 0: no quota.
     state_bytes_max: int = 0
+    # Memory for the data of all groups and keyspaces: changes since the last checkpoint, their log entries, and cached
+    # values. Greater: fewer checkpoints and fewer reads from disk.
+    memory_bytes_max: int = 256 << 20
 
 
 class Tracing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

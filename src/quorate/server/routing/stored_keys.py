@@ -20,6 +20,7 @@ from quorate.server.config import is_in_ranges, is_leaderless
 from quorate.server.journals import Logged
 from quorate.server.leaderless.backup_shares import check_cells
 from quorate.server.leaderless.layout import decoded, meta_at_rest, records_at_rest
+from quorate.server.memory import cache_bytes_max
 from quorate.server.part import PartContext
 from quorate.server.raft_part import VOCABULARY, Replica
 from quorate.server.raft_recovery import open_state
@@ -102,7 +103,7 @@ class StoredKeys:
         config = self._context.config
         state = open_state(
             replica.base,
-            cache_bytes_max=config.limits.cache_bytes_max,
+            cache_bytes_max=cache_bytes_max(config),
             group=replica.group_id,
             group_count=config.group_count,
             initial_format=replica.state.format,

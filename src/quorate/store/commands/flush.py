@@ -6,15 +6,17 @@ option KEEPSERVICES. It is part of the logged command, whose meaning therefore d
 
 import logging
 from collections.abc import Iterator
+from copy import copy
 from functools import partial
 from itertools import islice
 from typing import Final
 
 from quorate.store.command import command
 from quorate.store.commands.numbers import syntax_error
+from quorate.store.limits import ORDERED
 from quorate.store.reply import OK, Reply, printable
 from quorate.store.state.ordered_keys import keys_in_order, live_keys, prefix_end
-from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed, Space
+from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Change, Flushed, Space
 
 log = logging.getLogger("quorate.store")
 
@@ -22,6 +24,10 @@ _KEEP: Final = b"KEEPSERVICES"
 # Limits of a log line: kinds of services, and keys that are counted for each.
 _KIND_COUNT_MAX: Final = 20
 _COUNTED_MAX: Final = 1_000
+REPORTED_COUNT_MAX: Final = 1_000
+"""A flush of more keys is reported as one change."""
+LISTED_COUNT_MAX: Final = 5_000
+"""Keys of such a flush that all observers together can list."""
 
 
 def sparing_services(args: list[bytes]) -> list[bytes]:
@@ -43,19 +49,53 @@ def _flush(space: Space, args: list[bytes], *, is_all: bool = False) -> Reply:
 
 
 def _flush_one(space: Space, name: bytes, *, is_sparing: bool) -> None:
-    store = space.store
-    spared_count = sum(1 for _ in live_keys(space, SERVICE_PREFIX, SERVICE_END)) if is_sparing else 0
-    if spared_count:
-        if spared_count == space.count:
-            return
-        store.element_count += spared_count
+    spared_count = space.service_count if is_sparing else 0
+    if spared_count == space.count > 0:
+        return
+    what = Flushed.EXCEPT_SERVICES if spared_count else Flushed.ALL
     if space.count:
         _log(space, name, spared_count)
-    if store.on_change is not None:
-        for start, end in [(b"", SERVICE_PREFIX), (SERVICE_END, None)] if spared_count else [(b"", None)]:
-            for key in keys_in_order(space, start, end):
-                space.note_change(key, "delete")
-    space.flush(Flushed.EXCEPT_SERVICES if spared_count else Flushed.ALL, spared_count)
+        _report(space, what, space.count - spared_count)
+    space.flush(what)
+
+
+def _report(space: Space, what: Flushed, removed_count: int) -> None:
+    """Pass the keys that are about to be removed to the change hook."""
+    store = space.store
+    if store.on_change is None:
+        return
+    if removed_count > REPORTED_COUNT_MAX:
+        store.on_change(Change(store.revision + 1, space.db, b"", "flush", store.args, _RemovedKeys(space, what)))
+        return
+    store.element_count += ORDERED * removed_count
+    for key in _covered_keys(space, what, b""):
+        store.on_change(Change(store.revision + 1, space.db, key, "delete", store.args))
+
+
+def _covered_keys(space: Space, what: Flushed, prefix: bytes) -> Iterator[bytes]:
+    """Yield the visible keys with a prefix that a flush removes."""
+    end = prefix_end(prefix)
+    if what is Flushed.ALL or not (SERVICE_PREFIX.startswith(prefix) or prefix.startswith(SERVICE_PREFIX)):
+        yield from keys_in_order(space, prefix, end)
+    elif not prefix.startswith(SERVICE_PREFIX):
+        yield from keys_in_order(space, prefix, SERVICE_PREFIX)
+        yield from keys_in_order(space, SERVICE_END, end)
+
+
+class _RemovedKeys:
+    """See `Change.removed_keys`. A transaction reports at its end, so this keeps the tables from before the flush."""
+
+    def __init__(self, space: Space, what: Flushed) -> None:
+        self._space = copy(space)
+        self._what = what
+        self._left_count = LISTED_COUNT_MAX
+
+    def __call__(self, prefix: bytes) -> list[bytes] | None:
+        # A prefix with too many keys takes only half of what is left, so that it does not fail all later ones.
+        count_max = self._left_count // 2
+        keys = list(islice(_covered_keys(self._space, self._what, prefix), count_max + 1))
+        self._left_count -= min(len(keys), count_max)
+        return keys if len(keys) <= count_max else None
 
 
 def _log(space: Space, name: bytes, spared_count: int) -> None:

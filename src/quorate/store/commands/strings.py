@@ -66,8 +66,7 @@ def _set_with_options(space: Space, args: list[bytes]) -> Reply:
         expires_ms = due_ms(space, *span, "set")
     typed = space.find_as(args[1], bytes) if is_get else None
     old = None if typed is None else typed.value
-    entry = space.find(args[1])
-    if (only == b"NX" and entry is not None) or (only == b"XX" and entry is None):
+    if only and (space.find(args[1]) is None) == (only == b"XX"):
         return old
     space.put(args[1], args[2], expires_ms)
     return old if is_get else OK

@@ -1,13 +1,12 @@
 """Tracks clean values: those that equal the last checkpoint and can be evicted from memory."""
 
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
+
+from quorate.store.state.footprint import CLEAN_KEY_BYTES
 
 if TYPE_CHECKING:
     from quorate.store.state.space import Space
-
-# Memory of an entry in addition to its bytes: two dictionary cells, the entry, and the headers of key and value.
-OVERHEAD_BYTES: Final = 250
 
 
 class Cache:
@@ -15,17 +14,17 @@ class Cache:
 
     def __init__(self, spaces: "list[Space]", bytes_max: int) -> None:
         self._spaces = {space.db: space for space in spaces}
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
         # An OrderedDict, because finding the first key of a plain dict is slow after many deletions at the front.
         self._sizes: OrderedDict[tuple[int, bytes], int] = OrderedDict()
         # Approximate memory use of the clean values.
         self.clean_bytes = 0
 
     def note_clean(self, db: int, key: bytes, size_bytes: int) -> None:
-        """Record that a value in the table equals the stored one."""
+        """Record that a value in the table equals the stored one; the size is that of `decoded_bytes`."""
         cell = (db, key)
         self.clean_bytes -= self._sizes.pop(cell, 0)
-        self._sizes[cell] = size_bytes + len(key) + OVERHEAD_BYTES
+        self._sizes[cell] = size_bytes + len(key) + CLEAN_KEY_BYTES
         self.clean_bytes += self._sizes[cell]
 
     def trim(self) -> None:
@@ -33,7 +32,7 @@ class Cache:
 
         Complexity: O(1) amortised over `note_clean`.
         """
-        while self.clean_bytes > self._bytes_max:
+        while self.clean_bytes > self.bytes_max:
             (db, key), size_bytes = self._sizes.popitem(last=False)
             self.clean_bytes -= size_bytes
             space = self._spaces[db]

@@ -5,19 +5,24 @@ Encode: encode the remaining frozen values in slices, yielding to the event loop
 Commit: the base makes values, expiry index and metadata durable atomically.
 Thaw:   values that have not changed since are clean and can be evicted from memory.
 
-Format of stored keys: database (1 byte) + key. Expiry index: 0xFF + expiry time (8 bytes, big endian) + database (1
-byte) + key, with an empty value. A failed checkpoint leaves the base unchanged, and the next one writes all changes.
+Format of stored keys: database (1 byte) + key; for the rows that begin with 0xFF, see `expiry_index.py`. A failed
+checkpoint leaves the base unchanged, and the next one writes all changes.
 """
 
 import asyncio
+from collections import Counter
 from copy import deepcopy
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.kernel import LogIndex, errors
+from quorate.storage import Erasure
 from quorate.store.runs import Runs
 from quorate.store.state.checkpoint_format import Meta, decode_meta, encode_meta, pack_reply, unpack_reply
+from quorate.store.state.expiry_index import EXPIRY_PREFIX, cell_of, row_of
+from quorate.store.state.footprint import decoded_bytes
 from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed
-from quorate.store.state.values import due_of, is_lasting
+from quorate.store.state.values import due_of
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore
@@ -27,11 +32,8 @@ if TYPE_CHECKING:
 SLICE_KEY_COUNT: Final = 500
 SLICE_BYTES: Final = 512 * 1024
 
-_EXPIRY_PREFIX: Final = b"\xff"
-
-
-def _expiry_key(due_ms: int, db: int, key: bytes) -> bytes:
-    return _EXPIRY_PREFIX + due_ms.to_bytes(8, "big") + bytes((db,)) + key
+# Looking up the row of one flushed key in the expiry index costs as much as passing this many rows.
+_LOOKUP_ROW_COUNT: Final = 20
 
 
 def _freeze(store: "KeyValueStore") -> Meta:
@@ -40,7 +42,10 @@ def _freeze(store: "KeyValueStore") -> Meta:
         assert space.frozen is None, "one checkpoint at a time"
         space.frozen, space.dirty = space.dirty, {}
         space.frozen_table = space.table
+        space.frozen_expiries, space.old_expiries = space.old_expiries, {}
+        space.frozen_bytes, space.dirty_bytes = space.dirty_bytes, 0
         space.flushing, space.flushed = space.flushed, Flushed.NOTHING
+    store.expiries.freeze()
     return Meta(
         store.format,
         store.applied_index,
@@ -53,6 +58,9 @@ def _freeze(store: "KeyValueStore") -> Meta:
         dict(store.removals),
         deepcopy(store.log_time),
         eviction=deepcopy(store.eviction.state),
+        key_classes=[
+            (space.expiring_count, space.service_count, space.service_expiring_count) for space in store.spaces
+        ],
     )
 
 
@@ -62,8 +70,6 @@ async def _encode(space: "Space", changes: dict[bytes, bytes | None]) -> None:
     Awaits once per slice, not once per key, because there may be a million keys.
     """
     assert space.frozen is not None, "only frozen keys are encoded"
-    if space.flushing:
-        await _clear(space, changes)
     keys = list(space.frozen)  # not `next(iter(…))`: deleting from the front of a dict makes that quadratic
     for start in range(0, len(keys), SLICE_KEY_COUNT):
         slice_bytes = 0
@@ -74,50 +80,58 @@ async def _encode(space: "Space", changes: dict[bytes, bytes | None]) -> None:
                     slice_bytes = 0
                     await asyncio.sleep(0)
         await asyncio.sleep(0)
-    rested_due = space.flushing.spared(space.rested_due)
-    prefix, encoded = space.prefix, space.encoded
+    prefix, encoded, old_expiries = space.prefix, space.encoded, space.frozen_expiries
     keys = list(encoded)  # includes keys that were encoded early because they changed
     for start in range(0, len(keys), SLICE_KEY_COUNT):
         for key in keys[start : start + SLICE_KEY_COUNT]:
             data = changes[prefix + key] = encoded[key]
-            if key in rested_due or not is_lasting(data):
-                _index_expiry(space, changes, key, rested_due.get(key, 0), due_of(data))
+            if key in old_expiries:
+                _index_expiry(space, changes, key, old_expiries[key], due_of(data))
         await asyncio.sleep(0)
 
 
-def _index_expiry(space: "Space", changes: dict[bytes, bytes | None], key: bytes, rested_ms: int, due_ms: int) -> None:
-    if rested_ms != due_ms:
-        if rested_ms:
-            changes[_expiry_key(rested_ms, space.db, key)] = None
+def _index_expiry(space: "Space", changes: dict[bytes, bytes | None], key: bytes, old_ms: int, due_ms: int) -> None:
+    if old_ms != due_ms:
+        if old_ms:
+            changes[row_of(old_ms, space.db, key)] = None
         if due_ms:
-            changes[_expiry_key(due_ms, space.db, key)] = b""
+            changes[row_of(due_ms, space.db, key)] = b""
 
 
-async def _clear(space: "Space", changes: dict[bytes, bytes | None]) -> None:
-    """Add the deletion of the stored keys that a flush has removed to `changes`."""
-    bounds = [space.prefix, bytes((space.db + 1,))]
-    if space.flushing is Flushed.EXCEPT_SERVICES:
-        bounds[1:1] = space.prefix + SERVICE_PREFIX, space.prefix + SERVICE_END
-    for start, end in zip(bounds[::2], bounds[1::2], strict=True):
-        await _clear_range(space, start, end, changes)
-    for key, due_ms in space.rested_due.items():
-        if space.flushing.covers(key):
-            changes[_expiry_key(due_ms, space.db, key)] = None
+def _erasures(store: "KeyValueStore") -> list[Erasure]:
+    """Return the stored rows that flushes have removed: keys, and their rows in the expiry index."""
+    erasures: list[Erasure] = []
+    row_count = sum(space.stored_expiring_count for space in store.spaces)
+    filtered: dict[int, Flushed] = {}
+    for space in store.spaces:
+        if not space.flushing:
+            continue
+        is_looked_up = space.stored_expiring_count and _LOOKUP_ROW_COUNT * space.stored_count < row_count
+        if space.stored_expiring_count and not is_looked_up:
+            filtered[space.db] = space.flushing
+        bounds = [space.prefix, bytes((space.db + 1,))]
+        if space.flushing is Flushed.EXCEPT_SERVICES:
+            bounds[1:1] = space.prefix + SERVICE_PREFIX, space.prefix + SERVICE_END
+        for start, end in zip(bounds[::2], bounds[1::2], strict=True):
+            erasures.append(Erasure(start, end, dependent=_expiry_row if is_looked_up else None))
+    if filtered:
+        erasures.append(Erasure(EXPIRY_PREFIX, None, covers=partial(_is_flushed_row, filtered)))
+    return erasures
 
 
-async def _clear_range(space: "Space", start: bytes, end: bytes, changes: dict[bytes, bytes | None]) -> None:
-    while True:
-        count = 0
-        # Do not keep a scan open while yielding to the event loop.
-        for key, _ in space.store.base.scan(start, end):
-            changes[key] = None
-            start = key + b"\0"
-            count += 1
-            if count == SLICE_KEY_COUNT:
-                break
-        if count < SLICE_KEY_COUNT:
-            break
-        await asyncio.sleep(0)
+def _expiry_row(stored_key: bytes, data: bytes) -> bytes | None:
+    due_ms = due_of(data)
+    return row_of(due_ms, stored_key[0], stored_key[1:]) if due_ms else None
+
+
+def _is_flushed_row(flushed: dict[int, Flushed], row: bytes) -> bool:
+    _, db, key = cell_of(row)
+    return db in flushed and flushed[db].covers(key)
+
+
+def _note_stored(store: "KeyValueStore", meta: Meta) -> None:
+    for space, count, classes in zip(store.spaces, meta.key_counts, meta.key_classes or (), strict=False):
+        space.stored_count, space.stored_expiring_count = count, classes[0]
 
 
 async def _thaw(space: "Space") -> None:
@@ -125,44 +139,41 @@ async def _thaw(space: "Space") -> None:
     while space.encoded:
         _thaw_slice(space)
         await asyncio.sleep(0)
-    space.frozen = None
-    _drop_frozen_table(space)
+    _drop_frozen(space)
     # All other keys are stored now.
     space.fresh, space.runs = list(space.dirty), Runs()
 
 
 def _thaw_slice(space: "Space") -> None:
-    cache, encoded, dirty, rested_due = space.store.cache, space.encoded, space.dirty, space.rested_due
-    is_same_table = space.table is space.frozen_table
+    cache, encoded, dirty, table = space.store.cache, space.encoded, space.dirty, space.table
+    is_same_table = table is space.frozen_table
     for _ in range(min(SLICE_KEY_COUNT, len(encoded))):
         key, data = encoded.popitem()
-        if not is_lasting(data):
-            rested_due[key] = due_of(data)
-        elif rested_due:
-            rested_due.pop(key, None)
         if is_same_table and key not in dirty:
-            if data is None:
-                del space.table[key]
+            entry = table[key]
+            if entry is None or data is None:
+                del table[key]
             else:
-                cache.note_clean(space.db, key, len(data))
+                cache.note_clean(space.db, key, decoded_bytes(entry.value, len(data)))
     cache.trim()
 
 
-def _drop_frozen_table(space: "Space") -> None:
+def _drop_frozen(space: "Space") -> None:
     if space.frozen_table is not space.table:
         space.store.waste.append(space.frozen_table)
-    space.frozen_table = {}
+    space.frozen, space.frozen_table, space.frozen_expiries, space.frozen_bytes = None, {}, {}, 0
 
 
 def _unfreeze(space: "Space") -> None:
     """Mark the frozen keys as changed again after a failed checkpoint."""
     if space.table is space.frozen_table:
-        space.dirty = {**dict.fromkeys(space.encoded), **(space.frozen or {}), **space.dirty}
-    space.flushed = max(space.flushed, space.flushing)
+        for key in [*space.encoded, *(space.frozen or ())]:
+            space.mark_dirty(key)
+    space.old_expiries |= space.flushed.spared(space.frozen_expiries)
+    space.flushed = space.hidden
     space.flushing = Flushed.NOTHING
     space.encoded = {}
-    space.frozen = None
-    _drop_frozen_table(space)
+    _drop_frozen(space)
 
 
 async def write_checkpoint(store: "KeyValueStore") -> LogIndex:
@@ -178,14 +189,16 @@ async def write_checkpoint(store: "KeyValueStore") -> LogIndex:
             if len(packed) % SLICE_KEY_COUNT == 0:
                 await asyncio.sleep(0)
         meta.sessions = packed
-        await store.base.checkpoint(changes, encode_meta(meta))
+        await store.base.checkpoint(changes, encode_meta(meta), _erasures(store))
     except BaseException:
         for space in store.all_spaces:
             _unfreeze(space)
+        store.expiries.unfreeze()
         raise
+    store.expiries.thaw()
+    _note_stored(store, meta)
     for space in store.all_spaces:
         # Before the next await: flushed keys are deleted from the base, so the base can be read again.
-        space.rested_due = space.flushing.spared(space.rested_due)
         space.flushing = Flushed.NOTHING
     for space in store.all_spaces:
         await _thaw(space)
@@ -195,7 +208,7 @@ async def write_checkpoint(store: "KeyValueStore") -> LogIndex:
 def read_checkpoint(store: "KeyValueStore") -> None:
     """Load the last checkpoint into a new store.
 
-    Complexity: O(sessions + keys with an expiry); other keys are read on demand.
+    Complexity: O(sessions); keys are read on demand. Before format 3 also O(keys with an expiry or of services).
     """
     data = store.base.meta
     if data is None:
@@ -217,11 +230,21 @@ def read_checkpoint(store: "KeyValueStore") -> None:
         raise errors.ForeignData(
             f"the checkpoint has {len(meta.key_counts)} databases, but this store is configured for {len(store.spaces)}"
         )
-    for space, count in zip(store.spaces, meta.key_counts, strict=False):
+    if meta.key_classes is None:
+        meta.key_classes = _count_classes(store)
+    for space, count, classes in zip(store.spaces, meta.key_counts, meta.key_classes, strict=False):
         space.count = count
+        space.expiring_count, space.service_count, space.service_expiring_count = classes
+    _note_stored(store, meta)
     store.eviction.load(meta.eviction)
-    for cell, _ in store.base.scan(_EXPIRY_PREFIX, None):
-        due_ms, db, key = int.from_bytes(cell[1:9], "big"), cell[9], cell[10:]
-        store.spaces[db].due[key] = due_ms
-        store.spaces[db].rested_due[key] = due_ms
-        store.expiries.add(due_ms, db, key)
+
+
+def _count_classes(store: "KeyValueStore") -> list[tuple[int, int, int]]:
+    """Return `Meta.key_classes` of the stored keys."""
+    expiring_counts = Counter(row[9] for row, _ in store.base.scan(EXPIRY_PREFIX, None))
+    classes = []
+    for space in store.spaces:
+        services = store.base.scan(space.prefix + SERVICE_PREFIX, space.prefix + SERVICE_END)
+        by_expiring = Counter(due_of(data) > 0 for _, data in services)
+        classes.append((expiring_counts[space.db], by_expiring.total(), by_expiring[True]))
+    return classes

@@ -37,6 +37,9 @@ class Meta(msgspec.Struct, array_like=True):
     # Left out before format 3.
     log_time: LogTime = msgspec.field(default_factory=LogTime)
     eviction: EvictionState = msgspec.field(default_factory=EvictionState)
+    # For each database: keys with an expiry, keys of services, and keys of services with an expiry. Left out before
+    # format 3; a start counts them then.
+    key_classes: list[tuple[int, int, int]] | None = None
 
 
 _METAS: Codec[Meta] = Codec(Meta)

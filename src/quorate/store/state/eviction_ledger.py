@@ -79,7 +79,7 @@ def write_row(system: Space, name: bytes, data: bytes | None, *, existed: bool) 
     if system.frozen is not None and name in system.frozen:
         system.encode_frozen(name)
     system.table[name] = None if data is None else Entry(data, 0, 0)
-    system.dirty[name] = None
+    system.mark_dirty(name)
     system.count += (data is not None) - existed
     system.store.element_count += _ROW_ELEMENT_COUNT
     if not existed:

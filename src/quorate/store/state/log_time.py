@@ -187,9 +187,9 @@ def continue_sweep(store: "KeyValueStore") -> None:
     """Visit the next keys of the oldest sweep. Complexity: O(`SWEEP_KEY_COUNT`) lookups."""
     sweep, left_count = store.log_time.sweeps[0], SWEEP_KEY_COUNT
     for space in store.spaces[sweep.db :]:
-        keys = list(islice(keys_in_order(space, sweep.key), left_count)) if space.due else []
+        keys = list(islice(keys_in_order(space, sweep.key), left_count)) if space.expiring_count else []
         for key in keys:
-            if key in space.due:
+            if space.expiry_of(key):
                 _shift(space, key, sweep)
         left_count -= len(keys)
         if not left_count:
@@ -206,6 +206,7 @@ def _shift(space: "Space", key: bytes, sweep: Sweep) -> None:
     if entry.version <= sweep.revision or entry.expires_ms in sweep.dates:
         if space.frozen is not None and key in space.frozen:
             space.encode_frozen(key)
-        entry.expires_ms = space.due[key] = min(max(1, entry.expires_ms + sweep.shift_ms), _TIME_MS_MAX)
-        space.store.expiries.add(entry.expires_ms, space.db, key)
-        space.dirty[key] = None
+        expires_ms = min(max(1, entry.expires_ms + sweep.shift_ms), _TIME_MS_MAX)
+        space.move_expiry(key, entry.expires_ms, expires_ms)
+        entry.expires_ms = expires_ms
+        space.mark_dirty(key)

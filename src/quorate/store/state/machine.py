@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.kernel import FORMAT, LogIndex, RequestKey, marks
 from quorate.kernel.errors import ForeignData, QuorateError
 from quorate.store.command import COMMANDS, Command, needs_format
-from quorate.store.limits import ARGUMENT, CREATED_BYTES_PER_ELEMENT, LOOKED_UP, WIDE_ARG_COUNT, Limits
+from quorate.store.limits import ARGUMENT, CREATED_BYTES_PER_ELEMENT, LOOKED_UP, ORDERED, WIDE_ARG_COUNT, Limits
 from quorate.store.random_stream import Stream
 from quorate.store.reply import NEEDS_LOG, OK, CommandError, NeedsLog, Reply, ReplyError, unknown_command
 from quorate.store.state.cache import Cache
@@ -124,7 +124,11 @@ class KeyValueStore:
         # The cost at which `proceed` returns.
         self._stop_count = 0
         self.spaces = [Space(self, db) for db in range(self.limits.database_count)]
-        self.expiries = Expiries(self.spaces)
+        self.expiries = Expiries(self.spaces, base)
+        # Whether the last removal of expired keys stopped at its limit.
+        self.is_expiry_behind = False
+        # Whether keys were removed since the last freeze, so that a checkpoint frees disk space.
+        self.has_removals = False
         self.pages = PageSpace(self)
         self.all_spaces = [*self.spaces, self.pages]
         self.cache = Cache(self.all_spaces, self.limits.cache_bytes_max)
@@ -167,7 +171,8 @@ class KeyValueStore:
         Raises:
             StorageError: the base could not be read; the node must stop.
 
-        Complexity: that of the commands, plus at most `expire_count_max` removals of expired keys.
+        Complexity: that of the commands, plus at most `expire_count_max` removals of expired keys. From format 3 on,
+        another removal follows for each expiry that a command sets, so that no rate of writes outruns the removals.
         """
         assert index > self.applied_index, "an entry is applied once"
         self.applied_index = index
@@ -180,8 +185,7 @@ class KeyValueStore:
         self.horizon_ms = self.time_ms
         if self.log_time.sweeps:
             continue_sweep(self)
-        if self.expiries.heap:
-            self._remove_due()
+        self._remove_due(self.limits.expire_count_max)
         if self.pages.has_work:
             self.pages.sweep()
         return self.proceed(commands)
@@ -197,7 +201,10 @@ class KeyValueStore:
             self._command_element_count = self._created_bytes = 0
             self._is_admitted = False
             self.element_count += LOOKED_UP
-            replies.append(self.run(command) if command.key is None else self._run_once(command, command.key))
+            if self.is_expiry_behind and self.format >= 3:
+                replies.append(self._run_and_expire(command))
+            else:
+                replies.append(self.run(command) if command.key is None else self._run_once(command, command.key))
             if self.element_count > self._stop_count:
                 break
         self.applied_element_count += self.element_count - start_count
@@ -207,6 +214,15 @@ class KeyValueStore:
     def end_slice(self) -> None:
         """Make `proceed` return after the current command."""
         self._stop_count = -1
+
+    def _run_and_expire(self, command: Command) -> Reply:
+        cell_count = len(self.expiries.heap)
+        reply = self.run(command) if command.key is None else self._run_once(command, command.key)
+        if added_count := len(self.expiries.heap) - cell_count:
+            self._remove_due(added_count)
+            if self.eviction.is_on:  # count the removals now, wherever the slice ends
+                self.eviction.end_command()
+        return reply
 
     def _run_once(self, command: Command, key: RequestKey) -> Reply:
         if key.sequence == 0:
@@ -244,7 +260,7 @@ class KeyValueStore:
         finally:
             self.is_querying = False
             self.horizon_ms = self.time_ms
-            if self.cache.clean_bytes > self.limits.cache_bytes_max:
+            if self.cache.clean_bytes > self.cache.bytes_max:
                 self.cache.trim()
 
     def run(self, command: Command) -> Reply:
@@ -372,7 +388,12 @@ class KeyValueStore:
         Complexity: O(bytes of the changed values), in slices of about a millisecond.
         """
         covered_count = self.applied_element_count
-        index = await write_checkpoint(self)
+        had_removals, self.has_removals = self.has_removals, False
+        try:
+            index = await write_checkpoint(self)
+        except BaseException:
+            self.has_removals |= had_removals
+            raise
         self.applied_element_count -= covered_count
         return index
 
@@ -429,6 +450,15 @@ class KeyValueStore:
         """The database of the cluster's own data; the last one if there is no such database."""
         return self.spaces[-1 if self.limits.system_database is None else self.limits.system_database]
 
+    def unstored(self) -> tuple[int, int]:
+        """Return the number of keys whose change no checkpoint has stored yet, and their heap in bytes."""
+        key_count = size_bytes = 0
+        for space in self.all_spaces:
+            if space.dirty_bytes or space.frozen_bytes:
+                key_count += len(space.dirty) + len(space.frozen or ()) + len(space.encoded)
+                size_bytes += space.dirty_bytes + space.frozen_bytes
+        return key_count, size_bytes
+
     def key_counts(self) -> list[int]:
         """Return the number of keys of every database."""
         return [space.count for space in self.spaces]
@@ -446,13 +476,15 @@ class KeyValueStore:
         self._draw_count += 1
         return Stream(self.revision, self.applied_index, self._draw_count)
 
-    def _remove_due(self) -> None:
-        """Remove expired keys in the order of their expiry times, up to the limit."""
-        for _ in range(self.limits.expire_count_max):
+    def _remove_due(self, count_max: int) -> None:
+        """Remove expired keys in the order of their expiry times, up to a limit."""
+        for _ in range(count_max):
             due = self.expiries.pop_due(self.time_ms)
+            self.is_expiry_behind = due is not None
             if due is None:
                 break
             db, key = due
+            self.element_count += ORDERED
             # Accessing an expired key removes it.
             found = self.spaces[db].find(key)
             assert found is None, "an expired key is not found"

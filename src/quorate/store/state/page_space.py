@@ -118,7 +118,8 @@ class PageSpace(Space):
             store.undo.steps.append(partial(self._restore, name, self.table.get(name), was_known=name in self.table))
         self._set(name, None if value is None else Entry(value, 0, 0))
         if name not in self.dirty:
-            self.dirty[name] = None
+            self.mark_dirty(name)
+            store.has_removals |= value is None
             store.element_count += LOOKED_UP + (
                 value.own_bytes // CREATED_BYTES_PER_ELEMENT if type(value) is Page else 0
             )
@@ -135,7 +136,8 @@ class PageSpace(Space):
         if was_known:
             self._set(name, entry)
         else:
-            del self.table[name], self.dirty[name]
+            del self.table[name]
+            self.dirty_bytes -= self.dirty.pop(name)
 
     def _set_state(self, state: _State) -> None:
         self.on_undo(setattr, self, "_state", self._state)

@@ -12,6 +12,7 @@ from quorate.store.limits import LOADED_BYTES_PER_ELEMENT, ORDERED
 from quorate.store.pages.head import Head
 from quorate.store.reply import WRONG_TYPE, CommandError
 from quorate.store.runs import RUN_COUNT, Runs
+from quorate.store.state.footprint import CHANGED_KEY_BYTES, changed_collection_bytes, decoded_bytes
 from quorate.store.state.streams import Group, Stream
 from quorate.store.state.values import (
     PAGED,
@@ -23,6 +24,7 @@ from quorate.store.state.values import (
     Value,
     Whole,
     decode_entry,
+    due_of,
     encode_entry,
     value_bytes,
 )
@@ -33,11 +35,11 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
-ChangeKind: TypeAlias = Literal["put", "delete", "expire"]
+ChangeKind: TypeAlias = Literal["put", "delete", "expire", "flush"]
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
-    """One change of one key."""
+    """One change of one key; or a flush of too many keys to report each, whose `key` is empty."""
 
     # Revision of the store after the command that made the change.
     revision: int
@@ -46,6 +48,9 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     kind: ChangeKind
     # Name and arguments of the command that made it; meaningless for an expiry.
     command: list[bytes] = []
+    # Only for a flush, and valid only while it is reported: returns the removed keys with a prefix, or None if they are
+    # too many.
+    removed_keys: Callable[[bytes], list[bytes] | None] | None = None
 
 
 SERVICE_PREFIX: Final = b"quorate:"
@@ -88,8 +93,8 @@ class Space:
     """The keys of one database.
 
     Invariants: `table` maps a key to None if it does not exist although the base may still have it; every key in
-    `dirty` is in `table`; `count` is the number of live keys, including expired ones that are not yet removed; `due`
-    contains exactly the live keys with an expiry.
+    `dirty` is in `table`; `count` is the number of live keys, including expired ones that are not yet removed;
+    every key in `old_expiries` is in `dirty`.
     """
 
     def __init__(self, store: "KeyValueStore", db: int) -> None:
@@ -97,13 +102,16 @@ class Space:
         self.db = db
         self.prefix = bytes((db,))
         self.table: dict[bytes, Entry[Value] | None] = {}
-        # Keys changed since the last freeze, in the order of their first change.
-        self.dirty: dict[bytes, None] = {}
+        # Keys changed since the last freeze, in the order of their first change, with their heap; and its total.
+        self.dirty: dict[bytes, int] = {}
+        self.dirty_bytes = 0
         self.count = 0
-        # Expiry time in ms of every live key that has one.
-        self.due: dict[bytes, int] = {}
-        # The same for stored keys, as in the stored expiry index.
-        self.rested_due: dict[bytes, int] = {}
+        # Live keys with an expiry; keys with `SERVICE_PREFIX`; keys with both.
+        self.expiring_count = self.service_count = self.service_expiring_count = 0
+        # The number of keys in the last checkpoint, and how many of them have an expiry.
+        self.stored_count = self.stored_expiring_count = 0
+        # For the keys whose expiry has changed since the last freeze: the expiry at that time, or 0.
+        self.old_expiries: dict[bytes, int] = {}
         # Which keys in the base to ignore, because the database was flushed since the last checkpoint / because the
         # checkpoint in progress deletes them.
         self.flushed = Flushed.NOTHING
@@ -112,11 +120,24 @@ class Space:
         self.fresh: list[bytes] = []
         self.runs = Runs()
         # While a checkpoint is in progress: keys still to be encoded, their table, and the encoded values.
-        self.frozen: dict[bytes, None] | None = None
+        self.frozen: dict[bytes, int] | None = None
         self.frozen_table: dict[bytes, Entry[Value] | None] = {}
         self.encoded: dict[bytes, bytes | None] = {}
         # Set while the database has a `maxmemory`.
         self.ledger: Ledger | None = None
+        # `old_expiries` and `dirty_bytes` of that checkpoint.
+        self.frozen_expiries: dict[bytes, int] = {}
+        self.frozen_bytes = 0
+
+    @property
+    def hidden(self) -> Flushed:
+        """Which keys in the base to ignore."""
+        return max(self.flushed, self.flushing)
+
+    def expiry_of(self, key: bytes) -> int:
+        """Return the expiry of a live key without decoding its value; 0: never."""
+        entry = self.table.get(key)
+        return due_of(self.store.base.get(self.prefix + key)) if entry is None else entry.expires_ms
 
     def find(self, key: bytes) -> Entry[Value] | None:
         """Return the entry of a key; None if it does not exist or has expired.
@@ -193,14 +214,17 @@ class Space:
         self.on_undo(self._restore_entry, key, entry and msgspec.structs.replace(entry))
 
     def _restore_entry(self, key: bytes, entry: Entry[Value] | None) -> None:
-        was_absent = self.table.get(key) is None
-        self.count += was_absent - (entry is None)
-        if was_absent:
+        current = self.table.get(key)
+        added_count = (current is None) - (entry is None)
+        self.count += added_count
+        if key.startswith(SERVICE_PREFIX):
+            self.service_count += added_count
+        self._count_expiring(key, current.expires_ms if current else 0, entry.expires_ms if entry else 0)
+        if current is None:
             self.fresh.append(key)
             if len(self.fresh) >= RUN_COUNT:
                 self.sort_fresh()
         self.table[key] = entry
-        self._set_due(key, 0 if entry is None else entry.expires_ms)
 
     def save(self, key: bytes, value: Whole, grown_bytes: int | None = None, *, may_page: bool = True) -> None:
         """Record that a value from `mutable` was modified; remove the key if the value is empty.
@@ -253,6 +277,8 @@ class Space:
             if len(key) > limits.key_bytes_max:
                 raise CommandError("TOOLARGE", f"key is longer than {limits.key_bytes_max} bytes")
             self.count += 1
+            if key.startswith(SERVICE_PREFIX):
+                self.service_count += 1
             self.fresh.append(key)
             if len(self.fresh) >= RUN_COUNT:
                 self.sort_fresh()
@@ -266,7 +292,7 @@ class Space:
             self.store.pages.own(self.db, key, value)
         self.table[key] = Entry(value, self.store.revision + 1, expires_ms, size_bytes)
         if expires_ms or (old is not None and old.expires_ms):
-            self._set_due(key, expires_ms)
+            self.move_expiry(key, 0 if old is None else old.expires_ms, expires_ms)
         self.note_change(key, "put")
 
     def set_expiry(self, key: bytes, expires_ms: int) -> None:
@@ -276,9 +302,9 @@ class Space:
         entry = self.table[key]
         assert entry is not None, "the key exists"
         self._keep_entry(key)
+        self.move_expiry(key, entry.expires_ms, expires_ms)
         entry.expires_ms = expires_ms
         entry.version = self.store.revision + 1
-        self._set_due(key, expires_ms)
         self.note_change(key, "put")
 
     def remove(self, key: bytes, kind: ChangeKind = "delete") -> None:
@@ -286,7 +312,7 @@ class Space:
         old = self.table[key]
         assert old is not None, "the key exists"
         if old.expires_ms:
-            del self.due[key]
+            self.move_expiry(key, old.expires_ms, 0)
         if self.frozen is not None and key in self.frozen:
             self.encode_frozen(key)
         if self.store.undo is not None:
@@ -298,19 +324,42 @@ class Space:
             self.store.applied_element_count += 2 * ORDERED
         self.table[key] = None
         self.count -= 1
+        if key.startswith(SERVICE_PREFIX):
+            self.service_count -= 1
+        self.store.has_removals = True
         self.note_change(key, kind)
 
-    def _set_due(self, key: bytes, expires_ms: int) -> None:
-        if expires_ms:
-            self.due[key] = expires_ms
-            self.store.expiries.add(expires_ms, self.db, key)
+    def move_expiry(self, key: bytes, old_ms: int, new_ms: int) -> None:
+        """Update the expiry index for a key that the caller changes; 0: never, or no such key."""
+        if old_ms != new_ms:
+            self.old_expiries.setdefault(key, old_ms)
+            self._count_expiring(key, old_ms, new_ms)
+            if new_ms:
+                self.store.expiries.add(new_ms, self.db, key)
+
+    def _count_expiring(self, key: bytes, old_ms: int, new_ms: int) -> None:
+        added_count = (not old_ms) - (not new_ms)
+        self.expiring_count += added_count
+        if added_count and key.startswith(SERVICE_PREFIX):
+            self.service_expiring_count += added_count
+
+    def mark_dirty(self, key: bytes) -> None:
+        """Record that the next checkpoint must write a key of the table."""
+        entry, last_bytes = self.table[key], self.dirty.get(key, 0)
+        if entry is None:
+            size_bytes = CHANGED_KEY_BYTES + 2 * len(key)
+        elif type(entry.value) is bytes:
+            size_bytes = CHANGED_KEY_BYTES + 2 * (len(key) + len(entry.value))  # a checkpoint encodes a copy
         else:
-            self.due.pop(key, None)
+            size_bytes = changed_collection_bytes(entry, last_bytes)
+        if size_bytes != last_bytes:
+            self.dirty[key] = size_bytes
+            self.dirty_bytes += size_bytes - last_bytes
 
     def note_change(self, key: bytes, kind: ChangeKind) -> None:
         """Record a change for the next checkpoint, and report it to `on_change`."""
         store = self.store
-        self.dirty[key] = None
+        self.mark_dirty(key)
         store.is_changed = True
         if self.ledger is not None:
             self.ledger.changed[key] = None
@@ -324,11 +373,11 @@ class Space:
         self.remove(key)
         return True
 
-    def flush(self, what: Flushed = Flushed.ALL, spared_count: int = 0) -> None:
-        """Remove keys; the caller must call the change hook, and count the keys that remain.
+    def flush(self, what: Flushed = Flushed.ALL) -> None:
+        """Remove keys; the caller must call the change hook.
 
-        Complexity: O(keys with an expiry), and O(changed keys) if some are spared. The next checkpoint deletes the
-        stored keys, and `tidy` frees the memory.
+        Complexity: O(1), and O(changed keys) if some are spared. The next checkpoint deletes the stored keys, and
+        `tidy` frees the memory.
         """
         store = self.store
         if store.undo is not None:
@@ -338,32 +387,28 @@ class Space:
         if self.count:
             store.removals.note_all(store.revision)
             store.pages.release_all(self.db)
+            store.has_removals = True
         if self.table is not self.frozen_table:
             store.waste.append(self.table)
         # Spared keys stay in memory unless the base has them. They get new entries, because a checkpoint in progress
         # and the undo log still use the old table.
-        self.table = {
-            key: entry and msgspec.structs.replace(entry)
-            for key, entry in what.spared(self.table).items()
-            if key in self.dirty or self.is_frozen(key)
-        }
-        self.dirty = dict.fromkeys(self.table)
-        if self.due:
-            store.waste.append(self.due)
-            self.due = what.spared(self.due)
-            store.expiries.sweep()
+        table, unstored = self.table, [*what.spared(self.encoded), *what.spared(self.frozen or {})]
+        self.dirty = {key: CHANGED_KEY_BYTES for key in unstored if key in table} | what.spared(self.dirty)
+        self.dirty_bytes = sum(self.dirty.values())
+        self.table = {key: (entry := table[key]) and msgspec.structs.replace(entry) for key in self.dirty}
+        self.old_expiries = what.spared(self.old_expiries)
         self.fresh = list(self.table)
         self.runs = Runs()
         self.flushed = max(self.flushed, what)
-        self.count = spared_count
+        if what is Flushed.ALL:
+            self.service_count = self.service_expiring_count = 0
+        self.count, self.expiring_count = self.service_count, self.service_expiring_count
         store.is_changed = True
 
     def _restore_all(self, old: "Space", waste_count: int) -> None:
-        self.table, self.due, self.fresh, self.runs = old.table, old.due, old.fresh, old.runs
-        self.count, self.flushed = old.count, old.flushed
-        self.dirty = {key: None for key in old.dirty if key in old.table}  # reporting the flush has marked all keys
+        for name, value in vars(old).items():
+            setattr(self, name, value)
         del self.store.waste[waste_count:]
-        self.store.expiries.sweep()
 
     def sort_fresh(self) -> None:
         """Move the unsorted keys to the sorted ones."""
@@ -389,7 +434,7 @@ class Space:
         return len(data)
 
     def _load(self, key: bytes) -> Entry[Value] | None:
-        if (self.flushed or self.flushing) and max(self.flushed, self.flushing).covers(key):
+        if (self.flushed or self.flushing) and self.hidden.covers(key):
             return None
         data = self.store.base.get(self.prefix + key)
         if data is None:
@@ -399,7 +444,7 @@ class Space:
             entry.value.bind(self.store.pages.for_heads)
         self.store.element_count += len(data) // LOADED_BYTES_PER_ELEMENT
         self.table[key] = entry
-        self.store.cache.note_clean(self.db, key, len(data))
+        self.store.cache.note_clean(self.db, key, decoded_bytes(entry.value, len(data)))
         return entry
 
     def _handle_expired(self, key: bytes, entry: Entry[Value]) -> None:

@@ -1,0 +1,84 @@
+"""One limit for the memory of all groups of a node, and bulk work that needs no further writes."""
+
+import asyncio
+
+import pytest
+
+from quorate.client import Database, LocalExecutor, RemoteExecutor
+from quorate.kernel import seconds
+from quorate.lab.campaigns.cluster import SimCluster
+from quorate.server import Storage
+from quorate.sim import World
+from quorate.sim.env import make_env
+from quorate.storage import DiskBase
+
+pytestmark = pytest.mark.slow
+
+LIMIT = 16 << 20
+
+
+def run(main, group_count=1):
+    with World(1) as world:
+        storage = Storage(reserve_bytes=0, free_bytes_min=0, memory_bytes_max=LIMIT)
+        cluster = SimCluster(world, node_count=1, group_count=group_count, storage=storage)
+        cluster.start()
+        db = Database(RemoteExecutor(make_env(world.lab), [cluster.address_of(0)], timeout=seconds(20)))
+
+        async def started():
+            await db.put("up", 1)
+            await main(db, next(iter(cluster.live().values())).node)
+
+        world.run(started(), timeout=seconds(600))
+
+
+def test_changes_and_caches_of_all_groups_stay_within_the_limit_without_long_waits(monkeypatch):
+    write = DiskBase.checkpoint
+
+    async def write_slowly(*args):
+        await asyncio.sleep(1)
+        await write(*args)
+
+    monkeypatch.setattr(DiskBase, "checkpoint", write_slowly)
+
+    async def main(db, node):
+        clock, used, waits_s = asyncio.get_running_loop().time, [], []
+        for number in range(450):
+            began_at = clock()
+            await db.execute("SET", f"k{number}", bytes(20_000))
+            waits_s.append(clock() - began_at)
+            used.append(sum(one.changed_bytes for one in node.replicas.values()))
+        await asyncio.sleep(3)
+        assert LIMIT // 2 < max(used) < 0.85 * LIMIT
+        assert max(waits_s) < 0.15
+        assert LIMIT // 8 < sum(one.state.cache.clean_bytes for one in node.replicas.values()) <= LIMIT // 2
+
+    run(main, group_count=3)
+
+
+def test_a_mass_expiry_ends_soon_and_frees_the_disk_without_further_writes():
+    async def main(db, node):
+        await db.execute("EVAL", "for i = 1, 3000 do redis.call('SET', i, ARGV[1], 'PX', 2000) end", 0, bytes(1_500))
+        await asyncio.sleep(1)
+        assert node.first.base.usage.used_bytes > 4 << 20
+        while node.first.state.key_count > 3_000:
+            await asyncio.sleep(0.01)
+        await asyncio.sleep(0.3)  # one TICK per interval would have removed 1,400 keys
+        assert node.first.state.key_count == 1
+        await asyncio.sleep(6)
+        assert node.first.base.usage.used_bytes < 10_000
+
+    run(main)
+
+
+def test_a_large_flush_reaches_watches_in_the_process(monkeypatch):
+    monkeypatch.setattr("quorate.store.commands.flush.LISTED_COUNT_MAX", 100)
+
+    async def main(db, node):
+        executor, few, many = LocalExecutor(node, node.env), [], []
+        await db.execute("MSET", "config:a", 1, *(word for one in range(1_001) for word in (f"cache:{one}", 1)))
+        await executor.watch(b"cache:", many.append)
+        await executor.watch(b"config:", few.append)
+        await db.execute("FLUSHDB")
+        assert ([(one.key, one.kind) for one in few], many) == ([(b"config:a", "delete")], [None])
+
+    run(main)

@@ -1,0 +1,49 @@
+"""The estimates of memory, compared with what the allocator reports."""
+
+import asyncio
+import tracemalloc
+
+import pytest
+
+from quorate.store import Command, KeyValueStore, MemoryBase
+
+# The command, the words of one element, and the number of keys; a single one is large enough to be paged.
+CASES = [
+    ("SET", "{0:0200} EX 100", 500),
+    ("HSET", "field{0} value{0}", 8),
+    ("RPUSH", "element{0}", 8),
+    ("SADD", "member{0}", 8),
+    ("ZADD", "{0} member{0}", 8),
+    ("ZADD", "{0} member{0}", 200),
+    ("HSET", "field{0} value{0}", 1),
+    ("ZADD", "{0} member{0}", 1),
+]
+
+
+def heap_of(work):
+    tracemalloc.start()
+    try:
+        work()
+        return tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(("name", "element", "key_count"), CASES)
+def test_changed_and_cached_values_count_as_about_the_heap_that_they_take(name, element, key_count):
+    store = KeyValueStore(MemoryBase())
+    words = " ".join(map(element.format, range({1: 3_000, 8: 300}.get(key_count, 1))))
+
+    def write():
+        for number in range(key_count):
+            store.apply(number + 1, 1_000, [Command(0, f"{name} key:{number} {words}".encode().split())])
+
+    def read():
+        for number in range(key_count):
+            assert list(store.spaces[0].find(b"key:%d" % number).value)
+
+    assert 0.4 < heap_of(write) / store.unstored()[1] < 1.4, "the free lists of CPython count too"
+    asyncio.run(store.checkpoint())
+    assert store.unstored() == (0, 0)
+    store.reload()
+    assert 0.5 < heap_of(read) / store.cache.clean_bytes < 1.2
