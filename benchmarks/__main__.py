@@ -187,6 +187,20 @@ def ranges(topic: Literal["reshaping", "sql", "compression"], rounds: int = 5, r
 
 
 @app.command()
+def growth(
+    keys: Annotated[list[int] | None, typer.Argument(min=1, help="Numbers of keys; none: 100000 1000000.")] = None,
+    elements: Annotated[int, typer.Option(min=0, help="Size of the large collections; 0: none.")] = 1_000_000,
+) -> None:
+    """Measure how time, memory and disk space grow with the data, and how long other clients wait meanwhile."""
+    from benchmarks.growth import measure_growth
+    from quorate.runtime import run
+
+    run(measure_growth(keys or [100_000, 1_000_000], elements, typer.echo))
+    if elements:
+        collections(size=[max(1, elements // 100), elements])
+
+
+@app.command()
 def parts(names: Annotated[list[str] | None, typer.Argument(help=f"{', '.join(PARTS)}; none: all.")] = None) -> None:
     """Benchmark clocks, replicated types, sketches, placements and replicas, compared with installed alternatives."""
     for name in names or PARTS:

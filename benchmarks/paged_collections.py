@@ -45,7 +45,7 @@ SHAPES: Final = {
         _wide(b"ZADD", lambda one: (b"%d" % one, b"m%015d" % one)), lambda one, new: f"ZADD k {new} m{one:015}"
     ),
     "stream": Shape(
-        lambda numbers: [[b"XADD", b"k", b"1-%d" % (one + 1), b"field", b"value"] for one in numbers],
+        lambda numbers: [[b"XADD", b"k", b"1-*", b"field", b"value"] for _ in numbers],
         lambda _one, new: f"XADD k 1-* field {new}",
     ),
 }
