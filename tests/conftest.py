@@ -15,6 +15,7 @@ import pytest
 
 from quorate.lab.processes.programs import NotInstalled
 from quorate.sim import patched
+from tests import forks
 
 pytest_plugins = ["tests.timing"]
 
@@ -47,6 +48,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure() -> None:
     """Append the programs of this environment to the PATH, which the processes that tests start inherit."""
     gc.set_threshold(20_000, 10, 50)  # with the default, the collector keeps scanning the large heap of the test suite
+    forks.install()
     hypothesis.settings.load_profile("ci")  # the same examples in every run, and no limits on real time
     os.environ["PATH"] = os.pathsep.join([os.environ.get("PATH", os.defpath), str(Path(sys.executable).parent)])
 

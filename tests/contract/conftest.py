@@ -22,7 +22,6 @@ import pytest
 from quorate.kernel import NodeId
 from quorate.lab import Links
 from quorate.runtime import free_address
-from tests.contract.forks import Forked
 
 START_TIMEOUT_S = 90.0
 ADMIN_PASSWORD = "tests"
@@ -41,17 +40,13 @@ class RealNode:
         self.path = directory / f"node-{number}.toml"
         self.log = directory / f"node-{number}.log"
         self.peer, self.redis, self.http = (f"127.0.0.1:{port}" for port in ports)
-        self.process: subprocess.Popen[bytes] | Forked | None = None
+        self.process: subprocess.Popen[bytes] | None = None
         self.prefix: list[str] = []
 
     def start(self) -> None:
         assert self.process is None or self.process.poll() is not None, "it runs already"
-        args = ["serve", "--config", str(self.path)]
-        if not self.prefix:
-            self.process = Forked(args, stdout=self.log, stderr=self.log, family=self.number % 3)
-            return
         with self.log.open("ab") as output:
-            command = [*self.prefix, sys.executable, "-m", "quorate", *args]
+            command = [*self.prefix, sys.executable, "-m", "quorate", "serve", "--config", str(self.path)]
             self.process = subprocess.Popen(command, stdout=output, stderr=output)
 
     def tell(self, number: int) -> None:
@@ -216,14 +211,15 @@ def quorate_command() -> Callable[..., subprocess.CompletedProcess[str]]:
     """Run the command line in a process of its own."""
 
     def run(*args: object, timeout: float = 120.0) -> subprocess.CompletedProcess[str]:
-        with tempfile.TemporaryDirectory() as directory:
-            out, err = Path(directory, "out"), Path(directory, "err")
-            variables = {"COLUMNS": "200", "QUORATE_ADMIN_PASSWORD": ADMIN_PASSWORD}
-            process = Forked(list(map(str, args)), stdout=out, stderr=err, **variables)
-            try:
-                return subprocess.CompletedProcess(args, process.wait(timeout), out.read_text(), err.read_text())
-            finally:
-                process.kill()
+        return subprocess.run(
+            [sys.executable, "-m", "quorate", *map(str, args)],
+            env={**os.environ, "COLUMNS": "200", "QUORATE_ADMIN_PASSWORD": ADMIN_PASSWORD},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=timeout,
+            check=False,
+        )
 
     return run
 

@@ -25,7 +25,7 @@ def source_tree(commit, directory):
 
 def environment_of(tree):
     """Return the variables with which Python runs a tree. It caches its bytecode, because it starts many times."""
-    return {"PYTHONPATH": str(tree / "src"), "PYTHONDONTWRITEBYTECODE": ""}
+    return {} if tree == ROOT else {"PYTHONPATH": str(tree / "src"), "PYTHONDONTWRITEBYTECODE": ""}
 
 
 def run_python(tree, *args, **options):

@@ -49,7 +49,7 @@ def hold(configuration, first_seed, seed_count):
 '''
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def tasks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Name of a module of jobs that all processes of these tests can import."""
     folder = tmp_path_factory.mktemp("tasks")
