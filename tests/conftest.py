@@ -7,7 +7,8 @@ integration installs everything, so there it fails.
 import gc
 import os
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
+from functools import partial
 from pathlib import Path
 
 import hypothesis
@@ -69,6 +70,18 @@ def _leave_out_if_missing() -> Generator[None, object, object]:
         pytest.skip(missing.package)
 
 
+def _call_on_large_stack(function: Callable[[], None]) -> None:
+    """Call a function below a frame that makes CPython allocate 1 MB for frames, of which half stays free.
+
+    CPython keeps frames in chunks of 16 KB and unmaps a chunk as soon as it is empty. If a hot call happens to begin a
+    chunk, each call costs two system calls and a page fault, and the test takes up to three times as long.
+    """
+    function()
+
+
+_call_on_large_stack.__code__ = _call_on_large_stack.__code__.replace(co_stacksize=1 << 16)
+
+
 def _rank(item: pytest.Item) -> int:
     ranks, other = (RANKS, 2) if item.get_closest_marker("real") is None else (REAL_RANKS, -2)
     return next((rank for start, rank in ranks.items() if item.nodeid.startswith(start)), other)
@@ -108,7 +121,8 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call() -> Generator[None, object, object]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
+    item.runtest = partial(_call_on_large_stack, item.runtest)
     return (yield from _leave_out_if_missing())
 
 
