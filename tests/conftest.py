@@ -4,10 +4,11 @@ A test that needs a program which is not installed is left out, and the last lin
 integration installs everything, so there it fails.
 """
 
+import contextlib
 import gc
 import os
 import sys
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 from functools import partial
 from pathlib import Path
 
@@ -40,6 +41,7 @@ RANKS = {
     "tests/sim/": 4,
 }
 _HAS_BEGUN = pytest.StashKey[bool]()
+_patches = contextlib.ExitStack()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -54,11 +56,19 @@ def pytest_configure() -> None:
     os.environ["PATH"] = os.pathsep.join([os.environ.get("PATH", os.defpath), str(Path(sys.executable).parent)])
 
 
-@pytest.fixture(scope="module")
-def patched_once() -> Iterator[None]:
-    """Keep the simulator's patches between the worlds of a module. To install them visits every object of the suite."""
-    with patched():
-        yield
+@pytest.fixture
+def patched_once() -> None:
+    """Keep the simulator's patches until a test comes that does not use this. To install them visits every object."""
+    _patches.enter_context(patched())
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(nextitem: pytest.Item | None) -> Generator[None, object, object]:
+    try:
+        return (yield)
+    finally:
+        if "patched_once" not in getattr(nextitem, "fixturenames", ()):
+            _patches.close()
 
 
 def _leave_out_if_missing() -> Generator[None, object, object]:

@@ -1,8 +1,11 @@
 """anyio keeps child scopes in a set of plain objects and cancels them in its order."""
 
 import anyio
+import pytest
 
 from quorate.sim import World
+
+pytestmark = pytest.mark.usefixtures("patched_once")
 
 
 def cancelled(seed: int) -> tuple[list[int], int]:

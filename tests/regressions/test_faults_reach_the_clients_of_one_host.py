@@ -6,6 +6,8 @@ import pytest
 
 from quorate.sim import Mix, Recipe, Setup, World, run_trial
 
+pytestmark = pytest.mark.usefixtures("patched_once")
+
 NOTHING = {"crash": 0, "tear": 0, "pause": 0, "partition": 0, "clog": 0, "skew": 0, "stall": 0}
 
 

@@ -2,8 +2,12 @@
 
 import asyncio
 
+import pytest
+
 from quorate.kernel.errors import UsageError
 from quorate.sim import Mix, Recipe, Setup, World, run_trial
+
+pytestmark = pytest.mark.usefixtures("patched_once")
 
 
 async def program() -> None:

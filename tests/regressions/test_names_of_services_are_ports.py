@@ -9,6 +9,8 @@ import pytest
 
 from quorate.sim import World
 
+pytestmark = pytest.mark.usefixtures("patched_once")
+
 
 async def loop_lookup(service: str) -> Any:
     return await asyncio.get_running_loop().getaddrinfo("localhost", service)

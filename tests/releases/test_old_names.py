@@ -304,6 +304,7 @@ def test_an_outcome_needs_no_planned_faults():
     assert sim.Outcome(None, sim.FaultSchedule(), {}, sim.Observer(), 0, 0).mark is None
 
 
+@pytest.mark.usefixtures("patched_once")
 def test_a_shrunk_run_counts_its_draws():
     async def program(world):
         stream = world.choices.stream("dice")

@@ -11,6 +11,8 @@ import pytest
 from quorate.resilience import Budget, Policy
 from quorate.sim import World, simulate
 
+pytestmark = pytest.mark.usefixtures("patched_once")
+
 CLIENT_COUNT = 10
 CALL_INTERVAL_S = 0.4
 # The server answers 100 requests per second. It receives 25 calls, each of up to 6 requests.

@@ -66,6 +66,7 @@ async def visit(directory: Path) -> Any:
             return answer, len(await socket.receive_bytes())
 
 
+@pytest.mark.usefixtures("patched_once")
 def test_aiohttp_serves_and_asks_https_and_wss(stage: Any, certificates: Path) -> None:
     """Certificates and names are checked; 100 kilobytes are echoed; an unknown authority is refused."""
     stage.serve("web", secure_site, certificates)
@@ -84,6 +85,7 @@ def test_aiohttp_serves_and_asks_https_and_wss(stage: Any, certificates: Path) -
     assert stage.call("b", distrust) == "SSLCertVerificationError"
 
 
+@pytest.mark.usefixtures("patched_once")
 def test_redis_py_speaks_rediss_and_comes_back_after_a_crash(stage: Any, certificates: Path) -> None:
     world = stage.world
 
@@ -146,6 +148,7 @@ async def visit_often(directory: Path) -> None:
             continue
 
 
+@pytest.mark.usefixtures("patched_once")
 def test_one_seed_is_one_sequence_of_encrypted_bytes(certificates: Path) -> None:
     """Including elliptic-curve handshakes: without control of libcrypto's random bytes even lengths would differ."""
     first = harmed_run(3, certificates)

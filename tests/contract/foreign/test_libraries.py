@@ -23,6 +23,8 @@ from quorate.env import Address, Env
 from quorate.kernel import milliseconds
 from quorate.store import KeyValueStore, LocalBackend, MemoryBase
 
+pytestmark = pytest.mark.usefixtures("patched_once")
+
 
 async def web_site() -> None:
     counts: list[int] = []

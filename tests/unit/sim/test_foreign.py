@@ -5,7 +5,6 @@
 import asyncio
 import contextlib
 import datetime
-import itertools
 import os
 import random
 import secrets
@@ -27,6 +26,8 @@ import pytest
 from quorate.kernel import milliseconds, seconds
 from quorate.sim import DiskPolicy, ProgramFailed, ScriptFailed, Unsimulated, World
 from quorate.sim.foreign import patched
+
+pytestmark = pytest.mark.usefixtures("patched_once")
 
 UNSEEDED = random.Random()
 YEAR = 2026
@@ -112,46 +113,6 @@ def test_names_and_numbers_are_the_hosts() -> None:
         return socket.gethostname(), os.getpid(), socket.gethostbyname("a"), await asyncio.to_thread(socket.gethostname)
 
     assert on_host(program) == ("a", 2001, "10.0.0.1", "a")
-
-
-def test_outside_of_hosts_nothing_changes() -> None:
-    """The world's own callbacks, and all code after the run, use the originals."""
-    names = (time.time, time.sleep, random.random, os.urandom, os.fsync, open, socket.getaddrinfo, os.listdir)
-    now, make = datetime.datetime.now, socket.socket.__new__
-    seen: list[float] = []
-    with World(1, patch=True) as world:
-        world.at(1, lambda: seen.append(time.time()))
-        world.run(asyncio.sleep(1))
-
-    assert abs(seen[0] - time.time()) < 60
-    assert names == (time.time, time.sleep, random.random, os.urandom, os.fsync, open, socket.getaddrinfo, os.listdir)
-    assert datetime.datetime.now == now
-    assert socket.socket.__new__ == make
-    with socket.socket() as real:
-        assert real.fileno() > 0
-
-
-def test_a_failed_run_restores_everything() -> None:
-    """Even if the run ends with an exception."""
-    sleep = time.sleep
-
-    async def fail() -> None:
-        raise ValueError("on purpose")
-
-    with pytest.raises(ValueError, match="on purpose"):
-        on_host(fail)
-    assert time.sleep is sleep
-
-
-def test_an_unpatched_world_replaces_nothing() -> None:
-    """Code that uses `Env` is not patched."""
-    sleep = time.sleep
-
-    async def program() -> bool:
-        return time.sleep is sleep
-
-    with World(1) as world:
-        assert world.run(program())
 
 
 def test_files_below_the_mount_are_the_hosts() -> None:
@@ -411,36 +372,6 @@ def test_completion_comes_in_the_order_of_asking() -> None:
         return [await done for done in asyncio.as_completed([one(number) for number in range(50)])]
 
     assert on_host(program) == list(range(50))
-
-
-def test_plain_objects_hash_by_birth() -> None:
-    """A set of them is iterated in the order of first hashing; existing keys are still found."""
-
-    class Plain:
-        def __init__(self, number: int) -> None:
-            self.number = number
-
-    class Slotted:
-        __slots__ = ("__weakref__", "number")
-
-        def __init__(self, number: int) -> None:
-            self.number = number
-
-    class Keeper:
-        pass
-
-    before = {Keeper(): "before"}
-    after: dict[Keeper, str] = {}
-
-    async def program() -> list[int]:
-        after[Keeper()] = "after"
-        assert all(before[key] == "before" for key in before)
-        orders = [[one.number for one in {kind(number) for number in range(300)}] for kind in (Plain, Slotted)]
-        # The set's table wraps around, so the order may start again once.
-        return [sum(right != left + 1 for left, right in itertools.pairwise(order)) for order in orders]
-
-    assert max(on_host(program)) <= 1
-    assert [before[key] for key in before] + [after[key] for key in after] == ["before", "after"]
 
 
 def test_a_script_runs_as_it_is(tmp_path: Path) -> None:

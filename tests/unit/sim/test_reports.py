@@ -11,6 +11,8 @@ from quorate.kernel.errors import UsageError
 from quorate.sim import FaultSchedule, Heal, Mix, Observer, Partition, Planned, Setup, World, campaign, settings
 from quorate.sim.payloads import Decoder
 
+pytestmark = pytest.mark.usefixtures("patched_once")
+
 UPGRADE = b"GET /chat HTTP/1.1\r\nUpgrade: WebSocket\r\n\r\n"
 GRPC = b"\0\0\0\4\0\0\0\0\0" + b"\0\0\x12\1\4\0\0\0\1\x5f\x10application/grpc"
 PACKETS = [

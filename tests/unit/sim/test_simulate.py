@@ -16,7 +16,6 @@ from quorate.sim import (
     Setup,
     World,
     campaign,
-    patched,
     run_trial,
     settings,
     shrink_trial,
@@ -29,13 +28,12 @@ LATE = LinkPolicy(latency=milliseconds(1), jitter=milliseconds(1))
 
 
 @pytest.fixture(autouse=True)
-def own_settings() -> Any:
+def own_settings(patched_once: None) -> Any:
     """Isolate these tests from the options of the outer pytest."""
     before = {name: getattr(settings, name) for name in settings.__struct_fields__}
     settings.recipe, settings.seed_count, settings.auditor, settings.is_shrinking = None, None, None, True
     settings.reports = None
-    with patched():
-        yield
+    yield
     for name, value in before.items():
         setattr(settings, name, value)
 
