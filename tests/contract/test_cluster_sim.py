@@ -17,7 +17,13 @@ from quorate.store import place_of
 
 pytestmark = pytest.mark.slow
 
-SMALL = Storage(checkpoint_entry_count=20, trailing_entry_count=5, segment_bytes_max=4 << 10, free_bytes_min=0)
+SMALL = Storage(
+    checkpoint_entry_count=20,
+    trailing_entry_count=5,
+    segment_bytes_max=4 << 10,
+    reserve_bytes=4 << 10,
+    free_bytes_min=0,
+)
 
 
 def database(world: World, cluster: SimCluster, *places: int) -> Database:

@@ -24,7 +24,13 @@ KEYSPACES = {
     "ledger": Keyspace(database=2),
     "accounts": Keyspace(prefix="acc:"),
 }
-SMALL = Storage(checkpoint_entry_count=20, trailing_entry_count=5, segment_bytes_max=4 << 10, free_bytes_min=0)
+SMALL = Storage(
+    checkpoint_entry_count=20,
+    trailing_entry_count=5,
+    segment_bytes_max=4 << 10,
+    reserve_bytes=4 << 10,
+    free_bytes_min=0,
+)
 
 
 def made(world: World, keyspaces: Mapping[str, Keyspace] = KEYSPACES, **fields: Any) -> SimCluster:

@@ -13,7 +13,9 @@ from quorate.server.config import load
 from quorate.sim import ProgramFailed, World, make_env
 
 pytestmark = pytest.mark.slow
-SMALL = Storage(checkpoint_entry_count=5, trailing_entry_count=0, segment_bytes_max=4 << 10, free_bytes_min=0)
+SMALL = Storage(
+    checkpoint_entry_count=5, trailing_entry_count=0, segment_bytes_max=4 << 10, reserve_bytes=4 << 10, free_bytes_min=0
+)
 
 
 def started(world, design):

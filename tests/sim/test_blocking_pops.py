@@ -13,7 +13,13 @@ from quorate.sim.env import make_env
 
 pytestmark = pytest.mark.slow
 
-SMALL = Storage(checkpoint_entry_count=20, trailing_entry_count=5, segment_bytes_max=4 << 10, free_bytes_min=0)
+SMALL = Storage(
+    checkpoint_entry_count=20,
+    trailing_entry_count=5,
+    segment_bytes_max=4 << 10,
+    reserve_bytes=4 << 10,
+    free_bytes_min=0,
+)
 
 
 def client_of(world: World, cluster: SimCluster, place: int) -> RemoteExecutor:

@@ -23,7 +23,13 @@ from quorate.sim.env import make_env
 
 pytestmark = pytest.mark.slow
 
-SMALL = Storage(checkpoint_entry_count=15, trailing_entry_count=5, segment_bytes_max=8 << 10, free_bytes_min=0)
+SMALL = Storage(
+    checkpoint_entry_count=15,
+    trailing_entry_count=5,
+    segment_bytes_max=8 << 10,
+    reserve_bytes=4 << 10,
+    free_bytes_min=0,
+)
 FAST = {"detector": "local", "anti_entropy_interval_s": 1, "hint_delay_ms": 100, "request_timeout_ms": 700}
 DESIGNS = {
     "one": Declared(replication=Replication(by="leaderless", read=1, write=1, **FAST), conflicts="siblings"),

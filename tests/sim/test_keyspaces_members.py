@@ -19,7 +19,13 @@ from tests.searches import search
 
 pytestmark = pytest.mark.slow
 
-SMALL = Storage(checkpoint_entry_count=25, trailing_entry_count=5, segment_bytes_max=16 << 10, free_bytes_min=0)
+SMALL = Storage(
+    checkpoint_entry_count=25,
+    trailing_entry_count=5,
+    segment_bytes_max=16 << 10,
+    reserve_bytes=4 << 10,
+    free_bytes_min=0,
+)
 FAST = {"detector": "local", "anti_entropy_interval_s": 1, "hint_delay_ms": 100, "request_timeout_ms": 700}
 DECLARED = Declared(replication=Replication(by="leaderless", replicas=2, **FAST), conflicts="siblings")
 

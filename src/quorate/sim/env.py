@@ -26,7 +26,8 @@ class SimClock:
 
     def now(self) -> Instant:
         """Return monotonic time in nanoseconds."""
-        return Instant(self._loop.time_ns())
+        # Not through the loop, because servers read this clock several times in each step.
+        return Instant(self._host.time.local(self._host.departs_at()))
 
     def wall_ns(self) -> int:
         """Return nanoseconds since 1970 by this host's wall clock."""
