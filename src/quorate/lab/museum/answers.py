@@ -21,7 +21,7 @@ It was still in flight, and is applied later.""",
     caught_by=("not linearizable",),
     level="loop",
     conditions=TROUBLE,
-    first_seed=5,
+    first_seed=15,
     seeds_max=30,
 )
 class TimeoutToldAsFailure(Group):

@@ -120,7 +120,7 @@ A block torn by a power cut is replayed as it is: holes, zeros, half an entry.""
         source="Alagappan et al. 2018, protocol-aware recovery",
         layer="storage",
         caught_by=("divergence", "invariant", "not linearizable", "node stopped", "exception"),
-        first_seed=16,
+        first_seed=27,
         level="loop",
         plants=((content_of, _unchecked),),
         conditions=BLACKOUTS

@@ -192,7 +192,7 @@ class ReadFromAnyReplica(Group):
     source="thesis §6.4, step 4: wait until the state machine has advanced at least as far as readIndex",
     layer="replication",
     caught_by=("not linearizable",),
-    first_seed=9,
+    first_seed=17,
     level="loop",
     conditions={},
     seeds_max=60,

@@ -27,6 +27,7 @@ After a restart the entries in between are applied again.""",
     caught_by=("divergence", "not linearizable"),
     level="loop",
     conditions=RESTARTS | {"trailing_entry_count": 20},
+    first_seed=27,
     seeds_max=100,
 )
 class DoubleApplyAfterRestart(KeyValueStore):
