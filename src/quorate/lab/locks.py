@@ -122,7 +122,7 @@ class _Run:
         self.fleet = Fleet(world)
         model, count = _MODELS.get(lock, (_Row, 0))
         self._servers = [model(world.host(f"server-{number}")) for number in range(count)]
-        self._counter = self._write_count = self._highest_token = 0
+        self._counter = self._write_count = self._highest_token = self._ended_count = 0
         self._entered_at: list[float] = []
 
     @contextlib.asynccontextmanager
@@ -174,6 +174,7 @@ class _Run:
                         host.incarnation.stall(seconds(_FAULT_S))
                     self._world.at(host.departs_at(), lambda: self._write(value + 1, held.fencing_token))
                     await asyncio.sleep(_POLL_S)
+        self._ended_count += 1
 
     async def main(self, db: Client) -> str:
         await db.put("ready", 1)
@@ -191,7 +192,9 @@ class _Run:
             self._world.partitions.isolate(holder, servers)
         for server in servers if "jump" in self._fault else ():
             server.jump_wall(seconds(3_600 if "ahead" in self._fault else -3_600))
-        await asyncio.sleep(_RUN_S)
+        for _ in range(_RUN_S):
+            if self._ended_count < 2 - ("crashes" in self._fault):
+                await asyncio.sleep(1)
         if self._counter != self._write_count:
             return "LOST UPDATE"
         return f"{self._entered_at[1] - self._entered_at[0]:.0f} s" if self._entered_at[1:] else "BLOCKED"
