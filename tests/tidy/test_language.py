@@ -59,7 +59,7 @@ def find_phrases(paths: list[Path]) -> list[str]:
     for path in paths:
         for number, line in _texts(path):
             place = f"{path.relative_to(ROOT)}:{number}"
-            for pattern, better in PHRASES.items():
+            for pattern, better in PHRASES.items() if ANY_PHRASE.search(line) else ():
                 found += [f"{place}: {match[0]!r}: write {better}" for match in re.finditer(pattern, line)]
             if match := FIRST_WORDS.search(line):
                 found.append(f"{place}: {match[1]!r} begins a docstring: write Report, Handle, Do …")

@@ -2,6 +2,7 @@
 
 import ast
 import gc
+import os
 import re
 from collections.abc import Iterator
 from functools import cache
@@ -97,20 +98,21 @@ def set_names(scope: ast.AST) -> set[str]:
 
 def loops_over_sets(tree: ast.Module) -> list[int]:
     """Return the lines of loops whose result can depend on the order of a set, as far as one file shows its type."""
-    attributes = {name for name in set_names(tree) if name.startswith("self.")}
+    everywhere = set_names(tree)
+    attributes = {name for name in everywhere if name.startswith("self.")}
     without_order = {
         node.args[0]
         for node in ast.walk(tree)
         if isinstance(node, ast.Call) and getattr(node.func, "id", "") in IGNORE_ORDER and node.args
     }
     lines = set()
-    for scope in [tree, *(node for node in statements(tree) if isinstance(node, ast.FunctionDef))]:
+    for scope in [tree, *(node for node in statements(tree) if everywhere and isinstance(node, ast.FunctionDef))]:
         names = attributes | (set() if scope is tree else set_names(scope))
         for node in ast.walk(scope):
             loops = [node.iter] if isinstance(node, ast.For) else []
             if isinstance(node, ast.ListComp | ast.GeneratorExp | ast.DictComp) and node not in without_order:
                 loops = [generator.iter for generator in node.generators]
-            lines.update(loop.lineno for loop in loops if is_set(loop) or ast.unparse(loop) in names)
+            lines.update(loop.lineno for loop in loops if is_set(loop) or (names and ast.unparse(loop) in names))
     return sorted(lines)
 
 
@@ -144,7 +146,7 @@ def test_the_pure_zone_touches_no_world() -> None:
     for path in source_files():
         if path.relative_to(SOURCE).parts[0] not in PURE:
             continue
-        for node in ast.walk(tree_of(path)):
+        for node in statements(tree_of(path)):
             names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
             if isinstance(node, ast.ImportFrom) and node.module and node.level == 0:
                 names = [node.module]
@@ -203,8 +205,10 @@ def test_nothing_is_left_open() -> None:
 
 
 def asserts(node: ast.AST, judges: set[str]) -> bool:
+    if any(isinstance(inner, ast.Assert) for inner in statements(node)):  # the usual case, and quick to find
+        return True
     for inner in ast.walk(node):
-        if isinstance(inner, ast.Assert) or (isinstance(inner, ast.Name) and inner.id in judges):
+        if isinstance(inner, ast.Name) and inner.id in judges:
             return True
         if isinstance(inner, ast.Call):
             name = ast.unparse(inner.func).split(".")[-1]
@@ -271,14 +275,19 @@ def test_each_protocol_names_its_source() -> None:
     assert not silent, "\n".join(silent)
 
 
+def own_files() -> Iterator[Path]:
+    for directory, below, names in os.walk(ROOT):
+        below[:] = sorted(set(below) - {".venv", ".cache", ".git", "out", "trial", "data", "node_modules"})
+        yield from (Path(directory, name) for name in sorted(names))
+
+
 def test_no_commit_carries_this_machine() -> None:
     """No absolute path of a developer's machine, no registry host in what is tracked."""
     pattern = re.compile(r"/work/|/home/[a-z]+/|/root/|https?://[^ )\"']*(pypi|registry)[^ )\"']*/simple")
     found = [
         f"{named(path)}:{number}"
-        for pattern_name in ("*.py", "*.md", "*.toml", "*.lock", "Makefile")
-        for path in sorted(ROOT.rglob(pattern_name))
-        if not {".venv", ".cache", ".git", "out", "trial", "data", "node_modules"} & set(path.relative_to(ROOT).parts)
+        for path in own_files()
+        if path.name.endswith((".py", ".md", ".toml", ".lock", "Makefile"))
         for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
         if pattern.search(line)
         and path.name not in {Path(__file__).name, "test_pages.py"}  # they name what they forbid

@@ -61,10 +61,12 @@ def test_every_name_that_a_page_quotes_is_in_the_code(page: Path) -> None:
 @cache
 def bodies_of_classes() -> dict[str, str]:
     found: dict[str, str] = {}
+    named = {word.partition(".")[0] for page in PAGES for word in quoted(page) if "." in word}
     for file in sorted(SOURCE.rglob("*.py")):
         text = file.read_text(encoding="utf-8")
         lines = text.split("\n")
-        for node in ast.parse(text).body:
+        # To parse a file takes long, and pages name few classes.
+        for node in ast.parse(text).body if named.intersection(re.findall(r"(?m)^class (\w+)", text)) else ():
             if isinstance(node, ast.ClassDef):
                 found[node.name] = "\n".join([found.get(node.name, ""), *lines[node.lineno - 1 : node.end_lineno]])
     return found
