@@ -17,7 +17,7 @@ import pytest
 
 from quorate.lab.processes.programs import NotInstalled
 from quorate.sim import patched
-from tests import forks
+from tests import forks, searches
 
 pytest_plugins = ["tests.timing"]
 
@@ -48,10 +48,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="rewrite golden transcripts and the cards in docs/prove.md")
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
     """Append the programs of this environment to the PATH, which the processes that tests start inherit."""
     gc.set_threshold(20_000, 10, 50)  # with the default, the collector keeps scanning the large heap of the test suite
     forks.install()
+    searches.is_soaking = "soak" in (config.getoption("-m") or "")
     hypothesis.settings.load_profile("ci")  # the same examples in every run, and no limits on real time
     os.environ["PATH"] = os.pathsep.join([os.environ.get("PATH", os.defpath), str(Path(sys.executable).parent)])
 
@@ -105,7 +106,7 @@ def pytest_xdist_auto_num_workers() -> Generator[None, int, int]:
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Leave out tests that take minutes, unless the mark expression selects them. Put the others in order."""
-    if "soak" not in (config.getoption("-m") or ""):
+    if not searches.is_soaking:
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("soak") is not None])
         items[:] = [item for item in items if item.get_closest_marker("soak") is None]
     items.sort(key=_rank)

@@ -1,8 +1,14 @@
-"""Divide the seeds of a search between `make test` and `make soak`."""
+"""Divide a search between `make test` and `make soak`."""
 
 from collections.abc import Iterable
+from typing import TypeVar
 
 import pytest
+
+T = TypeVar("T")
+
+# Whether this run includes the tests that are marked `soak`. It is set before the tests are collected.
+is_soaking = False
 
 
 def search(cases: Iterable[object], *, quick_count: int) -> list[object]:
@@ -10,3 +16,8 @@ def search(cases: Iterable[object], *, quick_count: int) -> list[object]:
     return [
         case if place < quick_count else pytest.param(case, marks=pytest.mark.soak) for place, case in enumerate(cases)
     ]
+
+
+def sized(*, quick: T, soak: T) -> T:
+    """Return the size of a search within one test, such as its number of examples."""
+    return soak if is_soaking else quick

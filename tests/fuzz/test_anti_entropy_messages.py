@@ -35,6 +35,7 @@ from quorate.protocols.anti_entropy import (
     Sums,
     digest_of,
 )
+from tests.searches import sized
 
 hashes = st.one_of(st.integers(0, 40), st.integers(0, HASH_COUNT - 1), st.just(HASH_COUNT - 1))
 digests = st.one_of(st.integers(0, 17).map(lambda count: bytes(8 * count)), st.binary(max_size=20))
@@ -54,7 +55,7 @@ messages: st.SearchStrategy[AntiEntropyMessage] = st.one_of(
 moves = st.one_of(st.tuples(st.integers(1, 4).map(NodeId), messages), st.integers(0, 5))
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=50, soak=150), deadline=None, derandomize=True)
 @given(schedule=st.lists(moves, max_size=30), aim=st.booleans())
 def test_no_message_raises(schedule: list, aim: bool) -> None:
     """Messages come from peers, unknown nodes and the node itself; with `aim`, answers match the current exchange."""
@@ -86,13 +87,13 @@ def test_no_message_raises(schedule: list, aim: bool) -> None:
         assert machine.index.key_count == 50
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=50, soak=150), deadline=None, derandomize=True)
 @given(message=messages)
 def test_messages_round_trip(message: AntiEntropyMessage) -> None:
     assert MESSAGES.decode(MESSAGES.encode(message)) == message
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=100, soak=300), deadline=None, derandomize=True)
 @given(data=st.binary(max_size=60))
 def test_invalid_bytes_are_malformed(data: bytes) -> None:
     try:

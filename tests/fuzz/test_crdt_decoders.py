@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from quorate import crdt
 from quorate.clocks import Dot, HybridStamp, VersionVector
 from quorate.kernel import Undecodable, seal, unseal
+from tests.searches import sized
 
 
 def _made() -> list:
@@ -59,7 +60,7 @@ def _made() -> list:
 
 VALUES = _made()
 every_value = pytest.mark.parametrize("value", VALUES, ids=lambda value: type(value).__name__)
-CHECK = settings(max_examples=50, deadline=None, derandomize=True)
+CHECK = settings(max_examples=sized(quick=20, soak=50), deadline=None, derandomize=True)
 PLAIN = st.recursive(
     st.none() | st.integers(-(2**63), 2**64 - 1) | st.binary(max_size=4) | st.text(max_size=3) | st.floats(),
     lambda inner: st.lists(inner, max_size=4),

@@ -62,6 +62,7 @@ from quorate.protocols.leaderless.messages import (
     Written,
 )
 from quorate.protocols.leaderless.topology import name_of
+from tests.searches import sized
 
 WALL = 1_700_000_000_000_000_000
 RULES = {name: rule_named(name) for name in ("lww", "siblings", "merge:lines")}
@@ -144,7 +145,7 @@ def hinted_cells(machine: Leaderless) -> dict[NodeId, dict[bytes, bytes]]:
 
 
 @pytest.mark.slow
-@settings(max_examples=250, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=80, soak=250), deadline=None, derandomize=True)
 @given(
     rule=st.sampled_from(sorted(RULES)), schedule=st.lists(moves, max_size=30), sloppy=st.booleans(), keep=st.booleans()
 )
@@ -200,13 +201,13 @@ def test_no_message_raises(rule: str, schedule: list, sloppy: bool, keep: bool) 
         assert RULES[rule].merge(cell, b"") == RULES[rule].merge(b"", cell) == cell
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=50, soak=150), deadline=None, derandomize=True)
 @given(message=bundles)
 def test_every_message_survives_its_encoding(message: Bundle) -> None:
     assert MESSAGES.decode(MESSAGES.encode(message)) == message
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=100, soak=300), deadline=None, derandomize=True)
 @given(data=st.binary(max_size=60))
 def test_garbage_is_malformed_and_nothing_else(data: bytes) -> None:
     try:

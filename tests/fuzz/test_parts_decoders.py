@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from quorate import clocks, placement, sketches
 from quorate.kernel import Undecodable, seal, unseal
+from tests.searches import sized
 
 NODES = [placement.Node(n, weight=1.0, rack=f"r{n % 2}") for n in range(4)]
 VECTOR = clocks.VersionVector({1: 2, 5: 1})
@@ -63,7 +64,7 @@ VALUES = [
     sketches.InvertibleTable(8),
 ]
 every_value = pytest.mark.parametrize("value", VALUES, ids=lambda value: type(value).__name__)
-CHECK = settings(max_examples=60, deadline=None, derandomize=True)
+CHECK = settings(max_examples=sized(quick=20, soak=60), deadline=None, derandomize=True)
 PLAIN = st.recursive(
     st.none() | st.integers(-(2**63), 2**64 - 1) | st.binary(max_size=4) | st.text(max_size=3) | st.floats(),
     lambda inner: st.lists(inner, max_size=4),

@@ -23,6 +23,7 @@ from quorate.protocols.raft import (
     TimeoutNow,
     VoteResult,
 )
+from tests.searches import sized
 
 FOUNDERS = Configuration((NodeId(1), NodeId(2), NodeId(3)))
 
@@ -74,7 +75,7 @@ moves = st.one_of(
 )
 
 
-@settings(max_examples=250, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=80, soak=250), deadline=None, derandomize=True)
 @given(
     schedule=st.lists(moves, max_size=40),
     are_elected=st.booleans(),
@@ -103,13 +104,13 @@ def test_no_message_raises(schedule: list, are_elected: bool, pre_vote: bool, ch
         assert machine.delivered_index <= machine.commit_index <= machine.log.last_index
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=50, soak=150), deadline=None, derandomize=True)
 @given(message=messages)
 def test_every_message_survives_its_encoding(message: RaftMessage) -> None:
     assert MESSAGES.decode(MESSAGES.encode(message)) == message
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=100, soak=300), deadline=None, derandomize=True)
 @given(data=st.binary(max_size=60))
 def test_garbage_is_malformed_and_nothing_else(data: bytes) -> None:
     for codec in (MESSAGES, RECORDS, CONFIGURATIONS):
@@ -120,7 +121,7 @@ def test_garbage_is_malformed_and_nothing_else(data: bytes) -> None:
         assert codec.decode(codec.encode(value)) == value
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=50, soak=150), deadline=None, derandomize=True)
 @given(message=messages, cut=st.integers(0, 30), flip=st.integers(0, 255))
 def test_a_damaged_message_is_malformed_or_another_message(message: RaftMessage, cut: int, flip: int) -> None:
     data = bytearray(MESSAGES.encode(message))

@@ -4,6 +4,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.doors.resp import RequestParser
+from tests.searches import sized
 
 TOKENS = st.sampled_from(
     [
@@ -45,7 +46,7 @@ TOKENS = st.sampled_from(
 )
 GARBAGE = st.one_of(st.binary(max_size=200), st.lists(TOKENS, max_size=40).map(b"".join))
 REQUESTS = st.lists(st.lists(st.binary(max_size=30), min_size=1, max_size=5), min_size=1, max_size=8)
-SETTINGS = settings(max_examples=300, deadline=None, derandomize=True)
+SETTINGS = settings(max_examples=sized(quick=100, soak=300), deadline=None, derandomize=True)
 
 
 def parser(*, native):

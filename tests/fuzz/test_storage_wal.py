@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import Corrupt, ForeignData
 from quorate.storage import MemoryDisk, WriteAheadLog
+from tests.searches import sized
 
 NAME = "log/0000000000000001.wal"
 RECORDS = [bytes([number]) * (number * 7) for number in range(30)]
@@ -50,7 +51,7 @@ def check(data: bytes) -> None:
     asyncio.run(main())
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=50, soak=150), deadline=None, derandomize=True)
 @given(changes=st.lists(st.tuples(st.integers(0, 8_000), st.binary(min_size=1, max_size=50)), min_size=1, max_size=4))
 def test_overwritten_bytes_give_corrupt_or_a_clean_cut(changes: list[tuple[int, bytes]]) -> None:
     data = bytearray(sound())
@@ -60,19 +61,19 @@ def test_overwritten_bytes_give_corrupt_or_a_clean_cut(changes: list[tuple[int, 
     check(bytes(data))
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=30, soak=100), deadline=None, derandomize=True)
 @given(size_bytes=st.integers(0, 8_000), tail=st.binary(max_size=300))
 def test_a_cut_segment_with_garbage_behind_gives_corrupt_or_a_clean_cut(size_bytes: int, tail: bytes) -> None:
     check(sound()[:size_bytes] + tail)
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=30, soak=100), deadline=None, derandomize=True)
 @given(data=st.binary(max_size=2_000))
 def test_pure_garbage_gives_corrupt_or_an_empty_log(data: bytes) -> None:
     check(data)
 
 
-@settings(max_examples=50, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=20, soak=50), deadline=None, derandomize=True)
 @given(begin=st.integers(256, 5_000), length=st.integers(1, 500))
 def test_a_piece_taken_out_gives_corrupt_or_a_clean_cut(begin: int, length: int) -> None:
     data = sound()

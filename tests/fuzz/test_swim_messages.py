@@ -22,6 +22,7 @@ from quorate.protocols.swim import (
     SyncRequest,
     SyncState,
 )
+from tests.searches import sized
 
 numbers = st.one_of(st.integers(0, 6), st.integers(0, 2**62))
 members = st.builds(
@@ -48,7 +49,7 @@ moves = st.one_of(
 )
 
 
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=60, soak=200), deadline=None, derandomize=True)
 @given(schedule=st.lists(moves, max_size=40), lifeguard=st.booleans())
 def test_no_message_raises(schedule: list, lifeguard: bool) -> None:
     """Send arbitrary messages from members, unknown nodes and the node itself, with its timers firing in between."""
@@ -67,13 +68,13 @@ def test_no_message_raises(schedule: list, lifeguard: bool) -> None:
         assert sorted(machine.suspicions) == sorted(suspects)
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=50, soak=150), deadline=None, derandomize=True)
 @given(message=messages)
 def test_messages_round_trip(message: SwimMessage) -> None:
     assert MESSAGES.decode(MESSAGES.encode(message)) == message
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=100, soak=300), deadline=None, derandomize=True)
 @given(data=st.binary(max_size=60))
 def test_invalid_bytes_are_malformed(data: bytes) -> None:
     try:

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from quorate.kernel import HASH_COUNT, NodeId, hash_key, seconds
 from quorate.protocols.anti_entropy import Agreed, AntiEntropyConfig, CompareAll, Index, Interval, digest_of, pieces
 from quorate.protocols.anti_entropy.testing import Table
+from tests.searches import sized
 
 keys = st.one_of(st.integers(0, 400).map(lambda number: b"k%d" % number), st.binary(max_size=2))
 cells = st.sampled_from([b"1", b"2", b"3"])
@@ -34,7 +35,7 @@ def twin(mine: dict[bytes, bytes], theirs: dict[bytes, bytes], run: Interval) ->
 
 
 @pytest.mark.slow
-@settings(max_examples=80, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=20, soak=80), deadline=None, derandomize=True)
 @given(mine=stores, theirs=stores, shared=stores, config=bounds, cut=hashes)
 def test_exactly_the_differing_keys_are_reported(
     mine: dict[bytes, bytes],
@@ -61,7 +62,7 @@ def test_exactly_the_differing_keys_are_reported(
     table.machines[NodeId(1)].index.check()
 
 
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=60, soak=200), deadline=None, derandomize=True)
 @given(
     changes=st.lists(st.tuples(keys, st.sampled_from([b"", b"1", b"2"])), max_size=80), ends=st.tuples(hashes, hashes)
 )
@@ -86,7 +87,7 @@ def test_the_index_agrees_with_a_scan(changes: list[tuple[bytes, bytes]], ends: 
         assert counted == len(inside) or counted > limit < len(inside)
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=100, soak=300), deadline=None, derandomize=True)
 @given(low=st.integers(0, HASH_COUNT - 2), span=st.one_of(st.integers(2, 100), st.integers(2, HASH_COUNT)))
 def test_pieces_cover_the_whole_run(low: int, span: int) -> None:
     """They are in order, without gaps, and 2 to 17 in number; repeated division ends at single hashes."""

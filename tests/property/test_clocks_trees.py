@@ -17,8 +17,9 @@ from quorate.clocks import (
     VersionVector,
     marzullo,
 )
+from tests.searches import sized
 
-CHECK = settings(max_examples=120, deadline=None, derandomize=True)
+CHECK = settings(max_examples=sized(quick=40, soak=120), deadline=None, derandomize=True)
 
 
 def order(left: frozenset, right: frozenset) -> Order:

@@ -6,8 +6,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.clocks import CausalContext, Dot, HybridClock, HybridStamp, Order, VersionVector
+from tests.searches import sized
 
-CHECK = settings(max_examples=150, deadline=None, derandomize=True)
+CHECK = settings(max_examples=sized(quick=50, soak=150), deadline=None, derandomize=True)
 COUNTERS = st.dictionaries(st.integers(0, 5), st.integers(0, 6))
 DOTS = st.lists(st.builds(Dot, st.integers(0, 3), st.integers(1, 6)), max_size=14)
 

@@ -1,6 +1,7 @@
 """Every replicated type satisfies the laws of joins and deltas."""
 
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 from hypothesis import strategies as st
@@ -25,12 +26,14 @@ from quorate.crdt import (
     TwoPhaseSet,
 )
 from quorate.crdt.laws import Laws
+from tests.searches import sized
 
 ELEMENT = st.sampled_from(["a", "b", 1, b"a"])
 STAMP = st.builds(HybridStamp, st.integers(0, 3), st.integers(0, 1), st.integers(0, 2))
 VALUE = st.sampled_from([None, 1, "x", [1, {"k": b"v"}]])
 AMOUNT = st.integers(-3, 3).filter(bool)
 STEP = st.tuples(st.booleans(), ELEMENT)
+laws = partial(Laws, example_count=sized(quick=20, soak=40))
 
 
 def tolerant(change: Callable) -> Callable:
@@ -90,27 +93,27 @@ def edit(found: ORMap, argument: tuple[int, bool, str]) -> object:
 
 
 LAWS = {
-    "g-counter": Laws(lambda a: GCounter(actor=a), lambda c, n: c.increment(n), st.integers(1, 9)),
-    "pn-counter": Laws(lambda a: PNCounter(actor=a), count, AMOUNT),
-    "bounded-counter": Laws(lambda a: BoundedCounter(actor=a), tolerant(bounded), st.tuples(AMOUNT, st.integers(0, 2))),
-    "embedded-counter": Laws(lambda a: EmbeddedCounter(actor=a), count, AMOUNT),
-    "lww-register": Laws(lambda a: LWWRegister(), lambda r, v: r.set(*v), st.tuples(VALUE, STAMP)),
-    "mv-register": Laws(lambda a: MultiValueRegister(actor=a), lambda r, v: r.set(v), st.integers(0, 3)),
-    "g-set": Laws(lambda a: GSet(), lambda s, e: s.add(e), ELEMENT),
-    "2p-set": Laws(lambda a: TwoPhaseSet(), tolerant(toggle), STEP),
-    "or-set": Laws(lambda a: ORSet(actor=a), tolerant(toggle), STEP),
-    "or-set with contexts": Laws(lambda a: ORSet(actor=a), remove_by_context, STEP),
-    "rw-set": Laws(lambda a: RWSet(actor=a), toggle, STEP),
-    "lww-map": Laws(
+    "g-counter": laws(lambda a: GCounter(actor=a), lambda c, n: c.increment(n), st.integers(1, 9)),
+    "pn-counter": laws(lambda a: PNCounter(actor=a), count, AMOUNT),
+    "bounded-counter": laws(lambda a: BoundedCounter(actor=a), tolerant(bounded), st.tuples(AMOUNT, st.integers(0, 2))),
+    "embedded-counter": laws(lambda a: EmbeddedCounter(actor=a), count, AMOUNT),
+    "lww-register": laws(lambda a: LWWRegister(), lambda r, v: r.set(*v), st.tuples(VALUE, STAMP)),
+    "mv-register": laws(lambda a: MultiValueRegister(actor=a), lambda r, v: r.set(v), st.integers(0, 3)),
+    "g-set": laws(lambda a: GSet(), lambda s, e: s.add(e), ELEMENT),
+    "2p-set": laws(lambda a: TwoPhaseSet(), tolerant(toggle), STEP),
+    "or-set": laws(lambda a: ORSet(actor=a), tolerant(toggle), STEP),
+    "or-set with contexts": laws(lambda a: ORSet(actor=a), remove_by_context, STEP),
+    "rw-set": laws(lambda a: RWSet(actor=a), toggle, STEP),
+    "lww-map": laws(
         lambda a: LWWMap(),
         lambda m, s: m.set(s[1], s[0], s[2]) if s[0] else m.remove(s[1], s[2]),
         st.tuples(VALUE, ELEMENT, STAMP),
     ),
-    "or-map": Laws(
+    "or-map": laws(
         lambda a: ORMap(actor=a), tolerant(edit), st.tuples(st.integers(0, 5), st.booleans(), st.sampled_from("ab"))
     ),
-    "enable-wins-flag": Laws(lambda a: EnableWinsFlag(actor=a), switch, st.booleans()),
-    "disable-wins-flag": Laws(lambda a: DisableWinsFlag(actor=a), switch, st.booleans()),
+    "enable-wins-flag": laws(lambda a: EnableWinsFlag(actor=a), switch, st.booleans()),
+    "disable-wins-flag": laws(lambda a: DisableWinsFlag(actor=a), switch, st.booleans()),
 }
 every_type = pytest.mark.parametrize("name", LAWS)
 

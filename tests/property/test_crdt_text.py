@@ -9,8 +9,9 @@ from hypothesis import strategies as st
 from quorate.crdt import ReplicatedList, Text
 from quorate.crdt.laws import Laws
 from quorate.kernel import Seeds
+from tests.searches import sized
 
-CHECK = settings(max_examples=60, deadline=None, derandomize=True)
+CHECK = settings(max_examples=sized(quick=20, soak=60), deadline=None, derandomize=True)
 EDIT = st.tuples(st.integers(0, 30), st.integers(0, 4), st.sampled_from(["", "a", "b", "xyz", "é"]))
 
 
@@ -31,8 +32,8 @@ def edit_list(found: ReplicatedList, argument: tuple[int, int, str]) -> object:
 
 
 LAWS = {
-    "text": Laws(lambda a: Text(actor=a), edit, EDIT, example_count=60),
-    "list": Laws(lambda a: ReplicatedList(actor=a), edit_list, EDIT, example_count=30),
+    "text": Laws(lambda a: Text(actor=a), edit, EDIT, example_count=sized(quick=20, soak=60)),
+    "list": Laws(lambda a: ReplicatedList(actor=a), edit_list, EDIT, example_count=sized(quick=15, soak=30)),
 }
 
 

@@ -21,6 +21,7 @@ from quorate.protocols.leaderless import (
     SetFields,
     rule_named,
 )
+from tests.searches import sized
 
 RULE: Rule = rule_named("crdt")
 T0 = 1_700_000_000_000_000_000
@@ -85,7 +86,7 @@ class Run:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", list(KINDS))
 def test_cells_are_a_join_semilattice(kind: str) -> None:
-    @settings(max_examples=80, deadline=None, derandomize=True)
+    @settings(max_examples=sized(quick=20, soak=80), deadline=None, derandomize=True)
     @given(schedule=moves(KINDS[kind]))
     def law(schedule: list) -> None:
         run = Run()
@@ -107,7 +108,7 @@ def test_cells_are_a_join_semilattice(kind: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", list(KINDS))
 def test_replicas_that_merged_everything_in_any_order_are_equal_bytes(kind: str) -> None:
-    @settings(max_examples=50, deadline=None, derandomize=True)
+    @settings(max_examples=sized(quick=20, soak=50), deadline=None, derandomize=True)
     @given(schedule=moves(KINDS[kind]), order=st.permutations(range(12)))
     def law(schedule: list, order: list[int]) -> None:
         run = Run()
@@ -125,7 +126,7 @@ def test_replicas_that_merged_everything_in_any_order_are_equal_bytes(kind: str)
 
 
 @pytest.mark.slow
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=50, soak=150), deadline=None, derandomize=True)
 @given(schedule=moves(st.one_of(adds, adds, removes, removes, deletes), 24))
 def test_sets_match_the_reference_model(schedule: list) -> None:
     """`quorate.crdt.ORSet`, with its own dots and deferred removals."""
@@ -162,7 +163,7 @@ def test_sets_match_the_reference_model(schedule: list) -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=120, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=40, soak=120), deadline=None, derandomize=True)
 @given(schedule=moves(st.one_of(counts, counts, deletes), 24))
 def test_counters_match_the_reference_model(schedule: list) -> None:
     """The model stores every count by name; a delete removes the names that its replica has."""
@@ -189,7 +190,7 @@ def test_counters_match_the_reference_model(schedule: list) -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=120, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=40, soak=120), deadline=None, derandomize=True)
 @given(schedule=moves(st.one_of(sets, sets, unsets, deletes), 24))
 def test_hashes_match_the_reference_model(schedule: list) -> None:
     """The model stores every write by name; a later write or removal replaces those that its replica has."""

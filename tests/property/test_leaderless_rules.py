@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from quorate.clocks import HybridStamp
 from quorate.kernel import Malformed
 from quorate.protocols.leaderless import ChangeRefused, Delete, Put, Rule, rule_named
+from tests.searches import sized
 
 NAMES = ("lww", "siblings", "merge:lines", "crdt")
 T0 = 1_700_000_000_000_000_000
@@ -46,7 +47,7 @@ def run(rule: Rule, schedule: list) -> list[list[bytes]]:
 
 
 @pytest.mark.slow
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=60, soak=200), deadline=None, derandomize=True)
 @given(name=st.sampled_from(NAMES), schedule=moves)
 def test_cells_are_a_join_semilattice(name: str, schedule: list) -> None:
     rule = rule_named(name)
@@ -63,7 +64,7 @@ def test_cells_are_a_join_semilattice(name: str, schedule: list) -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=60, soak=200), deadline=None, derandomize=True)
 @given(name=st.sampled_from(NAMES), schedule=moves)
 def test_a_token_is_included_exactly_in_what_descends(name: str, schedule: list) -> None:
     """A token is included in every later cell of the same replica, and in every join with one."""
@@ -76,7 +77,7 @@ def test_a_token_is_included_exactly_in_what_descends(name: str, schedule: list)
 
 
 @pytest.mark.slow
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=60, soak=200), deadline=None, derandomize=True)
 @given(name=st.sampled_from(NAMES), schedule=moves)
 def test_a_tombstone_is_seen_as_nothing_and_says_since_when(name: str, schedule: list) -> None:
     rule = rule_named(name)
@@ -88,7 +89,7 @@ def test_a_tombstone_is_seen_as_nothing_and_says_since_when(name: str, schedule:
             assert rule.sibling_count(cell) == len(seen.values) or name == "merge:lines"
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=100, soak=300), deadline=None, derandomize=True)
 @given(
     name=st.sampled_from(NAMES), garbage=st.binary(max_size=60), first=st.sampled_from([b"", b"\x01", b"\x02", b"\x7f"])
 )
@@ -114,7 +115,7 @@ def test_garbage_is_malformed_and_nothing_else(name: str, garbage: bytes, first:
         assert refused.word == "BADTOKEN"
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=30, soak=100), deadline=None, derandomize=True)
 @given(name=st.sampled_from(NAMES), mine=st.binary(max_size=12), theirs=st.binary(max_size=12))
 def test_a_write_with_the_context_of_a_read_replaces_what_was_read(name: str, mine: bytes, theirs: bytes) -> None:
     rule = rule_named(name)

@@ -23,8 +23,9 @@ from quorate.crdt import (
     TextOperation,
 )
 from quorate.kernel import Seeds, Undecodable, seal
+from tests.searches import sized
 
-CHECK = settings(max_examples=80, deadline=None, derandomize=True)
+CHECK = settings(max_examples=sized(quick=20, soak=80), deadline=None, derandomize=True)
 
 
 def all_operations(length: int) -> list[TextOperation]:

@@ -7,12 +7,13 @@ from hypothesis import strategies as st
 
 from quorate.kernel import NodeId
 from quorate.protocols.quorums import JointQuorum, MajorityQuorum, Vote
+from tests.searches import sized
 
 voters = st.lists(st.integers(1, 7).map(NodeId), min_size=1, max_size=7, unique=True)
 matches = st.dictionaries(st.integers(1, 9).map(NodeId), st.integers(0, 12), max_size=9)
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=50, soak=150), deadline=None, derandomize=True)
 @given(voters=voters, match_index=matches)
 def test_the_commit_index_is_the_highest_index_of_a_majority(
     voters: list[NodeId], match_index: dict[NodeId, int]
@@ -24,7 +25,7 @@ def test_the_commit_index_is_the_highest_index_of_a_majority(
     assert MajorityQuorum(voters).commit_index(match_index) == dumb
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=30, soak=100), deadline=None, derandomize=True)
 @given(incoming=voters, outgoing=voters, match_index=matches, grower=st.integers(1, 7), growth=st.integers(0, 5))
 def test_a_joint_commit_index_is_the_smaller_one_and_never_falls(
     incoming: list[NodeId], outgoing: list[NodeId], match_index: dict[NodeId, int], grower: int, growth: int
@@ -56,7 +57,7 @@ def test_any_two_quorums_of_neighbouring_configurations_intersect(
     assert all(one & other for one in joints for other in olds)
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=30, soak=100), deadline=None, derandomize=True)
 @given(voters=voters, votes=st.dictionaries(st.integers(1, 9).map(NodeId), st.booleans()))
 def test_an_election_is_won_by_a_majority_and_lost_when_it_is_impossible(
     voters: list[NodeId], votes: dict[NodeId, bool]

@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.storage import Base, DiskBase, LMDBBase, MemoryDisk
+from tests.searches import sized
 
 KEYS = st.one_of(
     st.binary(max_size=2), st.builds(lambda tail: b"k" * 479 + tail, st.binary(max_size=3)), st.binary(max_size=600)
@@ -49,7 +50,7 @@ def test_lmdb_agrees_with_a_dict(checkpoints: list[dict[bytes, bytes | None]], b
         asyncio.run(main(Path(directory)))
 
 
-@settings(max_examples=80, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=20, soak=80), deadline=None, derandomize=True)
 @given(
     checkpoints=st.lists(st.tuples(CHANGES, st.integers(0, 6), st.integers(0, 1 << 30)), max_size=6),
     bounds=st.lists(KEYS, max_size=3),

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from quorate.kernel import GroupId, NodeId
 from quorate.storage import MemoryDisk, WriteAheadLog
+from tests.searches import sized
 
 STEPS = st.lists(
     st.one_of(
@@ -50,7 +51,7 @@ class Model:
         self.stable = wal.last_ordinal
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=50, soak=150), deadline=None, derandomize=True)
 @given(steps=STEPS, sync_turn_count=st.integers(1, 3), reserve_bytes=st.sampled_from([0, 100, 6_000]))
 def test_after_any_crash_the_log_is_a_prefix_that_holds_all_that_was_stable(
     steps: list[tuple[str, int, list[int]]], sync_turn_count: int, reserve_bytes: int

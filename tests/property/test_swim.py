@@ -23,6 +23,7 @@ from quorate.protocols.swim import (
     suspicion_span,
 )
 from quorate.sim import Atlas, CoreCluster, FaultSchedule, LinkPolicy, Nemesis, World
+from tests.searches import sized
 
 news = st.builds(Member, st.integers(1, 3), st.integers(0, 3), st.integers(0, 3))
 
@@ -36,7 +37,7 @@ def believed(told: list[Member]) -> dict[int, tuple[int, int]]:
     return {node: (member.incarnation, member.status) for node, member in table.items()}
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=30, soak=100), deadline=None, derandomize=True)
 @given(told=st.lists(news, max_size=5), again=st.randoms(use_true_random=False))
 def test_the_order_and_repetition_of_news_do_not_matter(told: list[Member], again) -> None:
     other = [*told, *told]
@@ -44,7 +45,7 @@ def test_the_order_and_repetition_of_news_do_not_matter(told: list[Member], agai
     assert believed(told) == believed(other)
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=30, soak=100), deadline=None, derandomize=True)
 @given(told=st.lists(news, max_size=30), shared=st.lists(news, max_size=3))
 def test_equal_digests_mean_equal_tables(told: list[Member], shared: list[Member]) -> None:
     table = Members(Known(shared))
@@ -54,7 +55,7 @@ def test_equal_digests_mean_equal_tables(told: list[Member], shared: list[Member
     assert (table.digest, table.active_count, table.count) == (plain.digest, plain.active_count, len(plain.members))
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=30, soak=100), deadline=None, derandomize=True)
 @given(count=st.integers(1, 20_000), wanted=st.integers(1, 8))
 def test_more_accusers_never_lengthen_a_suspicion(count: int, wanted: int) -> None:
     config = SwimConfig(node=NodeId(1), suspicion_multiplier=wanted)

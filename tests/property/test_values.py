@@ -18,6 +18,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.services.payloads import check_type, decode, encode
+from tests.searches import sized
 
 pytestmark = pytest.mark.slow
 T = TypeVar("T")
@@ -140,7 +141,7 @@ def text_of(value):
     )
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=sized(quick=60, soak=200), deadline=None)
 @given(TYPED)
 def test_a_value_arrives_unchanged_at_its_annotation(typed):
     kind, value = typed
@@ -165,7 +166,7 @@ PLAIN = st.recursive(
 )
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=sized(quick=30, soak=100), deadline=None)
 @given(PLAIN)
 def test_other_values_keep_their_bytes_and_their_untyped_form(value):
     data = msgspec.json.encode(value)
@@ -174,7 +175,7 @@ def test_other_values_keep_their_bytes_and_their_untyped_form(value):
     assert decode(encode([value, math.inf], "it"), Any, "it") == [msgspec.json.decode(data), math.inf]
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=sized(quick=30, soak=100), deadline=None)
 @given(TYPED)
 def test_a_reader_without_marks_refuses_them_but_passes_them_on(typed):
     kind, value = typed

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from quorate.doors.resp.wire import encode
 from quorate.kernel import milliseconds, seconds
 from quorate.store import Command, ReplyError
+from tests.searches import sized
 
 WAITS = [
     "BLPOP a b {}",
@@ -236,7 +237,7 @@ def test_a_pause_of_writes_holds_blocking_pops(desk):
 
 
 @pytest.mark.slow
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=60, soak=200), deadline=None, derandomize=True)
 @given(steps=st.lists(STEPS, min_size=20, max_size=40))
 def test_no_client_waits_for_an_element_that_is_available(make_desk, steps):
     """Requests, answers, timeouts and disconnects come in any order; then all requests in flight are finished."""

@@ -5,9 +5,13 @@ from hypothesis import strategies as st
 
 from quorate.doors.resp.table import DOOR_COMMANDS
 from quorate.store import COMMANDS, LocalBackend
+from tests.searches import sized
 
 SETTINGS = settings(
-    max_examples=200, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.function_scoped_fixture]
+    max_examples=sized(quick=60, soak=200),
+    deadline=None,
+    derandomize=True,
+    suppress_health_check=[HealthCheck.function_scoped_fixture],
 )
 WORDS = st.sampled_from(
     [b"k", b"0", b"1", b"-1", b"9" * 19, b"9" * 25, b"", b"*", b"\xff\x00", b"LIST", b"ID", b"GET", b"SET", b"HELP", b"INFO", b"KILL",

@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from quorate.kernel import LogIndex
 from quorate.store import Command, Hold, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
+from tests.searches import sized
 
 NAMES = st.sampled_from([b"a", b"b", b"c", b"d", b"e"])
 
@@ -137,4 +138,4 @@ class Places(RuleBasedStateMachine):
 
 
 TestPlaces = Places.TestCase
-TestPlaces.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestPlaces.settings = settings(max_examples=sized(quick=20, soak=60), stateful_step_count=40, deadline=None)

@@ -19,6 +19,7 @@ from quorate.protocols.leaderless import (
     SetFields,
     rule_named,
 )
+from tests.searches import sized
 
 RULE = rule_named("crdt")
 T0 = 1_700_000_000_000_000_000
@@ -213,7 +214,7 @@ def test_a_context_with_more_of_this_actor_than_there_is_takes_no_later_adds(clo
     assert shown(clock.change(after, Add((b"c",)))) == (b"c",)
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=sized(quick=100, soak=300), deadline=None, derandomize=True)
 @given(
     data=st.binary(max_size=60),
     code=st.sampled_from([0x10, 0x11, 0x12]),
