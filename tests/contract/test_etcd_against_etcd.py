@@ -13,6 +13,7 @@ import pytest
 from quorate.env import Address
 from quorate.kernel import NodeId
 from quorate.lab.systems.etcd import EtcdPortSystem, EtcdSystem
+from tests.searches import sized
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -135,7 +136,9 @@ def compare(addresses: list[Address], seed: int, count: int) -> None:
             both("kv/compaction", {"revision": requests.revision})
 
 
-@pytest.mark.parametrize(("seed", "count"), [(1, 1_000), pytest.param(2, 5_000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    ("seed", "count"), [(1, sized(quick=500, soak=1_000)), pytest.param(2, 5_000, marks=pytest.mark.soak)]
+)
 def test_random_requests_get_the_responses_of_etcd(run_system: Any, seed: int, count: int) -> None:
     async def main() -> None:
         ours, theirs = EtcdPortSystem(extra="[storage]\ncheckpoint_entry_count = 50\n"), EtcdSystem()

@@ -1,6 +1,6 @@
 """Expensive commands on real nodes: how long one turn of the loop takes, and that no leader is lost over it.
 
-`pytest -s tests/contract/test_hostile_load.py` prints the figures of docs/operations.md.
+`pytest -s -m "soak or not soak" tests/contract/test_hostile_load.py` prints the figures of docs/operations.md.
 """
 
 import asyncio
@@ -10,11 +10,12 @@ from typing import Any, Self
 import hiredis
 import pytest
 
+from tests.searches import sized
 from tests.timing import TIMING_REPLIES, expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-LOAD_S = 10
+LOAD_S = sized(quick=3, soak=10)
 FILL = [
     *([b"SADD", key, *(b"%d" % number for number in range(60_000))] for key in (b"a", b"b")),
     *([b"ZADD", key, *(b"%d" % (number // 2) for number in range(30_000))] for key in (b"y", b"z")),

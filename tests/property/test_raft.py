@@ -195,7 +195,7 @@ def test_members_change_under_any_schedule(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", search(range(12), quick_count=4))
+@pytest.mark.parametrize("seed", search(range(12), quick_count=2))
 def test_five_voters_stay_safe_and_recover_over_a_long_schedule(seed: int) -> None:
     schedule = Schedule(seed, voter_count=5, trailing_entry_count=seed, append_bytes_max=8, inflight_bytes_max=32)
     schedule.run(1_500)

@@ -25,14 +25,13 @@ def drawn(seed: int, **choices: tuple[object, ...]) -> dict[str, object]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", search(range(1, 41, 5), quick_count=1))
-def test_nothing_acknowledged_is_lost_and_replicas_converge(first: int) -> None:
-    """Five drawn configurations, each with its own faults; a failure prints the command that replays it."""
-    for seed in range(first, first + 5):
-        outcome = run_one(SimOptions(seed=seed, level="leaderless"))
+@pytest.mark.parametrize("seed", search(range(1, 41), quick_count=2))
+def test_nothing_acknowledged_is_lost_and_replicas_converge(seed: int) -> None:
+    """Each seed draws a configuration and its faults; a failure prints the command that replays it."""
+    outcome = run_one(SimOptions(seed=seed, level="leaderless"))
 
-        assert not outcome.is_failed, f"{outcome.options.command}: {outcome.kind}: {outcome.sentence}"
-        assert outcome.operations["ok"] > 0
+    assert not outcome.is_failed, f"{outcome.options.command}: {outcome.kind}: {outcome.sentence}"
+    assert outcome.operations["ok"] > 0
 
 
 @pytest.mark.slow

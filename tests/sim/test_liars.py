@@ -7,6 +7,7 @@ from quorate.kernel import seconds
 from quorate.kernel.errors import UsageError
 from quorate.lab.campaigns import SimOptions, check_design, run_one
 from quorate.lab.explore import ExploreOptions, filled, make_explorable
+from tests.searches import sized
 
 
 def kind_of(design, node_count, liar_count, seed):
@@ -15,7 +16,9 @@ def kind_of(design, node_count, liar_count, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("design", "seeds"), [("pbft:checkpoint=2", range(1, 6)), ("honeybadger:checkpoint=2", [3])])
+@pytest.mark.parametrize(
+    ("design", "seeds"), [("pbft:checkpoint=2", range(1, sized(quick=3, soak=6))), ("honeybadger:checkpoint=2", [3])]
+)
 def test_one_liar_of_four_harms_neither_safety_nor_progress(design, seeds):
     assert {kind_of(design, 4, 1, seed) for seed in seeds} == {""}
 

@@ -92,7 +92,7 @@ async def disturb(world: World, workers: Workers, hosts: list[Host], dice: rando
         await asyncio.sleep(1)
 
 
-@pytest.mark.parametrize("seed", search(range(4), quick_count=2))
+@pytest.mark.parametrize("seed", search(range(4), quick_count=1))
 def test_one_client_acts_at_a_time_and_no_former_holder_writes(seed: int) -> None:
     """Tokens grow in the order of actions and of writes, and every failure is followed by a new holder."""
     with World(seed) as world:

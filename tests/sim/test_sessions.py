@@ -181,15 +181,15 @@ def judged(findings: list[Finding]) -> list[str]:
 def test_a_guarantee_is_broken_without_its_switch_and_holds_with_it(
     switch: str, together: tuple[str, ...], roles: Sequence[Callable[[Client], Coroutine[Any, Any, None]]]
 ) -> None:
-    without = [check_sessions(recorded(seed, roles, **{**ALL, switch: False}), together) for seed in SEEDS]
-    assert "invalid" in judged(without), "stale copies must show"
+    without = (check_sessions(recorded(seed, roles, **{**ALL, switch: False}), together) for seed in SEEDS)
+    assert any(finding.verdict == "invalid" for finding in without), "stale copies must show"
     held = [check_sessions(recorded(seed, roles, **ALL), together) for seed in SEEDS]
     assert judged(held) == ["valid"] * len(SEEDS), held
 
 
 def test_causality_across_keys_needs_the_causal_session() -> None:
     keys = ("a", "b", "c")
-    without = [check_causal(recorded(seed, keys=keys, **ALL)) for seed in SEEDS]
-    assert "invalid" in judged(without), "the four guarantees order each key for itself"
+    without = (check_causal(recorded(seed, keys=keys, **ALL)) for seed in SEEDS)
+    assert any(finding.verdict == "invalid" for finding in without), "the four guarantees order each key for itself"
     held = [check_causal(recorded(seed, keys=keys, causal=True)) for seed in SEEDS]
     assert judged(held) == ["valid"] * len(SEEDS), held

@@ -13,6 +13,7 @@ import quorate.sync
 from quorate import sql
 from quorate.protocols.transactions import encode_ordered as encode
 from quorate.sql import migration, work
+from tests.searches import sized
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -82,7 +83,7 @@ def test_random_statements_agree_with_sqlite(shop, seed, monkeypatch):
     choices = {"@": "abcd", "~": ["=", "<", "<=", ">", ">="], "#": "?"}
     for template in [
         create,
-        *rng.choices(STATEMENTS, k=500),
+        *rng.choices(STATEMENTS, k=sized(quick=250, soak=500)),
         "COMMIT",
         "SELECT * FROM t ORDER BY a, b",
         "DROP TABLE t",

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.searches import sized
+
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 ROOT = Path(__file__).parents[3]
@@ -87,11 +89,12 @@ def test_aiohttp_and_redis_run_the_same_under_every_hash_seed(tmp_path: Path) ->
     """Requests, WebSockets, a connection pool and faults give one trace and one set of answers."""
     path = tmp_path / "program.py"
     path.write_text(PROGRAM)
-    processes = [started(sys.executable, str(path), PYTHONHASHSEED=seed) for seed in ("0", "0", "1", "2", "random")]
+    seeds = sized(quick=("0", "1", "random"), soak=("0", "0", "1", "2", "random"))
+    processes = [started(sys.executable, str(path), PYTHONHASHSEED=seed) for seed in seeds]
     outputs = [process.communicate(timeout=120)[0] for process in processes]
 
     assert "None" in outputs[0], outputs[0]
-    assert outputs == [outputs[0]] * 5
+    assert outputs == [outputs[0]] * len(seeds)
 
 
 @pytest.mark.parametrize(

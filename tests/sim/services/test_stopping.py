@@ -9,6 +9,7 @@ import pytest
 from quorate.lab.campaigns import Fleet
 from quorate.services.workflows import Failed, current_step, parallel, step, workflow
 from quorate.sim import World
+from tests.searches import search
 
 pytestmark = pytest.mark.slow
 LOG = []
@@ -161,7 +162,7 @@ async def order(number: int) -> None:
     await parallel(lambda part: reserve(f"{number}{part}", 0.1), "ab")
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(4, 60))])
+@pytest.mark.parametrize("seed", search(range(1, 60), quick_count=1))
 def test_no_healthy_run_fails_while_workers_are_deployed_and_killed_under_contention(seed):
     rng = random.Random(seed)
 

@@ -14,6 +14,7 @@ from quorate.kernel.errors import Conflict, OperationError, TimedOut, TooLarge, 
 from quorate.lab.campaigns import Fleet
 from quorate.services import Client, Drop, Event
 from quorate.sim import World
+from tests.searches import search
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +33,7 @@ async def payloads(stream, **options) -> list:
     return [event.payload async for event in stream.read(**options)]
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 20))])
+@pytest.mark.parametrize("seed", search((1, 0, *range(2, 20)), quick_count=1))
 def test_the_effects_of_each_event_are_applied_once_and_in_order_under_faults(seed: int) -> None:
     """What the handlers have committed is judged as the polls of one Kafka consumer."""
 
