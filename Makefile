@@ -87,4 +87,6 @@ HOURS ?= 1
 soak: $(STAMP)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris==3.0.0
 	@$(BIN)/quorate sim --seeds 0 --hours $(HOURS) --level both --first $$(date +%s)
-	@$(BIN)/python -m pytest -q -m "soak or not soak" -o faulthandler_timeout=0 --ignore tests/acceptance
+	@$(BIN)/python -m pytest -q -m "soak or not soak" -o faulthandler_timeout=0 tests/broken tests/checkers tests/fuzz tests/property \
+	  tests/releases tests/sim tests/unit tests/contract/foreign tests/contract/test_etcd_against_etcd.py \
+	  tests/contract/test_gateway.py tests/contract/test_hostile_load.py
