@@ -4,10 +4,12 @@ A test that needs a program which is not installed is left out, and the last lin
 integration installs everything, so there it fails.
 """
 
+import contextlib
 import gc
 import os
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator
+from functools import partial
 from pathlib import Path
 
 import hypothesis
@@ -15,6 +17,7 @@ import pytest
 
 from quorate.lab.processes.programs import NotInstalled
 from quorate.sim import patched
+from tests import forks, searches
 
 pytest_plugins = ["tests.timing"]
 
@@ -38,24 +41,35 @@ RANKS = {
     "tests/sim/": 4,
 }
 _HAS_BEGUN = pytest.StashKey[bool]()
+_patches = contextlib.ExitStack()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="rewrite golden transcripts and the cards in docs/prove.md")
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
     """Append the programs of this environment to the PATH, which the processes that tests start inherit."""
     gc.set_threshold(20_000, 10, 50)  # with the default, the collector keeps scanning the large heap of the test suite
+    forks.install()
+    searches.is_soaking = "soak" in (config.getoption("-m") or "")
     hypothesis.settings.load_profile("ci")  # the same examples in every run, and no limits on real time
     os.environ["PATH"] = os.pathsep.join([os.environ.get("PATH", os.defpath), str(Path(sys.executable).parent)])
 
 
-@pytest.fixture(scope="module")
-def patched_once() -> Iterator[None]:
-    """Keep the simulator's patches between the worlds of a module. To install them visits every object of the suite."""
-    with patched():
-        yield
+@pytest.fixture
+def patched_once() -> None:
+    """Keep the simulator's patches until a test comes that does not use this. To install them visits every object."""
+    _patches.enter_context(patched())
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(nextitem: pytest.Item | None) -> Generator[None, object, object]:
+    try:
+        return (yield)
+    finally:
+        if "patched_once" not in getattr(nextitem, "fixturenames", ()):
+            _patches.close()
 
 
 def _leave_out_if_missing() -> Generator[None, object, object]:
@@ -65,6 +79,18 @@ def _leave_out_if_missing() -> Generator[None, object, object]:
         if "CI" in os.environ:
             raise
         pytest.skip(missing.package)
+
+
+def _call_on_large_stack(function: Callable[[], None]) -> None:
+    """Call a function below a frame that makes CPython allocate 1 MB for frames, of which half stays free.
+
+    CPython keeps frames in chunks of 16 KB and unmaps a chunk as soon as it is empty. If a hot call happens to begin a
+    chunk, each call costs two system calls and a page fault, and the test takes up to three times as long.
+    """
+    function()
+
+
+_call_on_large_stack.__code__ = _call_on_large_stack.__code__.replace(co_stacksize=1 << 16)
 
 
 def _rank(item: pytest.Item) -> int:
@@ -80,7 +106,7 @@ def pytest_xdist_auto_num_workers() -> Generator[None, int, int]:
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Leave out tests that take minutes, unless the mark expression selects them. Put the others in order."""
-    if "soak" not in (config.getoption("-m") or ""):
+    if not searches.is_soaking:
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("soak") is not None])
         items[:] = [item for item in items if item.get_closest_marker("soak") is None]
     items.sort(key=_rank)
@@ -106,7 +132,8 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call() -> Generator[None, object, object]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
+    item.runtest = partial(_call_on_large_stack, item.runtest)
     return (yield from _leave_out_if_missing())
 
 

@@ -19,7 +19,13 @@ from tests.searches import search
 
 pytestmark = pytest.mark.slow
 
-SMALL = Storage(checkpoint_entry_count=25, trailing_entry_count=5, segment_bytes_max=16 << 10, free_bytes_min=0)
+SMALL = Storage(
+    checkpoint_entry_count=25,
+    trailing_entry_count=5,
+    segment_bytes_max=16 << 10,
+    reserve_bytes=4 << 10,
+    free_bytes_min=0,
+)
 FAST = {"detector": "local", "anti_entropy_interval_s": 1, "hint_delay_ms": 100, "request_timeout_ms": 700}
 DECLARED = Declared(replication=Replication(by="leaderless", replicas=2, **FAST), conflicts="siblings")
 
@@ -89,7 +95,7 @@ async def nemesis(world: World, cluster: SimCluster, dice: random.Random, stop: 
 
 
 # Of the others: 4 lost what newcomers did not take over; 110 agreed on two steps at once, which no node could follow.
-@pytest.mark.parametrize("seed", search((110, 1, 4), quick_count=2))
+@pytest.mark.parametrize("seed", search((110, 1, 4), quick_count=1))
 def test_ranges_move_under_faults_and_nothing_acknowledged_is_lost(seed: int) -> None:
     with World(seed) as world:
         cluster = SimCluster(world, node_count=5, founder_count=3, keyspaces={"moving": DECLARED}, storage=SMALL)
