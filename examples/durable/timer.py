@@ -1,16 +1,18 @@
-"""Sleep for a time that a signal can replace."""
+"""Sleep until a deadline that a signal can move."""
+
+from datetime import datetime, timedelta
 
 import quorate
-from quorate.services.workflows import signal, workflow
+from quorate.services.workflows import now, signal, workflow
 
 app = quorate.App()
 
 
 @workflow
-async def timer(seconds: float) -> int:
+async def timer(deadline: datetime) -> int:
     changes = 0
-    while (later := await signal("reset", float, within=seconds)) is not None:
-        seconds, changes = later, changes + 1
+    while moved := await signal("move", datetime, within=max(deadline - await now(), timedelta(0))):
+        deadline, changes = moved, changes + 1
     return changes
 
 

@@ -1,11 +1,14 @@
 """The programs in examples/durable work as their README says. A test's name begins with the file that it runs."""
 
 import importlib.util
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
-from quorate.services.workflows import Failed
+from quorate.api.apps import skipping
+from quorate.kernel.errors import UsageError
+from quorate.services.workflows import Failed, new_id, send_signal, sleep, workflow
 
 pytestmark = pytest.mark.real
 
@@ -41,11 +44,64 @@ async def test_approval_arrives_or_expires(sample, quorate_async_db):
 
 
 def test_timer_is_reset(sample, quorate_db):
-    run = quorate_db.start(sample.timer, 3600)
+    run = quorate_db.start(sample.timer, quorate_db.now() + timedelta(hours=1))
     quorate_db.skip("30m")
-    run.signal("reset", 7200)
+    run.signal("move", quorate_db.now() + timedelta(hours=2))
     quorate_db.skip("110m")
     assert run.status() == "running"
+    quorate_db.skip("11m")
+    assert run.status() == "succeeded"
+    assert run.result() == 1
+
+
+def test_mutex_admits_one_run_at_a_time(sample, quorate_db):
+    runs = [quorate_db.start(sample.deploy) for _ in range(3)]
+    spans = sorted(run.result() for run in runs)
+    assert spans[0][1] <= spans[1][0] < spans[1][1] <= spans[2][0]
+    assert spans[2][1] - spans[0][0] < timedelta(minutes=40)
+
+
+def test_approval_can_come_from_another_run(sample, quorate_db):
+    @workflow
+    async def manager(order_id: str) -> str:
+        name = str(await new_id())
+        await sleep("1d")
+        await send_signal(sample.order, order_id, "approve", name)
+        return name
+
+    quorate_db.workflow_worker(manager)
+    order = quorate_db.start(sample.order, "tea", id="tea")
+    name = quorate_db.start(manager, "tea").result()
+    assert order.result() == f"tea: approved by {name}"
+    for order_id in ("tea", "missing"):
+        with pytest.raises(Failed, match=order_id):
+            quorate_db.start(manager, order_id).result()
+
+
+def test_approval_outlasts_a_wait_with_a_timeout(sample, quorate_db):
+    quorate_db.skips_automatically = False
+    run = quorate_db.start(sample.order, "tea")
+    with pytest.raises(TimeoutError, match="it continues"):
+        run.result(timeout="20ms")
+    run.signal("approve", "ann")
+    assert run.result(timeout="1m") == "tea: approved by ann"
+
+
+def test_trip_does_not_wait_forever_for_a_child_without_a_worker(quorate_db, monkeypatch):
+    @workflow
+    async def child() -> int:
+        return 1
+
+    @workflow
+    async def parent() -> int:
+        return await child()
+
+    quorate_db.workflow_worker(parent)
+    run = quorate_db.start(parent)
+    with monkeypatch.context() as patch, pytest.raises(UsageError, match="children have a worker"):
+        patch.setattr(skipping, "_STUCK_S", 0.05)
+        run.result(timeout=20)
+    quorate_db.workflow_worker(child)
     assert run.result() == 1
 
 

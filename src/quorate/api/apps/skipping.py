@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import dataclasses
 import math
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -32,6 +32,13 @@ _IDLE_POLL_S: Final = 0.01
 _TURN_COUNT: Final = 10
 # At the end of a test, work that still runs is cancelled after this time.
 _GRACE_S: Final = 1.0
+# A wait of the test fails when nothing has run or been scheduled for this long. Until then another task may still act.
+_STUCK_S: Final = 5.0
+_STUCK: Final = (
+    "the test waits for a result, but nothing runs and nothing is scheduled. Check that the queue or the workflow and "
+    "its children have a worker, and that no signal is missing; `run.steps()` shows where a run waits. If another "
+    "task will act later, set `skips_automatically = False`"
+)
 
 
 async def _pass_turns() -> None:
@@ -83,6 +90,7 @@ class SkippingDatabase(Member):
         self._home = asyncio.get_running_loop()
         # For each wait for a result, its loop and the job in which it happens; None for the test itself.
         self._waits: dict[object, tuple[asyncio.AbstractEventLoop, asyncio.Task[Any] | None]] = {}
+        self._interrupts: dict[object, Callable[[], None]] = {}
         self._has_new_wait, self._skipping = asyncio.Event(), asyncio.Lock()
         self.spawn(self._skip_while_waited_for(), "skip time")
 
@@ -116,23 +124,48 @@ class SkippingDatabase(Member):
         while True:
             await self._has_new_wait.wait()
             self._has_new_wait.clear()
+            idle_since: dict[object, float] = {}
             while self._is_waited_for():
                 async with self._skipping:
                     due_ms = await self._due_at_rest({}, math.inf) if self.skips_automatically else math.inf
                     if due_ms is not None and due_ms < math.inf and self._is_waited_for():
                         await self._jump(max(0, int(due_ms) - self._now_ms()))
+                        idle_since.clear()
                         continue
+                if due_ms == math.inf and self.skips_automatically:
+                    self._interrupt_stuck_waits(idle_since)
+                elif not self._jobs_rest({}, math.inf) or not self.skips_automatically:
+                    idle_since.clear()
                 await asyncio.sleep(_POLL_S if due_ms is None else _IDLE_POLL_S)
+
+    def _interrupt_stuck_waits(self, idle_since: dict[object, float]) -> None:
+        for token, (loop, job) in list(self._waits.items()):
+            if job is None and self._is_overdue(token, idle_since, _STUCK_S):
+                if (interrupt := self._interrupts.get(token)) is not None:
+                    call_on(loop, interrupt)
 
     @contextlib.contextmanager
     def _note_wait(self) -> Iterator[None]:
         """Note a wait for a result, on any event loop."""
         self._waits[token := object()] = (asyncio.get_running_loop(), running_job.get())
+        task, is_stuck = asyncio.current_task(), False
+        assert task is not None, "only a task can wait"
+
+        def interrupt() -> None:
+            nonlocal is_stuck
+            if token in self._waits and not is_stuck:  # this runs on the loop of the wait, which may have ended
+                is_stuck = task.cancel()
+
+        self._interrupts[token] = interrupt
         self._home.call_soon_threadsafe(self._has_new_wait.set)
         try:
             yield
+        except asyncio.CancelledError:
+            if is_stuck and task.uncancel() == 0:
+                raise UsageError(_STUCK) from None
+            raise
         finally:
-            del self._waits[token]
+            del self._waits[token], self._interrupts[token]
 
     def _is_waited_for(self) -> bool:
         return any(job is None for _, job in list(self._waits.values()))

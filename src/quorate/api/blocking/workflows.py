@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 from quorate.api.blocking.bridge import BorrowedLoop, Twin, blocking
 from quorate.api.blocking.store import SyncTransaction
 from quorate.kernel.errors import UsageError
-from quorate.services import Run, workflows
+from quorate.services import Run, Span, workflows
 
 T = TypeVar("T")
 
@@ -20,9 +20,9 @@ class SyncRun(Twin[Run[T]]):
         """The id of the run."""
         return self._inner.id
 
-    def result(self) -> T:
-        """Wait until the run has ended, and return its result. Raise Failed or Paused."""
-        return self._loop.run(self._inner.result())
+    def result(self, *, timeout: Span | None = None) -> T:
+        """Wait until the run has ended, and return its result. Raise Failed, Paused or TimeoutError."""
+        return self._loop.run(self._inner.result(timeout=timeout))
 
     info = blocking(Run.info)
     status = blocking(Run.status)

@@ -30,6 +30,7 @@ from quorate.services.workflows.listing import RunPage
 from quorate.services.workflows.operations import Operation, is_replaying
 from quorate.services.workflows.pulse import StepCancelled
 from quorate.services.workflows.runs import Run
+from quorate.services.workflows.standard_steps import new_id, now, send_signal
 from quorate.services.workflows.steps import Attempt, current_step
 from quorate.services.workflows.worker import WorkflowWorker
 
@@ -60,8 +61,11 @@ __all__ = [
     "first",
     "is_replaying",
     "logger",
+    "new_id",
+    "now",
     "parallel",
     "patched",
+    "send_signal",
     "settle",
     "signal",
     "sleep",

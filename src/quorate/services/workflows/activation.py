@@ -391,7 +391,7 @@ class Activation:
             elif call._attempt > 1:
                 running.pulse.inherited = await self._read_progress(call)
             running.has_begun = True
-            return await run_attempt(self._info.address, call, running.tx, running.pulse)
+            return await run_attempt(self._info.address, call, running.tx, running.pulse, self._db)
 
         task = asyncio.create_task(attempt(), name=f"step {call.name}", context=self._run.context_for(call))
         task.add_done_callback(lambda _: self._ended.put_nowait(call))

@@ -14,7 +14,7 @@ from quorate.kernel.errors import Overloaded, Refused, Stopped, UsageError
 from quorate.services.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
-from quorate.services.values import check_name, decode
+from quorate.services.values import Span, check_name, decode, to_seconds
 from quorate.services.workflows.definitions import AnyWorkflow, BoundWorkflow, Workflow
 from quorate.services.workflows.history import (
     Address,
@@ -56,13 +56,24 @@ class Run(Generic[T]):
     def __await__(self) -> Generator[Any, None, T]:
         return self.result().__await__()
 
-    async def result(self) -> T:
+    async def result(self, *, timeout: Span | None = None) -> T:
         """Wait until the run has ended, also through outages of the cluster, and return its result.
 
         Raises:
             Failed: The run has failed or was cancelled, and its steps have been undone.
             Paused: The run waits for `resume`.
+            TimeoutError: It has not ended within `timeout`, and continues.
         """
+        limit = asyncio.timeout(None if timeout is None else to_seconds(timeout, "timeout"))
+        try:
+            async with limit:
+                return await self._result()
+        except TimeoutError:
+            if limit.expired():
+                raise TimeoutError(f"{self} has not ended within the timeout of {timeout!r}; it continues") from None
+            raise
+
+    async def _result(self) -> T:
         key = self._records.key(self.id, "run")
         while not self._db.is_closed:
             with contextlib.suppress(*OUTAGES):

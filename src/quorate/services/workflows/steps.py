@@ -7,7 +7,7 @@ import inspect
 from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar, cast
 
-from quorate.client import Transaction
+from quorate.client import Database, Transaction
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
 from quorate.services.running import run_function
 from quorate.services.telemetry import observe
@@ -48,6 +48,7 @@ class Attempt(Generic[Tx]):
     loop: asyncio.AbstractEventLoop
     # None in an attempt that a test has made.
     _pulse: Pulse | None = field(default=None, repr=False)
+    _db: Database | None = field(default=None, repr=False)
 
     @property
     def is_cancelled(self) -> bool:
@@ -106,14 +107,14 @@ def current_step() -> Attempt[Transaction]:
     return attempt
 
 
-async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pulse) -> Event:
+async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pulse, db: Database) -> Event:
     """Run the current attempt of a call, and return its outcome."""
     step, undone = call.step, call.undoes
     original = Original(key_of(run, undone.path), undone.has_succeeded, undone._value) if undone else None
     watched = _ThreadTransaction(tx)
     own = tx if inspect.iscoroutinefunction(step.function) else cast("Transaction", watched)
     loop = asyncio.get_running_loop()
-    _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, own, original, loop, pulse))
+    _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, own, original, loop, pulse, db))
     args, options = copy.deepcopy(call.arguments)  # a replay would not repeat the step's changes to them
     try:
         with observe(f"workflow.{call.kind}", step.name):
