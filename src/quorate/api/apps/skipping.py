@@ -140,9 +140,9 @@ class SkippingDatabase(Member):
 
     def _interrupt_stuck_waits(self, idle_since: dict[object, float]) -> None:
         for token, (loop, job) in list(self._waits.items()):
-            if job is None and self._is_overdue(token, idle_since, _STUCK_S):
-                if (interrupt := self._interrupts.get(token)) is not None:
-                    call_on(loop, interrupt)
+            interrupt = self._interrupts.get(token)
+            if interrupt and job is None and self._is_overdue(token, idle_since, _STUCK_S):
+                call_on(loop, interrupt)
 
     @contextlib.contextmanager
     def _note_wait(self) -> Iterator[None]:

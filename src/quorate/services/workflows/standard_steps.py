@@ -1,7 +1,7 @@
 """Steps that many workflows need. Their results are recorded, so a replay gets the same ones."""
 
 from datetime import UTC, datetime
-from uuid import UUID, uuid4
+from uuid import UUID
 
 from quorate.client import Database
 from quorate.kernel import SECOND
@@ -29,7 +29,7 @@ async def now() -> datetime:
 @step(name="quorate.new_id", attempts=100)
 async def new_id() -> UUID:
     """Return a random UUID."""
-    return uuid4()
+    return UUID(int=_database().executor.rng.getrandbits(128), version=4)
 
 
 @step(name="quorate.send_signal", attempts=100)
