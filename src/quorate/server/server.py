@@ -10,7 +10,7 @@ from quorate.client import LocalExecutor
 from quorate.deprecated import old_code
 from quorate.doors.access import Trail
 from quorate.doors.dns import DNSServer
-from quorate.doors.http import HttpConfig, HttpServer, Overview
+from quorate.doors.http import Application, HttpConfig, HttpServer, Overview
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
 from quorate.server.config import Config, Limits, parse_address
@@ -108,6 +108,7 @@ class Server:
             self._http = HttpServer(env, self.node.info, http, self._numbers, overview=self.overview, catalog=catalog)
             self._http.tracer = self.node.tracer
             self._http.users = self.users
+            self._http.application = Application(self.node, env, self.users)
             self._http.start_drill = self.drills.start
             self.history.start()
             self.http_address = await self._http.start(parse_address(listen.http, "listen.http"), self.tls("http"))
@@ -183,7 +184,19 @@ class Server:
 
 
 def _http_config(config: Config) -> HttpConfig:
-    return HttpConfig(password=config.http_password, closed=config.access.http_login)
+    closed = config.access.http_login
+    return HttpConfig(password=config.http_password, closed=closed, reaches_data=_http_reaches_data(config))
+
+
+def _http_reaches_data(config: Config) -> bool:
+    """Return whether neither its address nor a certificate keeps the clients of the HTTP port off the Redis port."""
+    listen, tls = config.listen, config.tls
+    if not listen.redis or not listen.http:
+        return False
+    redis, http = parse_address(listen.redis, "listen.redis").host, parse_address(listen.http, "listen.http").host
+    is_reachable = redis in (http, "0.0.0.0", "::") or http.startswith(("127.", "::1", "localhost"))
+    certified = {port for port in tls.ports if port not in tls.optional_on}
+    return is_reachable and ("redis" not in certified or "http" in certified)
 
 
 def _resp_config(config: Config) -> RespConfig:

@@ -19,7 +19,8 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.flags import FlagRule, Flags
     from quorate.services.idempotency import IdempotencyMiddleware
     from quorate.services.once import InDoubt
-    from quorate.services.queues.lookup import JobFailed, JobInfo, JobPage
+    from quorate.services.payloads import decode_for_display
+    from quorate.services.queues.lookup import NOT_RETURNED, JobFailed, JobInfo, JobPage, stored_job, stored_jobs
     from quorate.services.queues.queue import Counts, FailedJob, Limit, Queue
     from quorate.services.queues.schedules import Plan
     from quorate.services.queues.worker import Drop, Job, Worker, check_handler, payload_type, result_type, running_job
@@ -41,8 +42,11 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.values import Span, decode, encode, to_seconds
     from quorate.services.workflows import AnyWorkflow, Run, Startable, Undo, Workflow, WorkflowWorker, step, workflow
     from quorate.services.workflows.index import count_runs, run_counts_key
+    from quorate.services.workflows.listing import workflow_counts, workflow_page
+    from quorate.services.workflows.timeline import Timeline, TimelineItem
 
 __all__ = [
+    "NOT_RETURNED",
     "Actor",
     "AnyWorkflow",
     "Cached",
@@ -83,6 +87,8 @@ __all__ = [
     "Startable",
     "StoredEvent",
     "Stream",
+    "Timeline",
+    "TimelineItem",
     "Undo",
     "Worker",
     "Workflow",
@@ -91,6 +97,7 @@ __all__ = [
     "check_label",
     "count_runs",
     "decode",
+    "decode_for_display",
     "encode",
     "fence_sql",
     "health_check",
@@ -102,8 +109,12 @@ __all__ = [
     "running_job",
     "step",
     "stop_on_sigterm",
+    "stored_job",
+    "stored_jobs",
     "to_seconds",
     "workflow",
+    "workflow_counts",
+    "workflow_page",
     "workflows",
 ]
 

@@ -1,5 +1,6 @@
 """The HTTP port: health, readiness, status and metrics of a node, for load balancers, operators and Prometheus."""
 
+from quorate.doors.http.application import Application
 from quorate.doors.http.framing import BoundedHttp
 from quorate.doors.http.health import probe
 from quorate.doors.http.metrics import render_metrics
@@ -9,6 +10,7 @@ from quorate.doors.http.server import HttpConfig, HttpServer
 
 __all__ = [
     "REQUEST_KINDS",
+    "Application",
     "BoundedHttp",
     "GroupRow",
     "HttpConfig",

@@ -1,7 +1,7 @@
 // Shows /overview. Data reaches the page only as text nodes, never as markup. The password stays in memory.
 "use strict";
 const INTERVAL_MS = 2000, TIMEOUT_MS = 5000;
-let headers = {};
+let headers = {}, hasNames = false;
 
 const byId = id => document.getElementById(id);
 const count = value => value.toLocaleString("en", { notation: value < 1e5 ? "standard" : "compact", maximumFractionDigits: 1 });
@@ -79,7 +79,8 @@ function showDrills({ drill, has_names, node }) {
 }
 
 function showCluster({ node, cluster, alerts, groups, ranges }) {
-  document.title = byId("place").textContent = `${cluster} · node ${node.node} · ${node.design} · term ${node.term} · v${node.version}`;
+  byId("place").textContent = `${cluster} · node ${node.node} · ${node.design} · term ${node.term} · v${node.version}`;
+  if (!byId("node").hidden) document.title = byId("place").textContent;
   const has = severity => alerts.some(alert => alert[1] === severity);
   byId("state").replaceChildren(has("page") ? pill("failing", "page") : has("ticket") ? pill("degraded", "ticket") : pill("healthy"));
   const shown = alerts.length ? alerts : [["No alerts.", "healthy", "This node sees no problem."]];
@@ -107,23 +108,41 @@ function showLatencies({ histograms, buckets_ns, slow }) {
   ]), "No slow requests.");
 }
 
+function named(section, name) {
+  const view = { queues: "jobs?queue", workflows: "runs?workflow" }[section];
+  return view ? Object.assign(element("a", "", name), { href: `#/${view}=${encodeURIComponent(name)}` }) : name;
+}
+
 function showServices(view) {
   const jobs = ["Ready", "Running", "Delayed", "Blocked", "Failed", "Done", "Workers"];
   for (const [id, heads] of [["queues", jobs], ["workflows", ["Paused", ...jobs]], ["locks", ["Places", "Holders", "Waiting"]]]) {
-    const row = ([name, counts]) => [view.has_names ? name : "Total", ...heads.map(head => count(counts[head.toLowerCase()]))];
+    const row = ([name, counts]) => [view.has_names ? named(id, name) : "Total", ...heads.map(head => count(counts[head.toLowerCase()]))];
     table(id, ["Name", ...heads], Object.entries(view[id]).map(row), `No ${id}.`);
   }
   const events = view.events.slice(-100).reverse().map(one => [clock(one.time), pill(one.level.toLowerCase()), one.message]);
   table("events", ["Time", "Level", "Message"], events, view.has_names ? "No events." : "Sign in to see events.");
-  byId("login").hidden = view.has_names;
+  hasNames = view.has_names;
+  showLogin();
 }
 
-function showRefusal(reason) {
-  byId("state").replaceChildren(pill("sign in to see this node", "ticket"));
+function showLogin() {
+  byId("logout").hidden = !headers.Authorization;
+  byId("login").hidden = Boolean(headers.Authorization) || (hasNames && !byId("node").hidden);
+}
+
+function useLogin(next) {
+  headers = next;
+  hasNames = false;
+  dispatchEvent(new Event("login"));
+  refresh();
+}
+
+function showRefusal(status, reason) {
+  // A user that may not see the node may still see its runs and jobs.
+  byId("state").replaceChildren(pill(status === 401 ? "sign in to see this node" : reason, "ticket"));
   document.querySelector("main").className = "stale";
-  byId("login").hidden = false;
-  if (!headers.Authorization) return;
-  headers = {};
+  if (status !== 401 || !headers.Authorization) return;
+  useLogin({});
   byId("password").setCustomValidity(reason);
   byId("password").reportValidity();
 }
@@ -132,7 +151,7 @@ async function refresh() {
   try {
     const sent = headers, response = await fetch("overview", { headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
     if (sent !== headers) return;
-    if (!response.ok) return showRefusal(await response.text());
+    if (!response.ok) return showRefusal(response.status, await response.text());
     const view = await response.json();
     for (const show of [showCluster, showNodes, showDrills, showTiles, showLatencies, showServices]) show(view);
     document.querySelector("main").className = "";
@@ -151,8 +170,11 @@ async function poll() {
 byId("password").oninput = event => event.target.setCustomValidity("");
 byId("login").onsubmit = event => {
   event.preventDefault();
-  headers = { Authorization: `Bearer ${String.fromCharCode(...new TextEncoder().encode(byId("password").value))}` };
-  refresh();
+  useLogin({ Authorization: `Bearer ${String.fromCharCode(...new TextEncoder().encode(byId("password").value))}` });
+};
+byId("logout").onclick = () => {
+  byId("password").value = "";
+  useLogin({});
 };
 for (const button of byId("drills").children) button.onclick = async () => {
   byId("drill-error").textContent = await fetch(`drills/${button.value}`, { method: "POST", headers, signal: AbortSignal.timeout(TIMEOUT_MS) })

@@ -13,7 +13,7 @@ from quorate.doors.http.request import HttpRequest, Refusal
 from quorate.kernel.errors import Overloaded
 
 # Probes, and the files of the console, which hold no data.
-_PUBLIC: Final = ("", "live", "health", "ready", "console.css", "console.js")
+_PUBLIC: Final = ("", "live", "health", "ready", "console.css", "console.js", "application.js")
 _REGISTRY: Final = (b"quorate:service:", b"quorate:service;")
 
 

@@ -1,4 +1,4 @@
-"""Reads one HTTP/1 request with limits: GET and HEAD without a body, and the POST of Envoy. h11 parses it."""
+"""Reads one HTTP/1 request with limits: GET and HEAD without a body, and POST for a few paths. h11 parses it."""
 
 import re
 from dataclasses import dataclass, replace
@@ -13,6 +13,8 @@ from quorate.env import TraceContext
 BODY_BYTES_MAX: Final = 256 * 1024
 ENVOY_PATH: Final = "/v3/discovery:endpoints"
 DRILLS_PATH: Final = "/drills/"
+APPLICATION_PATH: Final = "/app/"
+_ACTION_BYTES_MAX: Final = 64 * 1024
 _TARGET_BYTES_MAX: Final = 1_024
 _TRACE_HEADERS: Final = (b"traceparent", b"tracestate")
 # h11 tolerates most of these; RFC 9110, section 5.5, does not.
@@ -37,6 +39,12 @@ class HttpRequest:
     trace: TraceContext | None = None
     # Set after a login.
     may_see_names: bool = False
+    # The remaining fields are set only below APPLICATION_PATH.
+    query: str = ""
+    # The values of the headers Origin and Sec-Fetch-Site, and whether there is a header Quorate-Console.
+    origin: bytes = b""
+    site: bytes = b""
+    is_from_console: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +107,9 @@ class RequestReader:
 
 def _read_head(request: h11.Request) -> HttpRequest | Refusal:
     method, target = request.method.decode(), request.target.decode()
-    if not target.startswith("/") or len(target) > _TARGET_BYTES_MAX:
+    path, _, query = target.partition("?")
+    is_application = path.startswith(APPLICATION_PATH)  # its queries hold ids, names and cursors
+    if not target.startswith("/") or len(path if is_application else target) > _TARGET_BYTES_MAX:
         return Refusal(400, f"the path must begin with / and have at most {_TARGET_BYTES_MAX} bytes")
     if any(_CONTROL.search(value) for _, value in request.headers):
         return Refusal(400, "a header contains a control character")
@@ -115,8 +125,14 @@ def _read_head(request: h11.Request) -> HttpRequest | Refusal:
         return HttpRequest(
             "POST", ENVOY_PATH, b"", body_bytes, authorization, host if b"origin" in headers else b"", trace=trace
         )
+    if is_application and method in ("GET", "HEAD", "POST"):
+        if is_chunked or body_bytes > _ACTION_BYTES_MAX:
+            return Refusal(400, f"a body needs a Content-Length of at most {_ACTION_BYTES_MAX}")
+        request_head = HttpRequest(method, path, b"", body_bytes, authorization, host, trace, query=query)
+        origin, site = headers.get(b"origin", b""), headers.get(b"sec-fetch-site", b"")
+        return replace(request_head, origin=origin, site=site, is_from_console=b"quorate-console" in headers)
     if method not in ("GET", "HEAD") and not (method == "POST" and target.startswith(DRILLS_PATH)):
         return Refusal(405, "only GET and HEAD are supported")
     if is_chunked or body_bytes:
         return Refusal(400, "requests with a body are not supported")
-    return HttpRequest(method, target.partition("?")[0], authorization=authorization, host=host, trace=trace)
+    return HttpRequest(method, path, authorization=authorization, host=host, trace=trace)

@@ -13,12 +13,13 @@ from typing import Final, cast
 import msgspec
 
 from quorate.doors.access import Users
+from quorate.doors.http.application import TIMEOUT_S, Application
 from quorate.doors.http.discovery import PATHS, discover
 from quorate.doors.http.gate import admit
 from quorate.doors.http.health import probe
 from quorate.doors.http.metrics import render_metrics
 from quorate.doors.http.overview import Overview
-from quorate.doors.http.request import DRILLS_PATH, HttpRequest, Refusal, RequestReader
+from quorate.doors.http.request import APPLICATION_PATH, DRILLS_PATH, HttpRequest, Refusal, RequestReader
 from quorate.env import Address, Env, Listener, Timer, Tracer
 from quorate.kernel import SECOND, Duration
 from quorate.kernel.errors import Refused
@@ -28,7 +29,10 @@ from quorate.store import NodeInfo
 _TEXT: Final = "text/plain; charset=utf-8"
 _JSON: Final = "application/json"
 _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
-_POLICY: Final = "default-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+_POLICY: Final = (
+    "default-src 'self'; img-src data:; object-src 'none'; base-uri 'none'; form-action 'none'; "
+    "frame-ancestors 'none'; require-trusted-types-for 'script'"
+)
 _NOT_FOUND: Final = "not found; available: /, /live, /ready[/KEYSPACE], /health, /status, /metrics, /services"
 _DRILL_DURATION_S: Final = 30
 _LITERAL_HOST: Final = re.compile(rb"(localhost|[\d.]*|\[[\da-f:.]+\])(:\d+)?", re.IGNORECASE)
@@ -38,6 +42,7 @@ _CONSOLE: Final = {
         ("/", "console.html", "html"),
         ("/console.css", "console.css", "css"),
         ("/console.js", "console.js", "javascript"),
+        ("/application.js", "application.js", "javascript"),
     )
 }
 
@@ -54,6 +59,8 @@ class HttpConfig:
     password: str = ""
     # The parts that need a login: "status", "registry".
     closed: tuple[str, ...] = ()
+    # Whether every client of this port can also use the Redis port. Only then does `password` stand for `default`.
+    reaches_data: bool = False
 
 
 class HttpServer:
@@ -93,6 +100,9 @@ class HttpServer:
         self.request_count = 0
         self.refused_count = 0
         self.users: Users | None = None
+        self.application: Application | None = None
+        # Requests of `application` in progress. An action continues if its client leaves.
+        self.tasks: dict[asyncio.Task[None], None] = {}
 
     async def start(self, address: Address, tls: ssl.SSLContext | None = None) -> Address:
         """Listen; return the address in use.
@@ -112,6 +122,8 @@ class HttpServer:
         self._listeners.clear()
         for connection in list(self.connections):
             connection.close()
+        for task in self.tasks:
+            task.cancel()
         await asyncio.sleep(0)
 
     def answer(self, request: HttpRequest) -> tuple[int, str, bytes]:
@@ -171,7 +183,7 @@ class HttpServer:
 
 
 def _text(status: int, line: str) -> tuple[int, str, bytes]:
-    return status, _TEXT, line.encode() + b"\n"
+    return status, _TEXT, line.encode(errors="backslashreplace") + b"\n"
 
 
 class _Connection(asyncio.Protocol):
@@ -184,6 +196,7 @@ class _Connection(asyncio.Protocol):
         self._timer: Timer | None = None
         self._is_answered = False
         self._login: asyncio.Task[None] | None = None
+        self._view: asyncio.Task[None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -201,6 +214,8 @@ class _Connection(asyncio.Protocol):
         self._server.connections.pop(self, None)
         if self._timer is not None:
             self._timer.cancel()
+        if self._view is not None:
+            self._view.cancel()
 
     def data_received(self, data: bytes) -> None:
         if self._is_answered or self._login or self._transport is None:
@@ -209,11 +224,30 @@ class _Connection(asyncio.Protocol):
         # DNS rebinding: a web page can point its own name at loopback, and then read responses and guess passwords.
         if isinstance(found, HttpRequest) and self._server.is_local and not _LITERAL_HOST.fullmatch(found.host):
             found = Refusal(403, "this port listens on loopback, so the Host header must be localhost or an IP address")
-        if users and isinstance(found, HttpRequest) and (found.authorization or self._server.config.closed):
-            address = (self._transport.get_extra_info("peername") or "?")[0]
-            self._login = asyncio.create_task(self._log_in(found, address, users), name="HTTP login")
+        application = self._server.application
+        if application and isinstance(found, HttpRequest) and found.path.startswith(APPLICATION_PATH):
+            self._login = task = asyncio.create_task(self._serve(found, self._address(), application), name="console")
+            self._view = None if found.method == "POST" else task
+            self._server.tasks[task] = None
+            task.add_done_callback(self._server.tasks.pop)
+        elif users and isinstance(found, HttpRequest) and (found.authorization or self._server.config.closed):
+            self._login = asyncio.create_task(self._log_in(found, self._address(), users), name="HTTP login")
         else:
             self._respond(found)
+
+    def _address(self) -> str:
+        return str(((self._transport and self._transport.get_extra_info("peername")) or "?")[0])
+
+    async def _serve(self, request: HttpRequest, address: str, application: Application) -> None:
+        server, config = self._server, self._server.config
+        if self._timer is not None and self._transport is not None:
+            self._timer.cancel()
+            self._timer = server.env.clock.call_after(Duration(TIMEOUT_S * SECOND + config.timeout), self._abort)
+        server.request_count += 1
+        found = await application.answer(request, address, config.password if config.reaches_data else "")
+        if self._transport is not None and not self._transport.is_closing():
+            response = _text(found.status, found.reason) if isinstance(found, Refusal) else (200, _JSON, found)
+            self._answer(*response, has_body=request.method != "HEAD")
 
     async def _log_in(self, request: HttpRequest, address: str, users: Users) -> None:
         found = await admit(request, address, users, self._server.config.password, self._server.config.closed)
@@ -248,7 +282,8 @@ class _Connection(asyncio.Protocol):
         head = (
             f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Type: {content_type}\r\n"
             f"Content-Length: {len(body)}\r\nCache-Control: no-store\r\n{allow}{challenge}"
-            f"Content-Security-Policy: {_POLICY}\r\nX-Content-Type-Options: nosniff\r\nConnection: close\r\n\r\n"
+            f"Content-Security-Policy: {_POLICY}\r\nX-Content-Type-Options: nosniff\r\nX-Frame-Options: DENY\r\n"
+            "Connection: close\r\n\r\n"
         )
         self._transport.write(head.encode("ascii") + (body if has_body else b""))
         self._transport.close()

@@ -76,18 +76,27 @@ def _to_info(found: messages.Found) -> JobInfo:
     )
 
 
-async def _look_up(queue: "Queue", job_id: int) -> messages.Found | None:
+async def stored_job(queue: "Queue", job_id: int) -> messages.Found | None:
+    """Return a job without decoding it."""
     return _FOUND.decode(await queue.db.executor.read([b"QUORATE.QJOB", queue.key, b"%d" % job_id], "linearizable"))
 
 
 async def find_job(queue: "Queue", job_id: int) -> JobInfo | None:
     """See `Queue.job`."""
-    found = await _look_up(queue, check_integer(job_id, "the id of a job", 1))
+    found = await stored_job(queue, check_integer(job_id, "the id of a job", 1))
     return None if found is None else _to_info(found)
 
 
 async def list_jobs(queue: "Queue", state: str, count_max: int, cursor: str | None) -> JobPage:
     """See `Queue.jobs`."""
+    jobs, cursor = await stored_jobs(queue, state, count_max, cursor)
+    return JobPage([_to_info(job) for job in jobs], cursor)
+
+
+async def stored_jobs(
+    queue: "Queue", state: str, count_max: int, cursor: str | None
+) -> tuple[list[messages.Found], str | None]:
+    """Return a page of jobs without decoding them, and the cursor of the next one."""
     if state not in _LISTED:
         raise UsageError(f"state must be one of {', '.join(_LISTED)}, got {state!r}")
     try:
@@ -101,7 +110,7 @@ async def list_jobs(queue: "Queue", state: str, count_max: int, cursor: str | No
         jobs, position = jobs + page.jobs, page.cursor
         is_full = len(jobs) >= count_max or sum(len(job.payload) for job in jobs) >= messages.BATCH_BYTES_MAX
         if is_full or not position:
-            return JobPage([_to_info(job) for job in jobs], position.hex() or None)
+            return jobs, position.hex() or None
 
 
 async def wait_for_result(queue: "Queue", job_id: int, kind: Any, timeout_s: float | None) -> Any:
@@ -128,7 +137,7 @@ async def _wait_for_end(queue: "Queue", job_id: int) -> messages.Found | None:
     while not db.is_closed:
         with contextlib.suppress(*OUTAGES):
             async with db.watch(key) as changes:
-                while (found := await _look_up(queue, job_id)) and found.state not in ("done", "failed"):
+                while (found := await stored_job(queue, job_id)) and found.state not in ("done", "failed"):
                     with db.result_wait():
                         while (await anext(changes)).key != key:  # the key is also the prefix of higher ids
                             pass

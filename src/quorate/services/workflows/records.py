@@ -8,6 +8,7 @@ Each workflow may be in another Raft group. So a run reaches other runs through 
 `Deliver`), which are part of its checkpoint and can be repeated.
 """
 
+import asyncio
 import hashlib
 import logging
 from collections.abc import Sequence
@@ -28,6 +29,7 @@ _PREFIX: Final = "quorate:workflow:"
 _NAME_BYTES_MAX: Final = 100
 # Events and states in one reply. Each may have 512 KiB.
 PAGE_ROW_COUNT: Final = 64
+_DECODED_COUNT: Final = 1_000
 
 
 class Wake(msgspec.Struct, tag=True):
@@ -103,7 +105,12 @@ class Records:
 
     async def history(self, run_id: str) -> list[Event]:
         """Return the history of a run; empty if it does not exist."""
-        return to_events(await self.rows(run_id))
+        rows, events = await self.rows(run_id), []
+        for start in range(0, len(rows), _DECODED_COUNT):
+            if start:
+                await asyncio.sleep(0)  # this may be the event loop of a node
+            events += to_events(rows[start : start + _DECODED_COUNT])
+        return events
 
     async def rows(self, run_id: str) -> list[bytes]:
         """Return the stored events of a run."""

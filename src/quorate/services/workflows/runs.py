@@ -35,6 +35,7 @@ from quorate.services.workflows.restart import Cut, restart
 T = TypeVar("T")
 
 INBOX_COUNT_MAX: Final = 1_000
+_INLINE_EVENT_COUNT_MAX: Final = 5_000
 # Of the methods that start a run.
 _OPTIONS: Final = ("id", "signal", "value", "key", "tx", "workflow")
 
@@ -235,9 +236,14 @@ class Run(Generic[T]):
             unread = to_events(await records.read(b"LRANGE", inbox, 0, -1))
             if not (history := await records.history(self.id)):
                 raise Refused(f"the retention of {self} has ended")
-            cut = Cut(info, history, unread, step)
-            restart(records, tx, info, cut, cut.inputs(keep_signals=keep_signals))
-            return cut.path
+
+            def plan() -> str:
+                cut = Cut(info, history, unread, step)
+                restart(records, tx, info, cut, cut.inputs(keep_signals=keep_signals))
+                return cut.path
+
+            # It only computes, and adds commands to `tx`. The console calls this on the event loop of a node.
+            return await asyncio.to_thread(plan) if len(history) > _INLINE_EVENT_COUNT_MAX else plan()
 
         return await self._db.run(begin_again)
 

@@ -190,7 +190,10 @@ def _counts_of(queue: Jobs) -> dict[str, int]:
 
 
 def queue_counts(space: Space) -> Iterator[tuple[str, dict[str, int]]]:
-    """Yield the names and counts of the first queues of a database, for metrics."""
-    for key in list(islice(keys_in_order(space, HEADER_PREFIX, prefix_end(HEADER_PREFIX)), _REPORTED_COUNT_MAX)):
+    """Yield the names and counts of the first queues of a database, and of its first workflows, for metrics."""
+    # Workflows have a share of their own, so that other queues cannot hide their paused runs.
+    prefixes = (HEADER_PREFIX, HEADER_PREFIX + b"{workflow.")
+    shares = (islice(keys_in_order(space, prefix, prefix_end(prefix)), _REPORTED_COUNT_MAX) for prefix in prefixes)
+    for key in dict.fromkeys(key for share in shares for key in share):
         with contextlib.suppress(CommandError):  # clients can write anything to such a key
             yield name_of(key), _counts_of(Jobs(space, key))

@@ -1,0 +1,260 @@
+// The views of runs and jobs. The part of the URL after # names the view. Data reaches the page only as text nodes.
+"use strict";
+const STATUSES = ["running", "paused", "failed", "cancelled", "succeeded"];
+const STATES = { failed: "Dead letters", ready: "Ready", running: "Running", delayed: "Delayed", blocked: "Blocked" };
+const FOLLOWED_EVENT_COUNT_MAX = 2000; // longer histories are read again only on request
+let loading = null, shownText = "", isFollowed = false;
+
+const make = (tag, properties, ...children) => Object.assign(element(tag, "", ...children.flat().filter(Boolean)), properties);
+const queryOf = fields => String(new URLSearchParams(Object.entries(fields).filter(([, value]) => (value ?? "") !== "")));
+const urlOf = (view, fields = {}) => `#/${view}?${queryOf(fields)}`.replace(/\?$/, "");
+const link = (text, view, fields) => make("a", { href: urlOf(view, fields) }, text);
+const runLink = ({ workflow, id }, text = id) => link(text, "run", { workflow, id });
+const button = (text, onclick, className = "plain") => make("button", { type: "button", onclick, className }, text);
+const note = (...text) => make("p", {}, ...text);
+const warning = (text, tone = "warning") => element("div", `alert ${tone}`, text);
+const card = (title, ...children) => make("section", {}, make("h2", {}, title), ...children);
+const line = (...children) => make("div", { className: "line" }, ...children);
+const field = (label, input) => make("label", {}, element("small", "", label), input);
+const entry = (name, value, properties = {}) => make("input", { name, value: value ?? "", autocomplete: "off", ...properties });
+const tick = (name, text, checked) => make("label", { className: "tick" }, make("input", { type: "checkbox", name, checked }), text);
+const moment = s => s ? new Date(1000 * s).toLocaleString("sv") : "–";
+const payload = shown => shown && make("div", {}, make("pre", { tabIndex: shown.text.length > 300 ? 0 : -1 }, shown.text), shown.note && note(shown.note));
+const facts = pairs => make("dl", {}, pairs.filter(pair => pair[1]).map(([name, value]) => make("div", {}, make("dt", {}, name), make("dd", {}, value))));
+const tally = (number, view, fields) => number ? link(count(number), view, fields) : "0";
+const refresher = () => button("Refresh", () => render());
+
+function took({ started_at, ended_at }) {
+  if (!started_at || !ended_at) return "";
+  const s = Math.max(0, ended_at - started_at);
+  return s < 1 ? `${Math.round(1000 * s)}\u00a0ms` : s < 172800 ? scaled(s, 60, ["s", "min", "h"]) : `${count(s / 86400)}\u00a0d`;
+}
+
+function grid(heads, rows, whenEmpty) {
+  const row = cells => make("tr", {}, cells.map((cell, at) => {
+    const made = make("td", {}, cell);
+    made.dataset.head = heads[at];
+    return made;
+  }));
+  return rows.length ? make("table", {}, make("tr", { className: "heads" }, heads.map(head => make("th", {}, head))), rows.map(row)) : note(whenEmpty);
+}
+
+function pager(view, fields, next, key = "after") {
+  return line(fields[key] && link("First page", view, { ...fields, [key]: null }), next && link("Next page", view, { ...fields, [key]: next }));
+}
+
+function search(view, convert, ...children) {
+  return make("form", { className: "line", onsubmit(event) {
+    event.preventDefault();
+    const url = urlOf(view, convert(Object.fromEntries(new FormData(event.target))));
+    if (url === location.hash) render(); else location.hash = url;
+  } }, ...children);
+}
+
+async function ask(path, options) {
+  const response = await fetch(`app/${path}`, { ...options, headers: { ...headers, "Quorate-Console": "1" } }).catch(() => {
+    throw new Error(`The node did not respond.${options.method ? " The action may have happened." : ""}`);
+  });
+  if (!response.ok) throw Object.assign(new Error((await response.text()).trim()), { status: response.status });
+  return response.json();
+}
+
+// Returns a button that opens a dialog. `fields` takes the inputs of the dialog, and returns the parameters.
+function action(label, path, fields, { title, text, inputs = () => [], isDestructive = false, then = null }) {
+  return button(label, () => {
+    const dialog = byId("confirm"), problem = make("p", { className: "problem", role: "alert" });
+    const submit = make("button", { className: isDestructive ? "danger" : "" }, label), back = button("Back", () => dialog.close());
+    const form = make("form", { async onsubmit(event) {
+      event.preventDefault();
+      submit.disabled = true;
+      try {
+        const outcome = await ask(path, { method: "POST", body: JSON.stringify(fields(form.elements)) });
+        dialog.close();
+        if (then) history.pushState(null, "", then);
+        byId("outcome").replaceChildren(warning(outcome, "healthy"));
+        await render({ isNew: true });
+      } catch (error) {
+        problem.textContent = error.message;
+        submit.disabled = false;
+      }
+    } }, make("h2", { id: "question" }, title), note(text), inputs(), problem, line(back, submit));
+    dialog.replaceChildren(form);
+    dialog.showModal();
+    if (isDestructive) back.focus();
+  });
+}
+
+// -- runs --------
+
+async function runsView(fields, get) {
+  const { workflows_after, ...filters } = fields;
+  const [known, page] = await Promise.all([get("workflows", { after: workflows_after }), get("runs", filters).catch(error => ({ error }))]);
+  const local = time => time && moment(Date.parse(time) / 1000).replace(" ", "T"), utc = time => time && new Date(time).toISOString();
+  const status = make("select", { name: "status" }, new Option("any", ""), STATUSES.map(one => new Option(one, one, false, one === fields.status)));
+  const workflow = entry("workflow", fields.workflow, { placeholder: "all" });
+  workflow.setAttribute("list", "names");
+  const found = page.error ? warning(page.error.message + (page.error.status === 403 && !fields.workflow ? ". Choose one of your workflows." : ""), "error")
+    : grid(["Run", "Workflow", "Status", "Started", "Took", "Reason"], page.runs.map(run => [
+      runLink(run), run.workflow, pill(run.status), moment(run.started_at), took(run), run.error.replace(/^(.{160}).{2,}/s, "$1…"),
+    ]), fields.id ? "No workflow that you may read has a run with this id." : "No runs match.");
+  return ["Runs", card("Workflows",
+    grid(["Name", ...STATUSES.map(one => one[0].toUpperCase() + one.slice(1)), "Workers"], known.workflows.map(({ name, runs, workers }) => [
+      link(name, "runs", { workflow: name }), ...STATUSES.map(status => tally(runs[status], "runs", { workflow: name, status })),
+      workers || !runs.running ? count(workers) : pill("none", "warning"),
+    ]), "There is no workflow that you may read."), pager("runs", fields, known.next, "workflows_after")),
+  card(["Runs", element("small", "", "newest first")],
+    search("runs", form => form.id.trim() ? { workflow: form.workflow, id: form.id.trim() } : { ...form, id: null, since: utc(form.since), until: utc(form.until) },
+      field("Id", entry("id", fields.id)), field("Workflow", workflow), field("Status", status),
+      field("Started from", entry("since", local(fields.since), { type: "datetime-local", step: 1 })),
+      field("Started before", entry("until", local(fields.until), { type: "datetime-local", step: 1 })),
+      make("datalist", { id: "names" }, known.workflows.map(one => new Option(one.name))), make("button", {}, "Find")),
+    found, pager("runs", fields, page.next))];
+}
+
+function restartAction({ workflow, id }, item) {
+  return action(item ? "Restart here" : "Restart", "run/restart", form => ({ workflow, id, step: item?.path, keep_signals: form.keep.checked }), {
+    title: item ? `Restart ${id} from step ${item.path}, ${item.name}?` : `Restart ${id}?`, isDestructive: true, then: urlOf("run", { workflow, id }),
+    text: `${item ? "This step and all later ones run again" : "It continues at the step that failed or was undone first; a run that has succeeded begins again"}. `
+      + "The later part of the time line is deleted. Nothing is undone, so effects such as payments can happen twice.",
+    inputs: () => [tick("keep", "Deliver the later signals again", true)],
+  });
+}
+
+function runActions(run) {
+  const { workflow, id } = run, isPaused = run.status === "paused", isLive = isPaused || run.status === "running";
+  const awaited = run.items.findLast(item => item.kind === "signal" && item.status === "started");
+  const newKey = () => crypto.getRandomValues(new Uint32Array(4)).join("-"); // a repetition after a lost response is ignored
+  return line(
+    isPaused && action("Resume", "run/resume", form => ({ workflow, id, skip: Boolean(form.skip?.checked) }), {
+      title: `Resume ${id}?`, text: "Remove the cause first, or the run pauses again.",
+      inputs: () => [run.error.startsWith("UndoFailed") && tick("skip", "Skip the undo step that failed: a person has done its work", false)],
+    }),
+    isLive && action("Send signal", "run/signal", form => ({ workflow, id, name: form.signal.value, value: form.value.value, key: form.key.value }), {
+      title: `Send a signal to ${id}`, text: "The run keeps the signal until it asks for it.",
+      inputs: () => [field("Name", entry("signal", awaited?.name, { required: true })), entry("key", newKey(), { type: "hidden" }),
+        field("Value as JSON", make("textarea", { name: "value", value: "true", rows: 3, required: true }))],
+    }),
+    run.status !== "running" && restartAction(run),
+    isLive && action("Cancel run", "run/cancel", form => ({ workflow, id, undo: form.undo?.checked ?? true }), {
+      title: `Cancel ${id}?`, text: "The run stops, and its children are cancelled and its steps undone.", isDestructive: true,
+      inputs: () => [isPaused && tick("undo", "Undo its steps. Without this, the run ends at once, and no code runs", true)],
+    }), refresher());
+}
+
+function timelineRow(run, item) {
+  const hasEnded = Boolean(run.ended_at), open = hasEnded ? "unfinished" : ["step", "undo", "child", "branch"].includes(item.kind) ? "running" : "waiting";
+  const state = !item.path ? item.status : { started: open, retried: open, delayed: hasEnded ? open : "retrying" }[item.status] ?? item.status;
+  const attempts = item.attempts.length > 1 || item.status === "delayed" ? item.attempts : [];
+  const name = item.path ? [item.child ? runLink(item.child, item.name) : make("b", {}, item.name || item.kind), element("small", "", ` ${item.kind} ${item.path}`)]
+    : [element("small", "", "run"), item.name && item.status !== "started" && ` ${item.status === "restarted" ? "from step " : ""}${item.name}`];
+  return [name, pill(state), moment(item.started_at), took(item), [
+    attempts[0]?.number > 1 && note(`${count(attempts[0].number - 1)} earlier attempts are not shown.`),
+    ...attempts.map(one => make("div", {}, element("small", "", `Attempt ${one.number} · ${moment(one.started_at)} ${took(one) && `· ${took(one)}`} `),
+      element("span", "problem", one.error))),
+    !attempts.length && item.error && element("div", "problem", item.error),
+    item.due_at && !hasEnded && note(`${item.status === "delayed" ? "Next attempt at about" : "Until"} ${moment(item.due_at)}`), payload(item.value),
+  ], item.path && item.kind !== "undo" && run.status !== "running" && restartAction(run, item)];
+}
+
+async function runView(fields, get) {
+  const run = await get("run", fields), { workflow, id } = run, { problems } = fields;
+  const to = (text, more) => link(text, "run", { workflow, id, ...more });
+  const pages = () => line(run.start > 0 && to("First", { start: 0, problems }), run.start > 0 && !problems && to("Earlier", { before: run.start }),
+    run.next && to("Later", { start: run.next, problems }), run.next && !problems && to("Latest"));
+  isFollowed = !run.ended_at && run.event_count <= FOLLOWED_EVENT_COUNT_MAX;
+  return [`Run ${id}`, card([`Run ${id} `, pill(run.status)],
+    run.error && warning(run.error, run.status === "paused" ? "warning" : "error"),
+    run.status === "running" && !run.workers && warning("No worker runs this workflow, so the run cannot continue."),
+    facts([["Workflow", link(workflow, "runs", { workflow })], ["Started", moment(run.started_at)], ["Ended", run.ended_at && moment(run.ended_at)],
+      ["Took", took(run)], ["Parent", run.parent && runLink(run.parent, `${run.parent.workflow} ${run.parent.id}`)],
+      ["Restarts", run.restart_count], ["Inputs that wait for a worker", run.unread_count]]), runActions(run)),
+  make("div", { className: "pair" }, card("Input", payload(run.input)), run.result && card("Result", payload(run.result))),
+  card(["Time line", element("small", "", problems ? "errors and unfinished steps" : "oldest first")],
+    line(problems ? to("Show all") : to("Show only errors and unfinished steps", { problems: true }), pages()),
+    grid(["Step", "Status", "Started", "Took", "Attempts, errors and results", ""], run.items.map(item => timelineRow(run, item)), "Nothing."), pages())];
+}
+
+// -- jobs --------
+
+async function queuesView(fields, get) {
+  const page = await get("queues", fields);
+  return ["Queues", card("Queues", grid(["Name", ...Object.values(STATES), "Done", "Workers"], page.queues.map(({ name, counts }) => [
+    link(name, "jobs", { queue: name }), ...Object.keys(STATES).map(state => tally(counts[state], "jobs", { queue: name, state })),
+    count(counts.done), counts.workers || !counts.ready ? count(counts.workers) : pill("none", "warning"),
+  ]), "There is no queue that you may read."), pager("queues", fields, page.next), line(refresher()))];
+}
+
+function jobActions(queue, { id, state }, then) {
+  const offer = (label, path, text, isDestructive) => action(label, `job/${path}`, () => ({ queue, id }),
+    { title: `${label.split(" ")[0]} job ${id} of ${queue}?`, text, isDestructive, then });
+  if (state === "failed") return [offer("Retry", "retry", "It goes to the end of the queue with all its attempts."),
+    offer("Delete", "discard", "The dead letter and its payload are deleted. This cannot be undone.", true)];
+  return [state === "delayed" && offer("Run now", "run-now", "Its delay ends now."),
+    !["running", "done"].includes(state) && offer("Cancel job", "cancel", "The job is removed and does not run. This cannot be undone.", true)];
+}
+
+async function jobsView(fields, get) {
+  const page = await get("jobs", fields), { queue } = fields;
+  const tabs = Object.entries(STATES).map(([state, title]) => Object.assign(link(`${title} ${count(page.counts[state])}`, "jobs", { queue, state }),
+    { ariaCurrent: state === page.state ? "page" : null }));
+  return [`Queue ${queue}`, card([`Queue ${queue}`, element("small", "", `${count(page.counts.done)} done · workers: ${count(page.counts.workers)}`)],
+    search("job", form => ({ queue, id: form.id }), field("Id of a job", entry("id", "", { required: true, pattern: "[0-9]+", inputMode: "numeric" })),
+      make("button", {}, "Find"), refresher()), make("nav", { ariaLabel: "States" }, tabs),
+    grid(["Job", "Attempts", "Payload", page.state === "delayed" ? "Due, last error" : "Last error", ""], page.jobs.map(job => [
+      link(String(job.id), "job", { queue, id: job.id }), count(job.attempts), payload(job.payload),
+      [job.due_at && note(moment(job.due_at)), job.error && element("div", "problem", job.error)], line(...jobActions(queue, job)),
+    ]), "No jobs in this state."), pager("jobs", fields, page.next))];
+}
+
+async function jobView(fields, get) {
+  const job = await get("job", fields), { queue } = fields;
+  isFollowed = !["failed", "done"].includes(job.state);
+  return [`Job ${job.id}`, card([`Job ${job.id} `, pill(job.state === "failed" ? "dead letter" : job.state, job.state)], job.error && warning(job.error, "error"),
+    facts([["Queue", link(queue, "jobs", { queue })], ["Attempts", job.attempts], ["Priority", job.priority], ["Group", job.group], ["Due", job.due_at && moment(job.due_at)]]),
+    line(...jobActions(queue, job, urlOf("jobs", { queue, state: job.state })), refresher())),
+  make("div", { className: "pair" }, job.payload && card("Payload", payload(job.payload)), job.result && card("Result", payload(job.result)))];
+}
+
+// -- navigation --------
+
+const VIEWS = new Map(Object.entries({ runs: [runsView, "runs"], run: [runView, "runs"], queues: [queuesView, "queues"], jobs: [jobsView, "queues"], job: [jobView, "queues"] }));
+
+async function render({ isNew = false, isQuiet = false } = {}) {
+  const [, name, query] = location.hash.match(/^#\/(\w+)\??(.*)/) ?? [], [view, tab = ""] = VIEWS.get(name) ?? [], place = byId("application");
+  loading?.abort();
+  byId("node").hidden = Boolean(view);
+  place.hidden = !view;
+  for (const one of byId("views").children) one.ariaCurrent = one.hash === `#/${tab}` ? "page" : null;
+  showLogin();
+  isFollowed = false;
+  if (!view) return;
+  const { signal } = loading = new AbortController(), replies = [];
+  const get = async (path, fields) => { const reply = await ask(`${path}?${queryOf(fields)}`, { signal }); replies.push(reply); return reply; };
+  place.ariaBusy = !isQuiet;
+  const [title, ...cards] = await view(Object.fromEntries(new URLSearchParams(query)), get).catch(error => {
+    const heading = error.status === 401 ? "Sign in to see runs and jobs" : "This view is not available";
+    return [heading, card(heading, warning(error.message, error.status === 401 ? "" : "error"), line(refresher()))];
+  });
+  if (signal.aborted) return;
+  loading = null;
+  place.ariaBusy = false;
+  if (isQuiet && (shownText === JSON.stringify(replies) || byId("confirm").open)) return;
+  shownText = JSON.stringify(replies);
+  const controls = () => [...place.querySelectorAll("a, button, input, select")], focused = document.activeElement;
+  const rank = controls().filter(one => one.textContent === focused.textContent).indexOf(focused);
+  document.title = `${title} · Quorate`;
+  place.replaceChildren(...cards);
+  if (isNew) scrollTo(0, 0);
+  if (isNew || rank >= 0) (!isNew && controls().filter(one => one.textContent === focused.textContent)[rank] || place).focus({ preventScroll: true });
+}
+
+function reopen() {
+  byId("confirm").close();
+  byId("outcome").replaceChildren();
+  render({ isNew: true });
+}
+
+addEventListener("hashchange", reopen);
+addEventListener("login", () => { byId("application").replaceChildren(); reopen(); });
+setInterval(() => isFollowed && !loading && !document.hidden && !byId("confirm").open && render({ isQuiet: true }), INTERVAL_MS);
+render();

@@ -1,0 +1,136 @@
+"""An operator repairs an order and a dead letter in Chromium. Screenshots are in pytest's `--basetemp`."""
+
+import base64
+import json
+from contextlib import suppress
+
+import pytest
+
+import quorate.sync
+from quorate.services import Drop
+from quorate.services.workflows import Paused, Undo, current_step, signal, step, workflow
+from tests.acceptance.monitoring.browser import browser_page
+from tests.contract.conftest import RealCluster
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+@step(attempts=2, delays=[0.01])
+async def refund(order: dict) -> None:
+    raise ConnectionError(f"the bank answered {MARKUP}")
+
+
+@step(undo=refund, delays=[0.01])
+async def charge(order: dict) -> str:
+    if current_step().number == 1:
+        raise TimeoutError("the bank did not answer")
+    return "payment-81"
+
+
+@workflow
+async def approval() -> str:
+    return await signal("approved")
+
+
+@workflow
+async def checkout(order: dict) -> None:
+    await charge(order)
+    raise Undo(f"sold out after approval by {await approval()}")
+
+
+async def send(job):
+    raise Drop("no such address")
+
+
+def press(page, text, within="#application"):
+    """Press Enter on the link or button with this text."""
+    found = (
+        f"[...document.querySelectorAll('{within} :is(a, button)')].find(one => one.textContent == {json.dumps(text)})"
+    )
+    page.cluster.wait(lambda: page.run(f"{found}?.focus(), document.activeElement === {found}"), text, 60)
+    page.call("Input.dispatchKeyEvent", type="keyDown", key="Enter", windowsVirtualKeyCode=13, text="\r")
+
+
+def enter(page, selector, text):
+    page.run(f"document.querySelector('{selector}').select()")
+    page.call("Input.insertText", text=text)
+
+
+def look(page, path):
+    for scheme, width in (("dark", 380), ("dark", 1280), ("light", 1280)):
+        page.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+        height = 800 if width > 500 else 1300
+        page.call("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
+        image = base64.b64decode(page.call("Page.captureScreenshot")["data"])
+        path.with_name(f"{path.name}-{scheme}-{width}.png").write_bytes(image)
+        assert page.run("[document.documentElement.scrollWidth, document.images.length]") == [width, 0]
+
+
+@pytest.fixture
+def page(tmp_path, http):
+    cluster = RealCluster(tmp_path / "cluster", 1)
+    node = cluster.nodes[1]
+    node.path.write_text('http_password = "hidden"\ngroup_count = 3\n' + node.path.read_text())
+    try:
+        with browser_page(cluster, http) as made:
+            cluster.start()
+            made.call("Runtime.enable")
+            yield made
+    finally:
+        cluster.stop()
+
+
+def test_an_operator_repairs_an_order_and_a_dead_letter_with_the_keyboard(page, tmp_path):
+    with quorate.sync.connect(page.cluster.url, timeout=120) as db:
+        db.workflow_worker(checkout, approval)
+        run = db.start(checkout, {"customer": MARKUP, "items": ["kettle", "mug"], "cents": 2**60 + 1}, id="order-7")
+        queue = db.queue("mail")
+        queue.put_many([{"to": MARKUP}, {"text": "long " * 9_000}])
+        queue.worker()(send)
+        page.cluster.wait(lambda: db.workflow_page(approval).runs and queue.counts().failed == 2, "work")
+        page.call("Page.navigate", url=f"http://{page.cluster.nodes[1].http}/#/runs")
+        page.see("#application", "Sign in to see")
+        page.sign_in()
+        page.see("#application", "approval")
+        look(page, tmp_path / "runs")
+        enter(page, "[name=id]", "order-7")
+        press(page, "Find")
+        page.cluster.wait(lambda: page.run("document.querySelectorAll('[data-head=Run]').length") == 1, "one run")
+        press(page, "order-7")
+        page.see("#application", str(2**60 + 1))
+        press(page, "approval")
+        press(page, "Send signal")
+        enter(page, "textarea", '"Ann"')
+        press(page, "Send signal", "dialog")
+        page.see("#outcome", "was sent")
+        with suppress(Paused):
+            run.result()
+        press(page, "checkout order-7")
+        page.see("#application .alert", f"the bank answered {MARKUP}")
+        look(page, tmp_path / "run")
+        press(page, "Restart here")
+        look(page, tmp_path / "confirm")
+        press(page, "Back", "dialog")
+        press(page, "Resume")
+        page.click("[name=skip]")
+        press(page, "Resume", "dialog")
+        page.see("#application h2", "failed")
+        assert run.info().restart_count == 0
+        press(page, "Restart here")
+        press(page, "Restart here", "dialog")
+        page.see("#outcome", "restarted from step 1")
+
+        press(page, "Queues", "#views")
+        press(page, "mail")
+        page.see("#application", "Cut: this is the beginning")
+        look(page, tmp_path / "jobs")
+        press(page, "1")
+        page.see("#application h2", "dead letter")
+        press(page, "Delete")
+        press(page, "Delete", "dialog")
+        page.see("#application", "Dead letters 1")
+        assert queue.job(1) is None
+        press(page, "Sign out", "header")
+        page.see("#application", "Sign in to see")
+    assert [event for event in page.events if event["method"] == "Runtime.exceptionThrown"] == []
