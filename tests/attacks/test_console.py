@@ -31,7 +31,7 @@ async def pack(number: int) -> int:
 
 @workflow
 async def order(count: int, card: str) -> object:
-    await parallel(*(pack(number) for number in range(count)))
+    await parallel(pack, range(count))
     return await signal("paid")
 
 
@@ -175,7 +175,7 @@ def test_a_hundred_queues_do_not_hide_the_runs_from_metrics(secured):
     ],
 )
 def test_http_password_opens_no_data_that_an_address_or_a_certificate_protects(redis, http, tls, expected):
-    config = msgspec.convert({"node": 1, "data": "x"}, Config)
+    config = msgspec.convert({"node": 1, "data": "x", "peers": {}}, Config)
     assert (
         _http_reaches_data(msgspec.structs.replace(config, listen=Listen(redis=redis, http=http), tls=tls)) == expected
     )

@@ -39,7 +39,7 @@ async def checkout(order: dict) -> None:
     raise Undo(f"sold out after approval by {await approval()}")
 
 
-async def send(job):
+def send(job):
     raise Drop("no such address")
 
 
@@ -100,6 +100,7 @@ def test_an_operator_repairs_an_order_and_a_dead_letter_with_the_keyboard(page, 
         press(page, "order-7")
         page.see("#application", str(2**60 + 1))
         press(page, "approval")
+        page.see("#application dl", "Parent")
         press(page, "Send signal")
         enter(page, "textarea", '"Ann"')
         press(page, "Send signal", "dialog")

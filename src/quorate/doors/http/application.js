@@ -231,13 +231,14 @@ async function render({ isNew = false, isQuiet = false } = {}) {
   const { signal } = loading = new AbortController(), replies = [];
   const get = async (path, fields) => { const reply = await ask(`${path}?${queryOf(fields)}`, { signal }); replies.push(reply); return reply; };
   place.ariaBusy = !isQuiet;
+  place.inert = isNew; // the buttons of the previous view belong to another run or job
   const [title, ...cards] = await view(Object.fromEntries(new URLSearchParams(query)), get).catch(error => {
     const heading = error.status === 401 ? "Sign in to see runs and jobs" : "This view is not available";
     return [heading, card(heading, warning(error.message, error.status === 401 ? "" : "error"), line(refresher()))];
   });
   if (signal.aborted) return;
   loading = null;
-  place.ariaBusy = false;
+  place.ariaBusy = place.inert = false;
   if (isQuiet && (shownText === JSON.stringify(replies) || byId("confirm").open)) return;
   shownText = JSON.stringify(replies);
   const controls = () => [...place.querySelectorAll("a, button, input, select")], focused = document.activeElement;
