@@ -83,3 +83,4 @@ def test_the_page_reports_that_its_node_is_gone(page, cluster):
     page.open(cluster.nodes[3])
     cluster.nodes[3].end()
     page.see("#state", "does not respond")
+    assert page.run("byId('node').className") == "stale"

@@ -146,7 +146,7 @@ function timelineRow(run, item) {
   const state = !item.path ? item.status : { started: open, retried: open, delayed: hasEnded ? open : "retrying" }[item.status] ?? item.status;
   const attempts = item.attempts.length > 1 || item.status === "delayed" ? item.attempts : [];
   const name = item.path ? [item.child ? runLink(item.child, item.name) : make("b", {}, item.name || item.kind), element("small", "", ` ${item.kind} ${item.path}`)]
-    : [element("small", "", "run"), item.name && item.status !== "started" && ` ${item.status === "restarted" ? "from step " : ""}${item.name}`];
+    : [element("small", "", "the run"), item.name && item.name !== run.workflow && ` ${item.status === "restarted" ? "from step " : ""}${item.name}`];
   return [name, pill(state), moment(item.started_at), took(item), [
     attempts[0]?.number > 1 && note(`${count(attempts[0].number - 1)} earlier attempts are not shown.`),
     ...attempts.map(one => make("div", {}, element("small", "", `Attempt ${one.number} · ${moment(one.started_at)} ${took(one) && `· ${took(one)}`} `),

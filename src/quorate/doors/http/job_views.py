@@ -118,7 +118,7 @@ class RunNow(_JobAction):
         return self.report(await Queue(visitor.db, self.queue).run_now(self.id), "delayed", "is due now")
 
 
-ROUTES: Final = {
+ROUTES: Final[dict[str, type[View] | type[Action]]] = {
     "queues": Queues,
     "jobs": Jobs,
     "job": OneJob,

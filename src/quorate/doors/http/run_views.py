@@ -201,7 +201,7 @@ class Cancel(_RunAction):
         return "The run was asked to stop and to undo its steps." if self.undo else "The run was cancelled."
 
 
-ROUTES: Final = {
+ROUTES: Final[dict[str, type[View] | type[Action]]] = {
     "workflows": Workflows,
     "runs": Runs,
     "run": OneRun,

@@ -71,6 +71,7 @@ class Timeline:
     async def open(self) -> None:
         """Read the sizes and the arguments. These reads are linearizable, so that all later ones can be local."""
         records = self._records
+        first: bytes | None
         self.event_count, self.unread_count, first = await asyncio.gather(
             records.read(b"LLEN", self._key),
             records.read(b"LLEN", records.key(self._address.id, "inbox")),
