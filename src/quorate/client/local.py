@@ -17,12 +17,14 @@ from quorate.store import (
     Backend,
     Change,
     Command,
+    Coordinate,
     KeyedRows,
     NilArray,
     Pairs,
     ReplyError,
     ReplySet,
     SimpleString,
+    format_double,
     keyspace_reply,
 )
 
@@ -39,6 +41,8 @@ def plain(reply: Any) -> Any:
             return list(items)
         case Pairs(items):
             return [list(pair) for pair in items]
+        case Coordinate():
+            return float(format_double(reply))
         case NilArray():
             return None
         case KeyedRows():

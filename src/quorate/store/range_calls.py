@@ -36,6 +36,7 @@ _MODULES: Final = (
     "bits",
     "counters",
     "expire",
+    "geo",
     "hashes",
     "lists",
     "sets",

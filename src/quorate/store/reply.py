@@ -7,6 +7,7 @@ None             null bulk string (`$-1`)   null (`_`)
 NIL_ARRAY        null array (`*-1`)         null (`_`)
 bool             integer 0 or 1             boolean
 float            bulk string                double
+Coordinate       bulk string                double
 list             array                      array
 dict             flat array                 map
 ReplySet         array                      set
@@ -56,6 +57,12 @@ class Pairs(msgspec.Struct, frozen=True):
 
 class KeyedRows(list["Reply"]):
     """Rows of the form [key, value], as XREAD returns them; a map in RESP3."""
+
+    __slots__ = ()
+
+
+class Coordinate(float):
+    """A longitude or latitude, which is printed with up to 17 decimal places."""
 
     __slots__ = ()
 
@@ -117,6 +124,8 @@ def format_double(value: float) -> bytes:
         >>> format_double(1.0), format_double(0.1)
         (b'1', b'0.10000000000000001')
     """
+    if type(value) is Coordinate:
+        return (b"%.17f" % value).rstrip(b"0").rstrip(b".")
     if isinf(value):
         return b"inf" if value > 0 else b"-inf"
     return b"%.17g" % value

@@ -24,8 +24,7 @@ _ABSENT: Final = """
     cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget cluster|getkeysinslot
     cluster|links cluster|meet cluster|replicas cluster|replicate cluster|reset cluster|saveconfig
     cluster|set-config-epoch cluster|setslot cluster|slaves dump function|delete function|dump function|kill
-    function|restore function|stats geoadd geodist geohash geopos georadius georadius_ro georadiusbymember
-    georadiusbymember_ro geosearch geosearchstore hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat
+    function|restore function|stats hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat
     hpexpiretime hpttl httl latency|doctor latency|graph latency|histogram lcs memory|doctor memory|malloc-stats
     memory|purge memory|stats migrate module module|help module|list module|load module|loadex module|unload pfdebug
     pfselftest replconf restore restore-asking script|debug swapdb waitaof

@@ -18,8 +18,8 @@ _TABLE: Final = {
     "l": "lpush/lpushx rpush/rpushx lpop rpop linsert lset lrem ltrim sortstore/sort",
     "s": "sadd srem spop sinterstore sunionstore sdiffstore",
     "h": "hset/hsetnx/hmset hincrby hincrbyfloat hdel",
-    "z": "zadd zincr/zincrby zrem zremrangebyscore zremrangebyrank zremrangebylex zpopmin zpopmax zinterstore "
-    "zunionstore zdiffstore zrangestore",
+    "z": "zadd/geoadd zincr/zincrby zrem zremrangebyscore zremrangebyrank zremrangebylex zpopmin zpopmax zinterstore "
+    "zunionstore zdiffstore zrangestore geosearchstore georadiusstore/georadius/georadiusbymember",
     "t": "xadd xdel xtrim xsetid xgroup-create xgroup-destroy xgroup-setid xgroup-createconsumer xgroup-delconsumer",
     "x": "expired",
     "e": "evicted",

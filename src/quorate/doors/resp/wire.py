@@ -13,7 +13,18 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from quorate.store import OK, KeyedRows, NilArray, Pairs, Reply, ReplyError, ReplySet, SimpleString, format_double
+from quorate.store import (
+    OK,
+    Coordinate,
+    KeyedRows,
+    NilArray,
+    Pairs,
+    Reply,
+    ReplyError,
+    ReplySet,
+    SimpleString,
+    format_double,
+)
 
 RESP2: Final = 2
 RESP3: Final = 3
@@ -155,6 +166,9 @@ _ENCODERS: Final[dict[type, Callable[[Any, int], bytes]]] = {
     NilArray: lambda _, protocol: b"*-1\r\n" if protocol == RESP2 else b"_\r\n",
     bool: lambda reply, protocol: (b":%d\r\n" % reply) if protocol == RESP2 else (b"#t\r\n" if reply else b"#f\r\n"),
     float: _encode_float,
+    Coordinate: lambda reply, protocol: (
+        encode(format_double(reply), protocol) if protocol == RESP2 else b",%b\r\n" % format_double(reply)
+    ),
     # One of the pairs of `Pairs` in RESP3.
     tuple: lambda reply, protocol: b"*%d\r\n%b" % (len(reply), _join(reply, protocol)),
     SimpleString: lambda reply, _: b"+%b\r\n" % _text(reply.text),

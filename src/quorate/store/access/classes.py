@@ -28,7 +28,7 @@ _MEMBERS: Final = {
     "hash": "hashes.py",
     "bitmap": "bits.py",
     "hyperloglog": "hyperloglog.py",
-    "geo": "",
+    "geo": "geo.py",
     "stream": "streams.py stream_groups.py stream_information.py",
     "service": "events.py queues.py tenures.py throttle.py",
     "scripting": "scripts.py fcall fcall_ro function script",

@@ -46,16 +46,16 @@ _BLIND: Final = _names(
     "append del expire expireat flushall flushdb hdel hmset hset hsetnx linsert lpush lpushx lrem lset ltrim mset "
     "msetnx persist pexpire pexpireat pfadd psetex rpush rpushx sadd set setex setnx setrange srem unlink xack xadd "
     "xdel xgroup xsetid xtrim zadd zrem zremrangebylex zremrangebyrank zremrangebyscore quorate.absorb quorate.append "
-    "quorate.delete quorate.put quorate.qgroupput quorate.qput"
+    "quorate.delete quorate.put quorate.qgroupput quorate.qput geoadd"
 )
 # The modes of the first key and of the others.
 _MODES: Final = {
     **dict.fromkeys(_BLIND, ("W", "W")),
     **dict.fromkeys(_names("blmove brpoplpush lmove rename renamenx rpoplpush smove"), ("RW", "W")),
     **dict.fromkeys(_names("bitop sdiffstore sinterstore sunionstore"), ("W", "R")),
-    **dict.fromkeys(_names("zdiffstore zinterstore zrangestore zunionstore"), ("W", "R")),
+    **dict.fromkeys(_names("geosearchstore zdiffstore zinterstore zrangestore zunionstore"), ("W", "R")),
     "copy": ("R", "W"),
-    "sort": ("R", "W"),
+    **dict.fromkeys(_names("georadius georadiusbymember sort"), ("R", "W")),
     "pfmerge": ("RW", "R"),
 }
 

@@ -123,7 +123,7 @@ def from_reply(reply: Reply, protocol: int) -> Any:
         case ReplyError():
             return {b"err": str(reply)}
         case float():
-            return format_double(reply) if is_flat else {b"double": reply}
+            return format_double(reply) if is_flat else {b"double": float(reply)}
         case ReplySet():
             return reply.items if is_flat else {b"set": dict.fromkeys(reply.items, True)}
     pairs = reply.items() if isinstance(reply, dict) else reply.items

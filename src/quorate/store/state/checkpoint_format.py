@@ -10,11 +10,21 @@ from typing import Any
 import msgspec
 
 from quorate.kernel import FORMAT, Codec, Malformed, errors
-from quorate.store.reply import NIL_ARRAY, KeyedRows, NilArray, Pairs, Reply, ReplyError, ReplySet, SimpleString
+from quorate.store.reply import (
+    NIL_ARRAY,
+    Coordinate,
+    KeyedRows,
+    NilArray,
+    Pairs,
+    Reply,
+    ReplyError,
+    ReplySet,
+    SimpleString,
+)
 from quorate.store.state.eviction_settings import EvictionState
 from quorate.store.state.log_time import LogTime
 
-_LIST, _MAP, _SET, _PAIRS, _SIMPLE, _ERROR, _NIL_ARRAY, _KEYED_ROWS = range(8)
+_LIST, _MAP, _SET, _PAIRS, _SIMPLE, _ERROR, _NIL_ARRAY, _KEYED_ROWS, _COORDINATE = range(9)
 
 
 class Meta(msgspec.Struct, array_like=True):
@@ -69,6 +79,8 @@ def decode_meta(data: bytes) -> Meta:
 def pack_reply(reply: Reply) -> Any:
     """Convert a reply to types that MessagePack supports."""
     match reply:
+        case Coordinate():
+            return [_COORDINATE, float(reply)]
         case None | bytes() | int() | float():
             return reply
         case list():
@@ -119,5 +131,7 @@ def unpack_reply(packed: Any) -> Reply:
             return NIL_ARRAY
         case 7:
             return KeyedRows(map(unpack_reply, body))
+        case 8:
+            return Coordinate(body)
         case _:
             raise errors.Corrupt(f"a session reply has the unknown type tag {tag!r}")
