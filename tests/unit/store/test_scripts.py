@@ -12,6 +12,18 @@ from quorate.store import NEEDS_LOG, OK, Command, Limits, ReplyError
 SMALL = Limits(database_count=17, system_database=16, command_element_count_max=20_000)
 
 
+@pytest.fixture(params=[2, 3], ids=["format 2", "format 3"])
+def drive(drive, request):
+    """The formats run scripts in different ways."""
+
+    class InFormat(drive):
+        def send(self, command):
+            self.store.format = request.param
+            return super().send(command)
+
+    return InFormat
+
+
 def script(source, *arguments, name="EVAL"):
     return Command(0, [part.encode() for part in (name, source, "0", *arguments)])
 
@@ -38,7 +50,6 @@ def script(source, *arguments, name="EVAL"):
         ),
         ("\x1bLuaQ", "unexpected symbol"),
         ("end, function()", "Error compiling"),
-        ("local __quorate = {}", "reserved"),
         ("return ('').dump(function() end)", "a nil value"),
         ("x = 1", "readonly"),
         ("redis.call = 1", "readonly"),
@@ -47,10 +58,6 @@ def script(source, *arguments, name="EVAL"):
         ("setmetatable(cjson, nil)", "readonly"),
         ("getmetatable('').__index.rep = 1", "a boolean value"),
         ("getmetatable(_G).__index.x = 1", "a boolean value"),
-        ("local t = {[{}] = 1}", "table key"),
-        ("local t, x = {} t[type] --[[ ]] , x = 1, 2", "table key"),
-        ("rawset({}, cjson.null, 1)", "table key"),
-        ("error('not enough memory', 0)", "memory."),
         ("redis.call('select', 16)", "out of range"),
         ("redis.set_repl(redis.REPL_NONE)", "use REPL_ALL"),
         ("redis.call('quorate.tick')", "not allowed"),
@@ -71,6 +78,21 @@ def script(source, *arguments, name="EVAL"):
 def test_a_script_cannot_leave_its_sandbox(drive, source, message):
     reply = drive(SMALL).send(script(source))
     assert isinstance(reply, ReplyError) and message in str(reply)
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        ("local __quorate = {}", "reserved"),
+        ("local t = {[{}] = 1}", "table key"),
+        ("local t, x = {} t[type] --[[ ]] , x = 1, 2", "table key"),
+        ("rawset({}, cjson.null, 1)", "table key"),
+        ("error('not enough memory', 0)", "memory."),
+    ],
+)
+def test_format_2_refuses_what_would_make_its_replicas_differ(driven, source, message):
+    driven.store.format = 2
+    assert message in str(driven.send(script(source)))
 
 
 @pytest.mark.parametrize(

@@ -198,7 +198,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     drills: bool = False
     # Answer reads under the leader's lease, without a round trip; safe only while clock drift stays within its bound.
     lease_reads: bool = False
-    # Accept Lua scripts. A malicious one can block the cluster: set false on all nodes unless you trust the clients.
+    # Accept Lua scripts on this node.
     scripts: bool = True
     # Compress the log entries, snapshots and other messages that this node sends to peers: less traffic, more CPU time.
     compress: bool = False

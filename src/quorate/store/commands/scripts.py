@@ -6,7 +6,9 @@ from quorate.store.command import command
 from quorate.store.commands.numbers import integer
 from quorate.store.limits import LOOKED_UP, SCRIPT_BYTES_MAX, SCRIPT_COUNT_MAX
 from quorate.store.lua.calls import Calls
-from quorate.store.lua.interpreter import Interpreter, sha1_hex
+from quorate.store.lua.host import Host, sha1_hex
+from quorate.store.lua.interpreter import Interpreter
+from quorate.store.lua.translated.engine import Engine
 from quorate.store.reply import OK, CommandError, Reply, printable
 from quorate.store.state.space import Space
 from quorate.store.state.undo import Undo
@@ -22,9 +24,11 @@ _START_ELEMENT_COUNT: Final = 20
 _FLAGS: Final = (b"", b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 
 
-def _interpreter(space: Space) -> Interpreter:
+def _interpreter(space: Space) -> Host:
     store = space.store
-    store.interpreter = store.interpreter or Interpreter(store)
+    kind = Engine if store.format >= 3 else Interpreter
+    if not isinstance(store.interpreter, kind):
+        store.interpreter = kind(store)
     return store.interpreter
 
 
@@ -33,7 +37,7 @@ def _cached(space: Space, name: bytes) -> bytes | None:
     return None if entry is None else entry.value
 
 
-def _compile(space: Space, source: bytes) -> tuple[object, list[bytes]]:
+def _compile(space: Space, source: bytes, *, keeps: bool) -> tuple[object, list[bytes]]:
     """Return the compiled script and the flags from a first line such as `#!lua flags=no-writes`."""
     flags: list[bytes] = []
     if source.startswith(b"#!"):
@@ -47,7 +51,8 @@ def _compile(space: Space, source: bytes) -> tuple[object, list[bytes]]:
         if unknown := [flag for flag in flags if flag not in _FLAGS]:
             raise CommandError("ERR", f"Unexpected flag in script shebang: {printable(unknown[0])}")
         source = b"--" + source
-    return _interpreter(space).compile(source), flags
+    interpreter = _interpreter(space)
+    return (interpreter.compile if keeps else interpreter.compile_unkept)(source), flags
 
 
 def _load(space: Space, source: bytes, *, keeps: bool) -> bytes:
@@ -55,9 +60,9 @@ def _load(space: Space, source: bytes, *, keeps: bool) -> bytes:
     if len(source) > SCRIPT_BYTES_MAX:
         raise CommandError("TOOLARGE", f"a script may have at most {SCRIPT_BYTES_MAX} bytes, got {len(source)}")
     name, table = sha1_hex(source), space.store.system_space
-    if _cached(space, name) is None:
+    if _cached(space, name) is None or (not keeps and space.store.format >= 3):
         space.store.spend(len(source))
-        _compile(space, source)
+        space.store.spend(_interpreter(space).extra_cost(_compile(space, source, keeps=keeps)[0]))
         if keeps:
             names = table.mutable(_NAMES, List)
             table.on_undo(names.replace, list(names))
@@ -86,7 +91,7 @@ def _eval(space: Space, args: list[bytes], guard: "Guard | None" = None) -> Repl
     space.store.spend(_START_ELEMENT_COUNT)
     if b"SHA" not in args[0]:
         _load(space, source, keeps=not is_readonly)
-    script, flags = _compile(space, source)
+    script, flags = _compile(space, source, keeps=b"SHA" in args[0] or not is_readonly)
     if not is_readonly:
         space.store.eviction.admit_script(space, flags if source.startswith(b"#!") else None)
     calls = Calls(space, guard, is_readonly=is_readonly or b"no-writes" in flags)

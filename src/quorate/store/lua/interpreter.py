@@ -1,41 +1,31 @@
-"""The Lua interpreter of a store. Only copies of plain values cross between Python and Lua; each is charged."""
+"""Runs scripts in Lua itself, as formats 1 and 2 do. Their logs depend on every result and cost, so none may change.
+
+Only copies of plain values cross between Python and Lua; each is charged.
+"""
 
 import locale
-import logging
-import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import lru_cache, partial
-from hashlib import sha1
+from functools import lru_cache
 from importlib.resources import files
 from typing import TYPE_CHECKING, Any, Final
 
 from lupa import lua51
 
-from quorate.store.limits import CAPACITY_CODES, LOOKED_UP, ORDERED, SCRIPT_COUNT_MAX
-from quorate.store.lua.calls import Calls, error_of, from_reply, to_reply
-from quorate.store.lua.libraries import NULL, ScriptError, check_depth, library_functions, text
+from quorate.store.limits import LOOKED_UP, ORDERED, SCRIPT_COUNT_MAX
+from quorate.store.lua.host import ARGUMENT_ERRORS, STEPS_PER_ELEMENT, Host, refusal_of, syntax_refusal
+from quorate.store.lua.libraries import NULL, ScriptError, check_depth
 from quorate.store.lua.metering import metered
-from quorate.store.random_stream import Stream
-from quorate.store.reply import CommandError, Reply, ReplyError, printable
+from quorate.store.reply import CommandError, Reply
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore
 
-log = logging.getLogger("quorate.scripts")
-
 _SANDBOX: Final = files(__package__).joinpath("sandbox.lua").read_bytes()
 _PATTERNS: Final = files(__package__).joinpath("patterns.lua").read_bytes()
 # What costs 1 in `KeyValueStore.spend`.
-_STEPS_PER_ELEMENT: Final = 16
 _BYTES_PER_ELEMENT: Final = 128
-_RESULT_COUNT_MAX: Final = 4_000
 _NO_MEMORY: Final = b"not enough memory"
-
-
-def sha1_hex(data: bytes) -> bytes:
-    """Return the name of a script."""
-    return sha1(data, usedforsecurity=False).hexdigest().encode()
 
 
 @contextmanager
@@ -55,25 +45,12 @@ def _refuse_attribute(*_: object) -> None:
     raise AttributeError
 
 
-class Interpreter:
+class Interpreter(Host):
     """Compiles and runs scripts. No result and no cost depends on the scripts that it ran before."""
 
     def __init__(self, store: "KeyValueStore") -> None:
-        self._store = store
-        self._functions: dict[bytes, Callable[..., Any]] = {
-            **library_functions(store.spend),
-            b"redis.call": partial(self._call, raises=True),
-            b"redis.pcall": partial(self._call, raises=False),
-            b"redis.sha1hex": lambda value: sha1_hex(text(value)),
-            b"redis.error_reply": lambda message: {b"err": str(error_of(text(message)))},
-            b"redis.status_reply": lambda status: {b"ok": text(status)},
-            b"redis.setresp": self._set_protocol,
-            b"redis.log": lambda _level, *words: log.debug("%s", printable(b" ".join(map(text, words)))),
-            b"math.random": self._draw,
-            b"math.randomseed": self._seed,
-            b"steps": self._spend_steps,
-            b"overflow": self._overflow,
-        }
+        super().__init__(store)
+        self._functions |= {b"steps": self._spend_steps, b"overflow": self._overflow}
         self._lua = lua51.LuaRuntime(
             encoding=None,
             register_eval=False,
@@ -84,11 +61,7 @@ class Interpreter:
         self._syntax_error, self._load, self._run, self._null = self._lua.execute(
             _SANDBOX, self._host, b" ".join(self._functions), _PATTERNS, name="@sandbox"
         )
-        self.compile = lru_cache(SCRIPT_COUNT_MAX)(self._compile)
-        # The state of the current script.
-        self._calls: Calls
-        self._protocol = 2
-        self._random: Stream | None = None
+        self.compile = self.compile_unkept = lru_cache(SCRIPT_COUNT_MAX)(self._compile)
         self._stop_cause: BaseException | None = None
 
     def _compile(self, source: bytes) -> object:
@@ -97,21 +70,14 @@ class Interpreter:
             if problem == _NO_MEMORY:
                 raise MemoryError
             if problem:
-                raise CommandError("ERR", f"Error compiling script (new function): {printable(problem)}")
+                raise syntax_refusal(problem)
             return self._load(source)
 
-    def run(self, script: object, keys: list[bytes], arguments: list[bytes], calls: Calls) -> Reply:
-        """Run the result of `compile`. An error of the script is a reply; exceeding a limit raises CommandError."""
-        self._calls, self._protocol, self._random, self._stop_cause = calls, 2, None, None
+    def _execute(self, script: object, keys: list[bytes], arguments: list[bytes]) -> Reply:
+        self._stop_cause = None
         with _c_locale():
             is_ok, result, step_count = self._run(script, self._lua.table_from(keys), self._lua.table_from(arguments))
-        try:
-            return self._finish(result, step_count, is_ok=is_ok)
-        except ScriptError as problem:
-            return ReplyError("ERR", problem.args[0])
-        except CommandError as exceeded:
-            reason = exceeded.reply.text.partition(" (")[0]
-            raise CommandError("TOOLARGE", f"script stopped and undone: {reason}; do less in one call") from None
+        return self._finish(result, step_count, is_ok=is_ok)
 
     def _finish(self, result: Any, step_count: float, *, is_ok: bool) -> Reply:
         if self._stop_cause is not None:
@@ -119,12 +85,7 @@ class Interpreter:
         if not is_ok and result == _NO_MEMORY:
             raise MemoryError
         self._spend_steps(step_count)
-        reply = to_reply(self._from_lua(result), self._protocol)
-        if isinstance(reply, ReplyError):
-            if reply.code in ("TOOLARGE", "OVERLOADED"):  # they promise that nothing has changed
-                raise CommandError(reply.code, reply.text)
-            return reply
-        return reply if is_ok else error_of(b"ERR " + (reply if isinstance(reply, bytes) else b"unknown error"))
+        return self._reply(self._from_lua(result), is_ok=is_ok)
 
     def _host(self, name: bytes, *values: Any) -> tuple[Any, ...]:
         """Run a function for Lua; see `host_results` in sandbox.lua. An exception would give Lua a Python object."""
@@ -142,19 +103,13 @@ class Interpreter:
             return None, None
 
     def _invoke(self, name: bytes, values: tuple[Any, ...]) -> tuple[Any, ...]:
+        null = self._null if name == b"cjson.decode" else None
         try:
-            result = self._functions[name](*map(self._from_lua, values))
-            if type(result) is not tuple:
-                return True, self._to_lua(result, self._null if name == b"cjson.decode" else None)
-            if len(result) > _RESULT_COUNT_MAX:
-                raise ScriptError("too many results to unpack")
-            return True, *map(self._to_lua, result)
+            return True, *[self._to_lua(result, null) for result in self._results(name, map(self._from_lua, values))]
         except ScriptError as problem:
             return False, self._to_lua(problem.args[0])
-        except (TypeError, ValueError, LookupError, AttributeError, ArithmeticError, struct.error):
-            if name in (b"redis.call", b"redis.pcall"):
-                raise
-            return False, b"wrong number of arguments or invalid argument for " + name
+        except ARGUMENT_ERRORS as cause:
+            return False, refusal_of(name, cause)
 
     def _from_lua(self, value: Any, depth: int = 0) -> Any:
         """Copy a value without calling its metamethods. Functions become NULL."""
@@ -186,34 +141,8 @@ class Interpreter:
                 return self._lua.table_from({self._to_lua(key): self._to_lua(value[key], null) for key in value})
         return float(value)
 
-    def _call(self, *values: Any, raises: bool) -> Any:
-        reply = self._calls.run(values)
-        if isinstance(reply, ReplyError) and reply.code in CAPACITY_CODES and self._store.format >= 3:
-            raise CommandError(reply.code, reply.text)  # stops the script, which could otherwise ignore the error
-        value = from_reply(reply, self._protocol)
-        if raises and isinstance(reply, ReplyError):
-            raise ScriptError(value)
-        return value
-
     def _spend_steps(self, step_count: float) -> None:
-        self._store.spend(int(step_count) // _STEPS_PER_ELEMENT)
+        self._store.spend(int(step_count) // STEPS_PER_ELEMENT)
 
     def _overflow(self) -> None:
         raise CommandError("ERR", "stack overflow")
-
-    def _set_protocol(self, version: int) -> None:
-        if version not in (2, 3):
-            raise ScriptError("RESP version must be 2 or 3.")
-        self._protocol = version
-
-    def _seed(self, seed: Any) -> None:
-        self._random = Stream(int(float(seed)))
-
-    def _draw(self, *bounds: Any) -> float:
-        self._random = self._random or self._store.stream()
-        if not bounds:
-            return self._random.below(1 << 53) / (1 << 53)
-        low, high = (int(float(bound)) for bound in (1, *bounds)[-2:])
-        if low > high:
-            raise ScriptError("bad argument to 'random' (interval is empty)")
-        return low + self._random.below(high - low + 1)

@@ -8,14 +8,16 @@ import json
 import operator
 import re
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial, reduce
 from io import BytesIO
 from itertools import accumulate
 from math import isfinite
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
+
+TableMaker: TypeAlias = Callable[[Iterable[tuple[Any, Any]]], dict[Any, Any]]
 
 NULL: Final = object()
 DEPTH_MAX: Final = 64
@@ -114,7 +116,9 @@ def _read(data: BytesIO, size_bytes: int) -> bytes:
     return piece
 
 
-def _from_msgpack(spend: Callable[[int], None], packed: bytes, offset: int = 0) -> Iterator[tuple[int, Any]]:
+def _from_msgpack(
+    spend: Callable[[int], None], table_of: TableMaker, packed: bytes, offset: int = 0
+) -> Iterator[tuple[int, Any]]:
     """Yield the offset after each value, or -1 after the last one, and the value.
 
     Unlike in msgspec, strings may hold any bytes, and the nesting has a fixed limit.
@@ -137,7 +141,7 @@ def _from_msgpack(spend: Callable[[int], None], packed: bytes, offset: int = 0) 
         else:
             (number,) = _MSGPACK_FORMATS[tag].unpack(_read(data, _MSGPACK_FORMATS[tag].size))
         if tag < 0x90 or tag >= 0xDE:
-            return {one(depth + 1): one(depth + 1) for _ in range(number)}
+            return table_of((one(depth + 1), one(depth + 1)) for _ in range(number))
         if tag < 0xA0 or tag >= 0xDC:
             return [one(depth + 1) for _ in range(number)]
         return number if 0xCA <= tag <= 0xD3 else _read(data, number)
@@ -215,14 +219,16 @@ _BIT: Final[dict[str, Callable[..., int | bytes]]] = {
 }
 
 
-def library_functions(spend: Callable[[int], None]) -> dict[bytes, Callable[..., Any]]:
+def library_functions(spend: Callable[[int], None], table_of: TableMaker = dict) -> dict[bytes, Callable[..., Any]]:
     """Return the functions by their names in Lua. `spend` receives costs beyond those of arguments and results."""
     return {
         b"cjson.encode": _to_json,
         b"cjson.decode": partial(_from_json, spend),
         b"cmsgpack.pack": lambda *values: b"".join(map(_to_msgpack, values)),
-        b"cmsgpack.unpack": lambda packed: tuple(value for _, value in _from_msgpack(spend, packed)),
-        b"cmsgpack.unpack_one": lambda packed, offset=0: next(_from_msgpack(spend, packed, int(offset or 0)), -1),
+        b"cmsgpack.unpack": lambda packed: tuple(value for _, value in _from_msgpack(spend, table_of, packed)),
+        b"cmsgpack.unpack_one": lambda packed, offset=0: next(
+            _from_msgpack(spend, table_of, packed, int(offset or 0)), -1
+        ),
         b"struct.pack": partial(_pack, spend),
         b"struct.unpack": partial(_unpack, spend),
         b"struct.size": lambda layout: sum(size for _, size, _ in _fields(spend, layout)),

@@ -33,7 +33,7 @@ from quorate.store.state.space import Change, NeedsLogError, Space
 
 if TYPE_CHECKING:
     from quorate.storage import Base
-    from quorate.store.lua.interpreter import Interpreter
+    from quorate.store.lua.host import Host
     from quorate.store.state.undo import Undo
 
 log = logging.getLogger("quorate.store")
@@ -80,7 +80,7 @@ class KeyValueStore:
         # Called with channel and message when a script publishes; the same rule applies.
         self.on_publish: Callable[[bytes, bytes], object] | None = None
         # Created for the first script.
-        self.interpreter: Interpreter | None = None
+        self.interpreter: Host | None = None
         # Set while a transaction or script runs whose changes may have to be undone.
         self.undo: Undo | None = None
         # Called with the format when it may have risen, before any command uses it.
