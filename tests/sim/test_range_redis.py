@@ -57,6 +57,17 @@ async def test_keys_are_listed_across_ranges(bed: Bed, monkeypatch) -> None:
             await ask(line)
 
 
+@simulated()
+async def test_geospatial_commands_read_and_store_across_keys(bed: Bed) -> None:
+    ask = await bed.redis()
+    script = {
+        "GEOADD s:a 13.361389 38.115556 x 15.087269 37.502669 y": 2, "GEODIST s:a x y km": b"166.2742",
+        "GEORADIUS s:a 15 37 100 km STORE s:z": 1, "GEOHASH s:z y": [b"sqdtr74hyu0"],
+        "GEOSEARCHSTORE s:b s:a FROMMEMBER x BYBOX 400 400 km": 2, "ZRANGE s:b 0 -1": [b"x", b"y"],
+    }  # fmt: skip
+    assert [await ask(line) for line in script] == list(script.values())
+
+
 def test_a_failing_command_undoes_its_atomic_transaction_but_not_its_neighbours() -> None:
     failing = range_calls.Call([[b"RPUSH", b"a", b"y"], [b"SET", b"b", b"1"], [b"INCR", b"a"]], [], [], is_atomic=True)
     calls = [range_calls.Call([[b"RPUSH", b"a", b"x"]], [], [], is_atomic=True), failing]

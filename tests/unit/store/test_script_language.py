@@ -38,6 +38,8 @@ local t = {} for i = 1, 5 do if i == 1 then t[i] = 'a' elseif i == 2 then elseif
 local n = 0 while true do n = n + 1 if n > 3 then break end end do return n end
 local o = {n = 1, a = {}} function o:add(k) self.n = self.n + k return self end function o.a.b(x) return x end return o:add(2):add(3).n, o.a.b'x', o.a.b{1}
 return {id = 1, name = 'x', queue = 'q', eta = 5, retries = 0, 10, 20}
+local t = {[2] = 'b', x = 1, [1] = 'a'} t[1] = 'c' return t, #t, table.concat(t), unpack(t)
+local t, u = {[1] = 'b', [2] = 'a'}, {[1] = 1, [2] = 2} table.sort(t) u[#u + 1] = 3 return table.remove(t), #t, unpack(u)
 local t = {} for i = 1, 200 do t['key' .. i] = i end return t
 local t = {1, 2, 3, a = 1, b = 2, c = 3} for k in pairs(t) do t[k] = nil end return next(t), #t
 local t = {} t[3] = 3 t[2] = 2 t[1] = 1 return #t, #{1, nil, 3}, #{1, nil, 3, nil}, #{nil}, table.maxn({1, [9] = 1}), unpack({1, nil, 3})

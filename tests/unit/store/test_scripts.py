@@ -132,6 +132,7 @@ def test_an_expensive_script_is_stopped_and_undone(drive, source):
 @pytest.mark.parametrize(
     ("source", "count"),
     [
+        ("local n = 0 for i = 1, 1e6 do n = n + 1 end return n", 1_000_000),
         ("return select(2, ('ab '):rep(8000):gsub('%s+', ''))", 8_000),
         ("""return #cjson.decode('[' .. ('{"id":1234,"n":"ab"},'):rep(9999) .. '{}]')""", 10_000),
     ],

@@ -153,7 +153,9 @@ class Tables(Library):
     """The library `table`."""
 
     def _length(self, table: Any, name: str) -> int:
-        return int(self.runtime.length(self.table(table, 1, name)))
+        if self.table(table, 1, name).is_split and name in ("insert", "remove", "sort"):
+            self.runtime.merge(table)
+        return int(self.runtime.length(table))
 
     def _lua_getn(self, table: Any = None, *_: Any) -> Values:
         return (float(self._length(table, "getn")),)

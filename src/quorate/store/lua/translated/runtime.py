@@ -262,7 +262,10 @@ class Runtime:
             self._refuse("get length of", value, label)
         array = value.array
         if not array or array[-1] is not None:
-            return float(len(array))
+            length = float(len(array))
+            while value.is_split and self._hashed(length + 1) in value.hash:
+                length += 1
+            return length
         filled, empty = 0, len(array)
         self.charge(3 * empty.bit_length())
         while empty - filled > 1:
@@ -310,8 +313,10 @@ class Runtime:
 
     def raw_set(self, table: Table, key: Any, value: Any) -> None:
         """Write without metamethods, to a table that is not read-only."""
+        if table.is_split and value is not None and self.raw_get(table, key) is None:
+            self.merge(table)
         array = table.array
-        if type(key) is float and 0.0 < key <= len(array) + 1 and key.is_integer():
+        if type(key) is float and 0.0 < key <= len(array) + (not table.is_split) and key.is_integer():
             at = int(key) - 1
             if at == len(array):
                 if value is not None:
@@ -336,8 +341,12 @@ class Runtime:
 
     def append(self, table: Table, value: Any) -> None:
         """Add a value after the end of the array, and move the following keys there."""
-        table.empty_count = 0
         table.array.append(value)
+        self.merge(table)
+
+    def merge(self, table: Table) -> None:
+        """Move the keys that follow the array there."""
+        table.empty_count, table.is_split = 0, False
         while table.hash and (value := table.hash.pop(self._hashed(len(table.array) + 1.0), None)) is not None:
             table.array.append(value)
             table.order = None
@@ -366,8 +375,11 @@ class Runtime:
         """Add the keys and values of a constructor. Its items without a key have precedence."""
         table.field_count, item_count = len(fields) // 2, len(table.array)
         for key, value in zip(fields[::2], fields[1::2], strict=True):
-            if not (type(key) is float and 0.0 < key <= item_count and key.is_integer()):
+            if type(key) is float and key == item_count + 1 and value is not None:
+                table.hash[self._hashed(key)] = value
+            elif not (type(key) is float and 0.0 < key <= item_count and key.is_integer()):
                 self.raw_set(table, key, value)
+        table.is_split = number_key(item_count + 1.0) in table.hash
         return table
 
     def _add_to_order(self, table: Table, order: list[Any], key: Any) -> None:

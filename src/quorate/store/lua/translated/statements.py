@@ -97,7 +97,7 @@ class _Statements(Expressions):
         if is_branch and function.step_count <= _SHORT_BRANCH_STEP_COUNT:
             outer_count += function.step_count
         else:
-            self.emit(f"R.credit -= {function.step_count + 1}")
+            self.emit(f"R.credit -= {function.step_count}")
             if not is_branch:  # only loops and calls can go on without end
                 self.emit("if R.credit < 0: R.settle()")
             count = 1 if is_branch else 2
@@ -254,7 +254,7 @@ class _Statements(Expressions):
             with self._loop():
                 self.emit(f"{counter} += {stride}", 0)
                 test = f"{counter} <= {limit} if {stride} > 0.0 else {counter} >= {limit}"
-                self.emit(f"if not ({test}): break" if len(bounds) == 3 else f"if not {counter} <= {limit}: break")
+                self.emit(f"if not ({test}): break" if len(bounds) == 3 else f"if not {counter} <= {limit}: break", 0)
                 self.counters.add(variable := self.declare(names[0]))
                 self.initialize(variable, counter)
                 self._do()

@@ -4,9 +4,9 @@ import re
 from typing import Final, NamedTuple
 
 _TOKEN: Final = re.compile(
-    r"""(?P<comment> --\[(?P<a>=*)\[ .*? \](?P=a)\] | --[^\n]* | \s+ )
-      | (?P<long> \[(?P<b>=*)\[ \n? (?P<content> .*? ) \](?P=b)\] )
-      | (?P<string> "[^"\\]*(?:\\.[^"\\]*)*" | '[^'\\]*(?:\\.[^'\\]*)*' )
+    r"""(?P<comment> --\[(?P<a>=*)\[ .*? (?:\](?P=a)\]|\Z) | --[^\n]* | \s+ )
+      | (?P<long> \[(?P<b>=*)\[ \n? (?P<content> .*? ) (?:\](?P=b)\]|\Z) )
+      | (?P<string> "[^"\\]*(?:\\.[^"\\]*)*"? | '[^'\\]*(?:\\.[^'\\]*)*'? )
       | (?P<number> \.?\d[\d.]*(?:[eE][+-]?)?\w* ) | (?P<name> \w+ ) | \.{1,3} | [<>=~]= | .""",
     re.VERBOSE | re.DOTALL | re.ASCII,
 )

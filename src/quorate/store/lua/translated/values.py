@@ -20,15 +20,17 @@ _NUMBER: Final = re.compile(
 
 
 class Table:
-    """A table. The keys 1 to n are in `array`, where None is a hole. The key n + 1 is never in `hash`."""
+    """A table. The keys 1 to n are in `array`, where None is a hole. The key n + 1 is in `hash` only if `is_split`."""
 
-    __slots__ = ("array", "empty_count", "field_count", "hash", "is_readonly", "meta", "order", "positions")
+    __slots__ = ("array", "empty_count", "field_count", "hash", "is_readonly", "is_split", "meta", "order", "positions")
 
     def __init__(self, array: list[Any]) -> None:
         self.array = array
         self.hash: dict[Any, Any] = {}
         self.meta: Table | None = None
         self.is_readonly = False
+        # Lua traverses the numbers in `{[1] = a, [2] = b}` like other keys. They stay in `hash` until the table grows.
+        self.is_split = False
         # The number of keys in its constructor, which affects their order.
         self.field_count = 0
         # Once it was traversed: the keys of `hash`, also removed ones, and the position of each.
