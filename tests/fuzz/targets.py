@@ -331,7 +331,9 @@ def snapshot(data):
     found = None
     for content in (data, b"".join(as_chunks), b"".join(as_streams)):
         with contextlib.suppress(Corrupt, ForeignData):
-            found = read_snapshot(SimpleNamespace(name="file", read_bytes=lambda content=content: content))
+            found = read_snapshot(
+                SimpleNamespace(name="file", is_file=bool, read_bytes=lambda content=content: content)
+            )
     return found
 
 

@@ -9,11 +9,14 @@ Version 0.1 initially saved no leaderless keyspaces. Such a file has only the st
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from io import BytesIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final, NamedTuple
+from typing import IO, Final, NamedTuple
 
 import msgspec
 from rich.console import Console
@@ -52,11 +55,12 @@ from quorate.server import (
 )
 from quorate.storage import (
     FIRST_STATE_FORMAT,
+    ChunkReader,
     LMDBBase,
     MemoryBase,
     chunks_of,
-    read_stream,
-    split_streams,
+    next_stream,
+    restore_chunks,
     state_format,
 )
 from quorate.storage import inspect as inspect_log
@@ -95,7 +99,8 @@ class SnapshotFile(NamedTuple):
     name: str
     # None if the file was written by a version that saved no leaderless keyspaces.
     header: Header | None
-    raft: list[bytes]
+    # Reads the chunks of the Raft state from the file again.
+    raft: Callable[[], Iterator[bytes]]
     shares: list[Share]
     # Epoch and index of the Raft state. The epoch decides first: a deposed leader may have the longest log.
     position: tuple[int, int] = (0, 0)
@@ -115,7 +120,7 @@ def save_snapshot(directory: Path, file: Path, console: Console) -> None:
     """
     if file.exists():
         raise UsageError(f"{file} already exists; nothing was written")
-    partial = file.with_name(file.name + ".partial")
+    unfinished = file.with_name(file.name + ".partial")
     with owned(directory) as identity:
         groups = groups_of(directory)
         if any((directory / "state").glob("audit-*")):
@@ -134,12 +139,12 @@ def save_snapshot(directory: Path, file: Path, console: Console) -> None:
                 raise UsageError(f"{directory} holds no data that can be saved; save another node instead")
             with _advanced(checkpoint, tail.entries, file.parent, first_limit) as state:
                 header = Header(str(identity["cluster"]), node, state.applied_index, [name for name, _, _ in shares])
-                with closing(state.base.snapshot()) as source, partial.open("wb") as target:
+                with closing(state.base.snapshot()) as source, unfinished.open("wb") as target:
                     target.writelines(chunks_of(MAGIC + _HEADERS.encode(header), (), CHUNK_BYTES))
                     target.writelines(source.chunks(CHUNK_BYTES))
                     for _name, _count, chunks in shares:
                         target.writelines(chunks)
-        partial.replace(file)
+        unfinished.replace(file)
     lines = [f"{state.key_count:,} keys as of index {state.applied_index}" if state.applied_index else _WITHOUT_STORE]
     if tail.entries:
         lines.append(
@@ -187,10 +192,7 @@ def _advanced(
 
 
 async def _filled(base: LMDBBase, chunks: Iterable[bytes]) -> KeyValueStore:
-    restorer = base.restore()
-    for chunk in chunks:
-        restorer.write(chunk)
-    await restorer.finish()
+    await restore_chunks(base, chunks)
     return open_state(base)
 
 
@@ -252,7 +254,7 @@ def restore_snapshot(
         try:
             if kept:
                 write_settings(directory, FirstSettings(range_keyspaces=kept))
-            index = asyncio.run(_found(directory, config, newest.raft, joined))
+            index = asyncio.run(_found(directory, config, newest.raft(), joined))
         finally:
             lock.close()
         content = f"state as of index {index}" if index else "a witness without data"
@@ -260,20 +262,33 @@ def restore_snapshot(
 
 
 def read_snapshot(path: Path) -> SnapshotFile:
-    """Return the contents of a file. Raise Corrupt if it is damaged, UsageError if it cannot be read."""
+    """Verify a file, and return its contents. Raise Corrupt if it is damaged, UsageError if it cannot be read.
+
+    Only the shares are kept in memory, unless the file is a pipe, which can be read only once.
+    """
+
+    def opener() -> IO[bytes]:
+        return path.open("rb") if piped is None else BytesIO(piped)
+
     try:
-        data = path.read_bytes()
+        piped = None if path.is_file() else path.read_bytes()
+        streams = _read_streams(path.name, opener)
     except OSError as cause:
         raise UsageError(f"{path}: {cause.strerror}") from cause
-    streams = list(split_streams(path.name, data))
     if not streams:
         raise Corrupt(f"{path.name} is empty")
-    bases = [MemoryBase(*read_stream(path.name, stream)) for stream in streams]
+
+    def chunks_at(offset: int) -> Iterator[bytes]:
+        with opener() as file:
+            file.seek(offset)
+            yield from next_stream(path.name, file)
+
+    offsets, bases = zip(*streams, strict=True)
     meta = bases[0].meta
     if meta is None or not meta.startswith(MAGIC):
         if len(streams) > 1:
             raise Corrupt(f"{path.name}: unexpected data after the end")
-        return SnapshotFile(path.name, None, streams[0], [])
+        return SnapshotFile(path.name, None, partial(chunks_at, 0), [])
     try:
         header = _HEADERS.decode(meta[len(MAGIC) :])
         if len(streams) != 2 + len(header.keyspaces):
@@ -285,7 +300,22 @@ def read_snapshot(path: Path) -> SnapshotFile:
         raise Corrupt(f"{path.name}: the keyspaces do not match the header")
     state = open_state(bases[1])
     position = (state.applied_term, header.applied_index)
-    return SnapshotFile(path.name, header, streams[1], shares, position, _is_of_first_release(state))
+    return SnapshotFile(
+        path.name, header, partial(chunks_at, offsets[1]), shares, position, _is_of_first_release(state)
+    )
+
+
+def _read_streams(name: str, opener: Callable[[], IO[bytes]]) -> list[tuple[int, MemoryBase]]:
+    """Verify all streams of a file; return the offset and metadata of each, and the pairs of the shares."""
+    streams: list[tuple[int, MemoryBase]] = []
+    with opener() as file:
+        size_bytes = file.seek(0, os.SEEK_END)
+        file.seek(0)
+        while (offset := file.tell()) < size_bytes:
+            reader, is_share = ChunkReader(name), len(streams) >= 2
+            pairs = [pair for chunk in next_stream(name, file) for pair in reader.feed(chunk) if is_share]
+            streams.append((offset, MemoryBase(reader.meta, pairs)))
+    return streams
 
 
 def _is_of_first_release(state: KeyValueStore) -> bool:
@@ -365,7 +395,7 @@ async def found_keyspaces(config: Config, joined: Mapping[str, Joined]) -> None:
             base.close()
 
 
-async def _found(directory: Path, config: Config, raft: list[bytes], joined: Mapping[str, Joined]) -> int:
+async def _found(directory: Path, config: Config, raft: Iterable[bytes], joined: Mapping[str, Joined]) -> int:
     """Write the directory of one node; return the index of the Raft state, or 0 for a witness."""
     await found_keyspaces(config, joined)
     base = LMDBBase(directory / "state" / "group-1", worker("restore"))

@@ -1,7 +1,7 @@
 """Durable storage of a node: one write-ahead log for all its groups, bases for applied state, snapshots."""
 
-from quorate.storage.base import REMEDY, Base, Changes, Restorer, Snapshot, Usage
-from quorate.storage.chunks import ChunkReader, chunks_of, read_stream, split_chunks, split_streams
+from quorate.storage.base import REMEDY, Base, Changes, Restorer, Snapshot, Usage, restore_chunks
+from quorate.storage.chunks import ChunkReader, chunks_of, next_stream, read_stream, split_chunks, split_streams
 from quorate.storage.diskbase import DiskBase
 from quorate.storage.doctor import inspect, inspect_lmdb
 from quorate.storage.first_release import FIRST_STATE_FORMAT, first_state, state_format
@@ -38,7 +38,9 @@ __all__ = [
     "first_state",
     "inspect",
     "inspect_lmdb",
+    "next_stream",
     "read_stream",
+    "restore_chunks",
     "split_chunks",
     "split_streams",
     "state_format",

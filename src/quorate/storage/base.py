@@ -34,6 +34,9 @@ class Restorer(Protocol):
     def write(self, chunk: bytes) -> None:
         """Add the next chunk. Raise Corrupt if it is damaged; after that, only `abort` may be called."""
 
+    async def drain(self) -> None:
+        """Wait until only a bounded amount of the chunks is in memory. Raise what writing them has raised."""
+
     async def finish(self) -> None:
         """Replace all data and metadata in one atomic, durable step; raise Corrupt if chunks are missing."""
 
@@ -85,6 +88,18 @@ class Base(Protocol):
 
     def close(self) -> None:
         """Wait for writes in progress, then release all resources."""
+
+
+async def restore_chunks(base: Base, chunks: Iterable[bytes]) -> None:
+    """Replace the state of a base by a stream of chunks, without holding them in memory."""
+    restorer = base.restore()
+    try:
+        for chunk in chunks:
+            restorer.write(chunk)
+            await restorer.drain()
+        await restorer.finish()
+    finally:
+        restorer.abort()
 
 
 def pairs_of(changes: Changes) -> Iterator[tuple[bytes, bytes | None]]:

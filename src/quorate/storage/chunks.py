@@ -11,6 +11,8 @@ Integers are little-endian; CRCs are CRC-32C. Keys are strictly ascending over t
 
 import struct
 from collections.abc import Iterable, Iterator
+from io import BytesIO
+from typing import IO
 
 import google_crc32c
 
@@ -183,29 +185,34 @@ def read_stream(name: str, chunks: Iterable[bytes]) -> tuple[bytes | None, list[
 
 def split_chunks(name: str, data: bytes) -> Iterator[bytes]:
     """Yield the chunks of a stream stored as one byte string; raise Corrupt if a length is invalid."""
-    offset = 0
-    while offset < len(data):
-        payload_bytes = PAYLOAD_BYTES_MAX + 1
-        if offset + HEADER_BYTES <= len(data):
-            payload_bytes = _HEADER.unpack_from(data, offset)[5]
-        end = offset + HEADER_BYTES + payload_bytes
-        if payload_bytes > PAYLOAD_BYTES_MAX or end > len(data):
-            raise Corrupt(f"{name}: damaged or truncated at offset {offset}")
-        yield data[offset:end]
-        offset = end
+    return read_chunks(name, BytesIO(data))
+
+
+def read_chunks(name: str, file: IO[bytes]) -> Iterator[bytes]:
+    """Yield the chunks from the position of a file to its end; raise Corrupt if a length is invalid."""
+    while header := file.read(HEADER_BYTES):
+        payload_bytes = _HEADER.unpack_from(header)[5] if len(header) == HEADER_BYTES else PAYLOAD_BYTES_MAX + 1
+        payload = file.read(payload_bytes) if payload_bytes <= PAYLOAD_BYTES_MAX else b""
+        if len(payload) != payload_bytes:
+            raise Corrupt(f"{name}: damaged or truncated at offset {file.tell() - len(payload) - len(header)}")
+        yield header + payload
+
+
+def next_stream(name: str, file: IO[bytes]) -> Iterator[bytes]:
+    """Yield the chunks of the stream that begins at the position of a file; `ChunkReader` checks their content.
+
+    Raises:
+        Corrupt: a length is invalid, or the stream has no end.
+    """
+    for chunk in read_chunks(name, file):
+        yield chunk
+        if _HEADER.unpack_from(chunk)[2] == END:
+            return
+    raise Corrupt(f"{name}: truncated, the last stream has no end")
 
 
 def split_streams(name: str, data: bytes) -> Iterator[list[bytes]]:
-    """Yield each of several concatenated streams as a list of chunks; `ChunkReader` checks their content.
-
-    Raises:
-        Corrupt: a length is invalid, or the last stream has no end.
-    """
-    stream: list[bytes] = []
-    for chunk in split_chunks(name, data):
-        stream.append(chunk)
-        if _HEADER.unpack_from(chunk)[2] == END:
-            yield stream
-            stream = []
-    if stream:
-        raise Corrupt(f"{name}: truncated, the last stream has no end")
+    """Yield each of several concatenated streams as a list of chunks; raise like `next_stream`."""
+    file = BytesIO(data)
+    while file.tell() < len(data):
+        yield list(next_stream(name, file))

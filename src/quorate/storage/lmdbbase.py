@@ -50,14 +50,17 @@ if TYPE_CHECKING:
 log = logging.getLogger("quorate.state")
 
 PREFIX_BYTES = 480
-# Changes per call to the worker thread.
+# Changes per call to the worker thread, and the bytes of values after which a call takes no more.
 SLICE_COUNT = 1_000
+SLICE_BYTES = 4 << 20
 # A file with less unused space than this is not compacted.
 UNUSED_BYTES_MAX = 16 << 20
-# A restore commits after this many bytes.
+# A restore commits when its pairs take this much memory.
 RESTORE_COMMIT_BYTES = 8 << 20
+_PAIR_OVERHEAD_BYTES = 128
 
 CRC_BYTES = 4
+_LONG_VALUE_BYTES = 64 << 10
 _CRC = struct.Struct("<I")
 
 T = TypeVar("T")
@@ -85,19 +88,37 @@ def _decode(stored: bytes, data: bytes) -> tuple[bytes, bytes]:
     return data[4:end], data[end:]
 
 
+def _checksum(stored: bytes, data: bytes) -> int:
+    # One call is faster for a short value; copying a long one would hold the interpreter's lock.
+    is_long = len(data) > _LONG_VALUE_BYTES
+    crc: int = (
+        google_crc32c.extend(google_crc32c.value(stored), data) if is_long else google_crc32c.value(stored + data)
+    )
+    return crc
+
+
 def _seal(stored: bytes, data: bytes) -> bytes:
     """Return the data with its checksum appended."""
-    return data + _CRC.pack(google_crc32c.value(stored + data))
+    return data + _CRC.pack(_checksum(stored, data))
 
 
 def unseal(path: Path, stored: bytes, sealed: bytes) -> bytes:
     """Return the data of a sealed value; raise Corrupt if the checksum of key and data does not match."""
     data = sealed[:-CRC_BYTES]
-    if sealed[-CRC_BYTES:] != _CRC.pack(google_crc32c.value(stored + data)):
+    if sealed[-CRC_BYTES:] != _CRC.pack(_checksum(stored, data)):
         raise Corrupt(
             f"{path / 'data.mdb'}: the value stored under {stored[:100]!r} is damaged (wrong checksum). {REMEDY}"
         )
     return data
+
+
+def _next_slice(pairs: Iterator[tuple[bytes, bytes | None]]) -> _Slice:
+    taken, size_bytes = [], 0
+    for pair in islice(pairs, SLICE_COUNT):
+        taken.append(pair)
+        if (size_bytes := size_bytes + len(pair[1] or b"")) > SLICE_BYTES:
+            break
+    return taken
 
 
 class _Slices:
@@ -114,7 +135,7 @@ class _Slices:
         for size_bytes in self._spooled_sizes:
             yield msgspec.msgpack.decode(self._spool.read(size_bytes), type=_Slice)
         pairs = pairs_of(self._changes)
-        while slice_ := list(islice(pairs, SLICE_COUNT)):
+        while slice_ := _next_slice(pairs):
             if isinstance(self._changes, Iterator):
                 self._spooled_sizes.append(self._spool.write(msgspec.msgpack.encode(slice_)))
             yield slice_
@@ -148,11 +169,12 @@ class _Restorer:
         self._bytes = 0
         self._waiting: deque[Callable[[lmdb.Transaction[bytes]], None]] = deque([base._empty_spare])
         self._is_over = False
-        self._futures: list[Future[None]] = [base._executor.submit(self._write_waiting)]
+        self._futures: deque[Future[None]] = deque([base._executor.submit(self._write_waiting)])
 
     def write(self, chunk: bytes) -> None:
-        self._pairs += self._reader.feed(chunk)
-        self._bytes += len(chunk)
+        pairs = self._reader.feed(chunk)
+        self._pairs += pairs
+        self._bytes += len(chunk) + len(pairs) * _PAIR_OVERHEAD_BYTES
         if self._bytes >= RESTORE_COMMIT_BYTES:
             self._submit_pairs()
 
@@ -165,6 +187,14 @@ class _Restorer:
         # There can be only one write transaction. During a checkpoint, the changes wait for a later call.
         while self._waiting and self._base._transaction is None and not self._is_over:
             self._base._file.write(self._waiting.popleft())
+
+    async def drain(self) -> None:
+        # One batch may be written while the next one is collected.
+        while len(self._futures) > 1:
+            await asyncio.shield(asyncio.wrap_future(self._futures.popleft()))
+        if len(self._waiting) > 1:  # a checkpoint is in progress
+            async with self._base._lock:
+                await self._base._work(self._write_waiting)
 
     async def finish(self) -> None:
         self._reader.require_complete()

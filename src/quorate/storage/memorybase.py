@@ -37,6 +37,9 @@ class _Restorer:
     def write(self, chunk: bytes) -> None:
         self._pairs += self._reader.feed(chunk)
 
+    async def drain(self) -> None:
+        pass
+
     async def finish(self) -> None:
         self._reader.require_complete()
         async with self._base._lock:

@@ -18,11 +18,17 @@ class Table:
         # Changes since the last checkpoint began, and those that it is writing. None removes a key.
         self._fresh: SortedDict[bytes, bytes | None] = SortedDict()
         self._frozen: SortedDict[bytes, bytes | None] = SortedDict()
+        self._fresh_bytes = self._frozen_bytes = 0
 
     @property
     def change_count(self) -> int:
         """The number of keys that the next checkpoint writes."""
         return len(self._fresh)
+
+    @property
+    def backlog(self) -> tuple[int, int]:
+        """The number of changed keys in memory, also those that a checkpoint is writing, and the bytes put for them."""
+        return len(self._fresh) + len(self._frozen), self._fresh_bytes + self._frozen_bytes
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key."""
@@ -32,6 +38,7 @@ class Table:
     def put(self, key: bytes, value: bytes | None) -> None:
         """Set a key, or remove it."""
         self._fresh[key] = value
+        self._fresh_bytes += len(key) + len(value or b"")
 
     def scan(self, start: bytes, end: bytes) -> Iterator[Pair]:
         """Yield the pairs of a span in order. The table must not change meanwhile."""
@@ -59,14 +66,16 @@ class Table:
     async def checkpoint(self, meta: bytes) -> None:
         """Make all changes before the call durable. One at a time; if it fails, the next one writes them."""
         self._frozen, self._fresh = self._fresh, SortedDict()
+        self._frozen_bytes, self._fresh_bytes = self._fresh_bytes, 0
         try:
             await self.base.checkpoint(self._frozen, meta)
         except Exception:
             self._frozen.update(self._fresh)
             self._fresh = self._frozen
+            self._fresh_bytes += self._frozen_bytes
             raise
         finally:
-            self._frozen = SortedDict()
+            self._frozen, self._frozen_bytes = SortedDict(), 0
 
 
 def _changes(

@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from quorate.api.asynchronous import Member
-from quorate.api.backup import check_configs, found_keyspaces, is_witness
+from quorate.api.backup import CHUNK_BYTES, check_configs, found_keyspaces, is_witness
 from quorate.api.backups.repository import Digest, Image, Pair, is_group
 from quorate.api.backups.timeline import Point, Timeline
 from quorate.api.config_file import load_config
@@ -52,7 +52,7 @@ from quorate.server import (
     routes_of,
     write_record,
 )
-from quorate.storage import Base, LMDBBase, MemoryBase
+from quorate.storage import Base, LMDBBase, MemoryBase, restore_chunks
 from quorate.store import STEP_MS_MIN, etcd, is_lasting, pages_of, prefix_end
 
 Report = Callable[[str], None]
@@ -178,8 +178,8 @@ async def _found_group(
         report(f"{image.part}: {state.key_count:,} keys as of index {state.applied_index}, {date}")
         await founding_mark(state, holders[0].node_ids, floor=floor, has_genesis=holders[0].design.machine.HAS_GENESIS)
         for path in others:
-            with closing(LMDBBase(path, worker("restore"))) as copy:
-                await copy.checkpoint(base.scan(b"", None), base.meta or b"")
+            with closing(LMDBBase(path, worker("restore"))) as copy, closing(base.snapshot()) as source:
+                await restore_chunks(copy, source.chunks(CHUNK_BYTES))
         return _group_digest(base)
 
 

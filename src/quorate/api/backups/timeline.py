@@ -1,9 +1,10 @@
 """Finds the times that a repository can restore, and replays its log up to one of them."""
 
 import math
+import sqlite3
 from bisect import bisect_left
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from msgspec.msgpack import decode
@@ -14,10 +15,11 @@ from quorate.kernel.errors import Corrupt, UsageError
 from quorate.protocols.ordering import Entry
 from quorate.replication import STAMP
 from quorate.server import apply_tail, open_state
-from quorate.storage import Base
+from quorate.storage import Base, chunks_of, restore_chunks
 from quorate.store import BATCHES, KeyValueStore
 
 _REPLAY_BYTES: Final = 32 << 20
+_CHUNK_BYTES: Final = 1 << 20
 _HINT: Final = "nothing was written. `quorate backup list` shows what can be restored"
 
 
@@ -102,7 +104,7 @@ class Timeline:
 
     async def load_group(self, point: Point, image: Image, base: Base) -> KeyValueStore:
         """Write the state of a group at a point to an empty base."""
-        await base.checkpoint(self.repository.pairs(image), image.meta or b"")
+        await restore_chunks(base, chunks_of(image.meta or b"", self.repository.pairs(image), _CHUNK_BYTES))
         group = int(image.part.removeprefix("group."))
         state = open_state(base, group=group, group_count=point.backup.cluster.layout.group_count)
         (part, stop_index), entries, size_bytes = point.before_entry, list[Entry](), 0
@@ -118,10 +120,17 @@ class Timeline:
         return state
 
     def range_pairs(self, point: Point, image: Image) -> Iterator[Pair]:
-        """Yield a keyspace in ranges at a point. The keys that changed after the backup are held in memory."""
+        """Yield a keyspace in ranges at a point. The keys that changed after the backup are sorted on disk."""
         rows = self.repository.rows(self._needed(point, image), image.position)
-        changes = {key: value for _, (key, time_us, value) in rows if time_us < point.before_us}
-        return overlay(self.repository.pairs(image), sorted(changes.items()))
+        changes = ((key, value) for _, (key, time_us, value) in rows if time_us < point.before_us)
+        with closing(sqlite3.connect("")) as scratch:  # a database without a name is a temporary file
+            try:
+                scratch.execute("CREATE TABLE changes (key BLOB PRIMARY KEY, value BLOB)")
+                scratch.executemany("INSERT OR REPLACE INTO changes VALUES (?, ?)", changes)
+            except sqlite3.OperationalError as cause:
+                raise OSError(f"cannot sort the log of {image.part} in the temporary directory: {cause}") from cause
+            ordered = scratch.execute("SELECT key, value FROM changes ORDER BY key")
+            yield from overlay(self.repository.pairs(image), ordered)
 
     def _needed(self, point: Point, image: Image) -> Iterator[Segment]:
         """Yield a chain only as far as necessary, so that damage after the point does not prevent a restore."""
