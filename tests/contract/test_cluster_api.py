@@ -146,7 +146,7 @@ async def use_commands(db: Database) -> None:
     with pytest.raises(Refused, match="not an integer"):
         await db.increment("k")
     with pytest.raises(TooLarge):
-        await db.put("big", b"x" * (1_572_864 + 1))
+        await db.put("big", b"x" * ((20 << 20) + 1))
     with pytest.raises(UsageError, match="ttl"):
         await db.put("k", "v", ttl=0)
     with pytest.raises(UsageError, match="not float"):

@@ -179,7 +179,7 @@ def test_a_node_that_was_away_for_long_takes_over_a_snapshot_and_its_watchers_ar
         run(world, main())
 
 
-def test_a_snapshot_with_a_piece_missing_is_begun_anew() -> None:
+def test_a_snapshot_with_a_piece_missing_is_resumed() -> None:
     from quorate.replication import PIECES, Kind
 
     with World(16) as world, marks.expect("snapshots: a piece is missing"):

@@ -119,7 +119,7 @@ def test_a_pipeline_of_thousands_is_answered_in_order(client):
 
 
 def test_a_value_at_the_limit_passes_and_one_above_is_refused_whole(client):
-    value = b"v" * (1536 * 1024)
+    value = b"v" * (20 << 20)
     assert client.set("k", value) is True
     assert client.get("k") == value
     with pytest.raises(redis.ResponseError, match="TOOLARGE"):

@@ -8,7 +8,7 @@ import quorate
 from quorate.kernel.errors import TooLarge
 
 
-@pytest.mark.parametrize(("key", "size_bytes"), [("ticket", 1_600_000), ("k" * 481, 1), ("ticket", 2_100_000)])
+@pytest.mark.parametrize(("key", "size_bytes"), [("ticket", 21_000_000), ("k" * 481, 1), ("ticket", 22_100_000)])
 def test_a_transaction_with_a_write_above_a_limit_changes_nothing(key: str, size_bytes: int) -> None:
     async def play() -> None:
         async with quorate.open(":memory:") as db:

@@ -22,7 +22,8 @@ def loaded(tables, request):
     ("line", "words"),
     [
         ("value_bytes_max = 1000", "refuses longer values"),
-        ("value_bytes_max = 1572864", "no effect"),
+        ("value_bytes_max = 1572864", "refuses longer values"),
+        ("value_bytes_max = 20971520", "no effect"),
         ("value_bytes_max = 9000000000000", "no effect"),
         ("client_output_bytes_max = 268435456", "use limits.client_bytes_max"),
         ("client_output_bytes_max = 1", "use limits.client_bytes_max"),

@@ -402,7 +402,7 @@ async def test_invalid_input_is_refused_and_changes_nothing(bed: Bed) -> None:
     shop, ask = bed.shop, bed.shop._channel.ask
     cases: list[tuple[Awaitable[Any], type[QuorateError], str]] = [
         (bed.fill([str(number) for number in range(100_000)], "x"), TooLarge, "10,000 keys"),
-        (shop.put("a", "x" * (3 << 20)), TooLarge, "split it"),
+        (shop.put("a", "x" * (22 << 20)), TooLarge, "split it"),
         (shop.put("k" * 481, 1), TooLarge, "480 bytes"),
         (shop.get("a", as_of=datetime(2999, 1, 1, tzinfo=UTC)), Refused, "in the future"),
         (shop.get("a", as_of=-5), UsageError, "time zone"),

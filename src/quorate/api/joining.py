@@ -14,7 +14,7 @@ from quorate.server import join_known
 
 BATCH_BYTES: Final = 256 << 10
 PIECE_BYTES: Final = 1 << 20
-"""The Redis port accepts arguments of up to 2 MiB."""
+"""The Redis port accepts arguments of 2 MiB in every format."""
 CELL_BYTES_MAX: Final = 24 << 20
 """The Redis port accepts requests of up to 32 MiB."""
 TIMEOUT_S: Final = 10.0

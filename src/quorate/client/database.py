@@ -29,8 +29,8 @@ from quorate.store import Command, NilArray, prefix_end, transaction
 Key = str | bytes
 T = TypeVar("T")
 SCAN_PAGE_COUNT = 256
-TRANSACTION_BYTES_MAX = 2_000_000
-"""Maximum size of a transaction. It is sent as one argument, which nodes accept up to 2 MiB."""
+TRANSACTION_BYTES_MAX = 22_000_000
+"""Maximum size of a transaction. It is sent as one argument, which nodes accept up to 21 MiB."""
 CLOSE_GRACE_S = 10.0
 """How long `close` and SIGTERM wait for running jobs, steps and events before they cancel them."""
 

@@ -32,11 +32,12 @@ from quorate.kernel.errors import (
     Overloaded,
     QueueFull,
     QuorateError,
+    Refused,
     Stale,
     TooLarge,
     Unreachable,
 )
-from quorate.store import ARGUMENT_BYTES_MAX, Command, named_keys, place_of
+from quorate.store import ARGUMENT_BYTES_MAX, OLD_ARGUMENT_BYTES_MAX, Command, named_keys, place_of
 
 SESSION_COUNT_MAX = 64
 """Maximum number of writes in flight; more wait. Each needs its own session, which the cluster stores."""
@@ -115,6 +116,7 @@ class RemoteExecutor:
         self.binding = Binding()
         self._next = self.rng.randrange(len(self._addresses))
         self._connection: Connection | None = None
+        self._address: Address | None = None
         self._connecting = asyncio.Lock()
         self._member_updates: asyncio.Task[None] | None = None
         self._group_count = 0
@@ -225,6 +227,8 @@ class RemoteExecutor:
             connection: Connection | None = None
             try:
                 connection = await self._connected(deadline)
+                if longest > OLD_ARGUMENT_BYTES_MAX:
+                    return await self._ask_alone(args, deadline)
                 return await self._ask(connection, args, min(deadline, self.env.clock.now() + self.attempt_timeout))
             except SessionForgotten as cause:
                 cause.is_in_doubt = doubt is not None
@@ -248,6 +252,22 @@ class RemoteExecutor:
             await asyncio.sleep(delay_s * (0.5 + self.env.rng.random() / 2))
             delay_s = min(delay_s * 2, _DELAY_S_MAX)
 
+    async def _ask_alone(self, args: list[bytes], deadline: Instant) -> Any:
+        """Send a long request to the current node on a connection of its own.
+
+        It would delay others, such as renewals of leases, and a cluster of an older format closes the connection.
+        """
+        assert self._address is not None, "the client is connected"
+        with contextlib.closing(await self._open(self._address, deadline)) as connection:
+            try:
+                timeout = self.attempt_timeout * (1 + sum(map(len, args)) // OLD_ARGUMENT_BYTES_MAX)
+                return await self._ask(connection, args, min(deadline, self.env.clock.now() + timeout))
+            except Refused as cause:
+                if "invalid bulk length" not in str(cause):
+                    raise
+                text = f"a value or argument has {max(map(len, args))} bytes; the limit is {OLD_ARGUMENT_BYTES_MAX}"
+                raise TooLarge(text) from None
+
     def _ask(self, connection: Connection, args: list[bytes], deadline: float) -> Awaitable[Any]:
         request = connection.traced_request if is_tracing() and args[0] != b"QUORATE.STATUS" else connection.request
         return request(args, max(0.0, deadline - self.env.clock.now()) / 1e9)
@@ -263,7 +283,8 @@ class RemoteExecutor:
             if self._is_closed:
                 raise Unreachable("this client is closed; nothing was sent")
             if self._connection is None or not self._connection.is_open:
-                self._connection = await self._open(self._next_address(), deadline)
+                self._address = self._next_address()
+                self._connection = await self._open(self._address, deadline)
                 if self._member_updates is not None:
                     self._member_updates.cancel()
                 self._member_updates = asyncio.create_task(

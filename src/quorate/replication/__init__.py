@@ -13,11 +13,13 @@ from quorate.replication.leaderless_node import (
     shared_ranges,
 )
 from quorate.replication.links import Links, LinksConfig, Versions
+from quorate.replication.log_holds import PATIENCE, Hold, LogHolds
 from quorate.replication.requests import STAMP, Caller, Gathering, GroupConfig, Stamps, StateMachine, Vocabulary
-from quorate.replication.snapshots import PIECES, Sink, Snapshots, Source
+from quorate.replication.snapshots import PIECES, RESUMING_FORMAT, Sink, Snapshots, Source
 from quorate.replication.tentative import TentativeEntries
 from quorate.replication.timings import BUCKETS_NS, Histogram, SlowBatch, Timings
 from quorate.replication.traced_group import TracedGroup
+from quorate.replication.transfer_progress import TransferCounts, TransferProgress
 from quorate.replication.trusted_clock import TrustedClock
 from quorate.replication.turn import Turn
 
@@ -25,8 +27,10 @@ __all__ = [
     "BUCKETS_NS",
     "FRAME_BYTES_MAX",
     "LEADERLESS_MESSAGES",
+    "PATIENCE",
     "PIECES",
     "PROTOCOL_VERSION",
+    "RESUMING_FORMAT",
     "STAMP",
     "TURN_TIME",
     "Applying",
@@ -37,6 +41,7 @@ __all__ = [
     "Group",
     "GroupConfig",
     "Histogram",
+    "Hold",
     "Host",
     "Kind",
     "LeaderlessNode",
@@ -44,6 +49,7 @@ __all__ = [
     "LeaderlessNodeMessage",
     "Links",
     "LinksConfig",
+    "LogHolds",
     "Sink",
     "SlowBatch",
     "Snapshots",
@@ -53,6 +59,8 @@ __all__ = [
     "TentativeEntries",
     "Timings",
     "TracedGroup",
+    "TransferCounts",
+    "TransferProgress",
     "TrustedClock",
     "Turn",
     "Versions",

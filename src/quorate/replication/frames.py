@@ -22,6 +22,8 @@ PROTOCOL_VERSION: Final = 1
 HEADER: Final = struct.Struct(">IIB")
 FRAME_BYTES_MAX: Final = 80 << 20
 """Greater than the largest append and the largest snapshot chunk; longer frames are invalid."""
+LONG_FRAME_BYTES: Final = 1 << 20
+"""Copying a longer frame, or waiting for it, takes noticeable time."""
 _PACKED_BYTES_MIN: Final = 512
 _PACKED_BYTES_MAX: Final = 8 << 20
 
@@ -50,6 +52,10 @@ class Kind(IntEnum):
     # Nodes compare their clocks; see `trusted_clock.py`.
     CLOCK_QUESTION = 13
     CLOCK_ANSWER = 14
+    # The sender is sending or receiving a long frame; see `links.py`.
+    BUSY = 15
+    # Like MESSAGE, with old entries that the receiver drops if it has too many to apply; see `server/log_spool.py`.
+    SPOOLED = 16
     # A page of a scan in a leaderless keyspace, or the question for it; see `server/leaderless/key_listing.py`.
     LISTING = 20
 
@@ -58,6 +64,11 @@ def frame(kind: int, payload: bytes) -> bytes:
     """Return an encoded frame."""
     checksum: int = google_crc32c.extend(kind, payload)
     return HEADER.pack(len(payload), checksum, kind) + payload
+
+
+def header_of(kind: int, payload: bytes) -> bytes:
+    """Return what precedes the payload in a frame, so that a long payload need not be copied."""
+    return HEADER.pack(len(payload), google_crc32c.extend(kind, payload), kind)
 
 
 class FrameReader:
@@ -70,6 +81,11 @@ class FrameReader:
         # Total bytes of these pieces.
         self.waiting_bytes = 0
 
+    @property
+    def incomplete_bytes(self) -> int:
+        """The whole length of the frame that has arrived in part; 0 if there is none."""
+        return self._needed_bytes
+
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
         """Add received data; return the completed frames as (kind, payload). Raise Malformed for invalid data."""
         buffer = data
@@ -78,6 +94,8 @@ class FrameReader:
             self.waiting_bytes += len(data)
             if self.waiting_bytes < self._needed_bytes:
                 return []
+            if self._needed_bytes > LONG_FRAME_BYTES and len(self._pieces[0]) >= HEADER.size:
+                return self._take_long()
             buffer = b"".join(self._pieces)
         frames: list[tuple[int, bytes]] = []
         offset = 0
@@ -99,6 +117,17 @@ class FrameReader:
         self.waiting_bytes = size_bytes - offset
         self._pieces = [buffer[offset:]] if self.waiting_bytes else []
         return frames
+
+    def _take_long(self) -> list[tuple[int, bytes]]:
+        """Return the long frame that the last piece has completed, with one copy, and the frames after it."""
+        first, *middle, last = self._pieces
+        end = len(last) - (self.waiting_bytes - self._needed_bytes)
+        _length, checksum, kind = HEADER.unpack_from(first)
+        payload = b"".join([first[HEADER.size :], *middle, last[:end]])
+        if google_crc32c.extend(kind, payload) != checksum:
+            raise Malformed("frame with a wrong checksum")
+        self._pieces = []
+        return [(kind, payload), *self.feed(last[end:])]
 
 
 def compress(frames: bytes) -> bytes:

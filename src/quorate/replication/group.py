@@ -359,7 +359,7 @@ class Group:
         _group, epoch, origin, token = FORWARD.unpack_from(payload)
         # The sender considers the batch lost when a later epoch begins, so it must not be proposed in one.
         is_current = self.is_leader and epoch == self.epoch
-        batch = payload[FORWARD.size :]
+        batch = memoryview(payload)[FORWARD.size :]
         if not is_current or (self.write_refusal and not self._vocabulary.holds_for_all(self.is_exempt, batch)):
             reason = _DISK_FULL if is_current else _NOT_NOW
             self._links.send(sender, Kind.FORWARD_RESULT, FORWARD_RESULT.pack(self.group, token, reason))
@@ -430,6 +430,8 @@ class Group:
         if other is not None:
             node, their_token = other
             self._links.send(node, Kind.FORWARD_RESULT, FORWARD_RESULT.pack(self.group, their_token, _NOT_NOW))
+        elif reason == "too large":  # a retry would be refused too, and hold back all later writes
+            self._fail_in_turn(token, "TOOLARGE", "the request is too large for this replication protocol")
         elif not self.on_admin_result(token, reason):
             self._take_back(token)
 

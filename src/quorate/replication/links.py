@@ -5,6 +5,9 @@ refuse a peer of another cluster or version with a clear error. Delivery is best
 is dropped and counted, because all protocols retry. All messages of one turn to a peer are sent in one write. A link
 that receives nothing for `silence_timeout` is closed and connected again, so that nodes reconnect soon after a
 partition heals, without waiting for the TCP retransmission backoff.
+
+A long frame can delay heartbeats for more than an election timeout: they wait behind it on the link, and for the nodes
+that copy, check and store it. So a node that sends or receives one tells all its peers at once that it is busy.
 """
 
 import asyncio
@@ -20,7 +23,16 @@ import msgspec
 
 from quorate.env import Address, Env, Listener, Timer
 from quorate.kernel import Codec, Duration, Instant, Malformed, NodeId, milliseconds, seconds
-from quorate.replication.frames import PROTOCOL_VERSION, FrameReader, Kind, compress, decompress, frame
+from quorate.replication.frames import (
+    LONG_FRAME_BYTES,
+    PROTOCOL_VERSION,
+    FrameReader,
+    Kind,
+    compress,
+    decompress,
+    frame,
+    header_of,
+)
 from quorate.replication.turn import Turn
 
 log = logging.getLogger("quorate.links")
@@ -49,6 +61,12 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
 _HELLO: Codec[Hello] = Codec(Hello)
 _PING_FRAME = frame(Kind.PING, b"")
+_BUSY_FRAME = frame(Kind.BUSY, b"")
+# More data than this is not worth a copy to save system calls, and is not compressed anyway.
+_JOINED_BYTES_MAX = 8 << 20
+_BUSY_INTERVAL = milliseconds(20)
+# For this time afterwards every ping repeats it, because the frame is still being stored and applied.
+_BUSY_SPAN = seconds(3)
 _LOG_INTERVAL = seconds(60)
 _LOGGED_COUNT_MAX = 100
 
@@ -107,6 +125,9 @@ class Links:
         self._handlers: dict[int, Callable[[NodeId, bytes], None]] = {}
         self._on_lost: list[Callable[[NodeId], None]] = []
         self._on_found: list[Callable[[NodeId], None]] = []
+        # Called repeatedly while a peer is busy with a long frame; and when this node last said that it is.
+        self.on_busy: Callable[[NodeId], None] = lambda _node: None
+        self._busy_at = Instant(env.clock.now() - 3 * _BUSY_SPAN)
         self._outgoing: dict[NodeId, list[bytes]] = {}
         self._listener: Listener | None = None
         self._timer: Timer | None = None
@@ -224,9 +245,20 @@ class Links:
         if frames is None:
             frames = self._outgoing[to] = []
             self._turn.ask()
-        frames.append(frame(kind, payload))
+        if len(payload) > LONG_FRAME_BYTES:
+            self.announce_busy()
+            frames += (header_of(kind, payload), payload)
+        else:
+            frames.append(frame(kind, payload))
         connection.queued_bytes += len(payload)
         return True
+
+    def announce_busy(self) -> None:
+        """Tell all peers that this node may be slow to answer. It does not wait for the end of the turn."""
+        if (now := self.env.clock.now()) - self._busy_at >= _BUSY_INTERVAL and not self.is_held:
+            self._busy_at = now
+            for connection in self._connections.values():
+                connection.write(_BUSY_FRAME)
 
     def flush(self, *, is_forced: bool = False) -> None:
         """Send the queued frames, with one write per peer. A stage of the turn."""
@@ -238,7 +270,12 @@ class Links:
             if connection is None:
                 self.dropped_count += len(frames)
                 continue
-            connection.queued_bytes = 0
+            queued_bytes, connection.queued_bytes = connection.queued_bytes, 0
+            if queued_bytes > _JOINED_BYTES_MAX:
+                for data in frames:
+                    self.sent_bytes += len(data)
+                    connection.write(data)
+                continue
             data = frames[0] if len(frames) == 1 else b"".join(frames)
             if self.config.compress:
                 data = compress(data)
@@ -287,12 +324,14 @@ class Links:
     def _tick(self) -> None:
         """Ping every peer, and close links that have been silent for too long."""
         now = self.env.clock.now()
+        # The peers store the same long frames as this node, and may pause for that.
+        silence_timeout = self.config.silence_timeout * (3 if now - self._busy_at < 3 * _BUSY_SPAN else 1)
         for connection in list(self._connections.values()):
-            if now - connection.heard_at > self.config.silence_timeout:
+            if now - connection.heard_at > silence_timeout:
                 log.info("node %d: closing the link to node %d, which is silent", self.env.node, connection.node)
                 connection.close()
             else:
-                connection.write(_PING_FRAME)
+                connection.write(_PING_FRAME + _BUSY_FRAME if now - self._busy_at < _BUSY_SPAN else _PING_FRAME)
         for connection in list(self._strangers):
             if now - connection.opened_at > self.config.dial_timeout:
                 self._strangers.pop(connection)  # a failed TLS handshake is not reported
@@ -372,6 +411,8 @@ class Links:
                 handler(node, payload)
             elif kind == Kind.COMPRESSED:
                 self.received(node, decompress(payload))
+            elif kind == Kind.BUSY:
+                self.on_busy(node)
             elif kind == Kind.REFUSAL and node in self._connections:
                 self.refused_by.add(node)
                 self._connections[node].refused(payload)
@@ -410,7 +451,7 @@ class _Connection(asyncio.Protocol):
         self.closed = asyncio.Event()
         self.writable = asyncio.Event()
         self.writable.set()
-        self.opened_at = self.heard_at = links.env.clock.now()
+        self.opened_at = self.heard_at = self._busy_at = links.env.clock.now()
         # Bytes of the frames queued in this turn.
         self.queued_bytes = 0
         self._reader = FrameReader()
@@ -442,6 +483,10 @@ class _Connection(asyncio.Protocol):
             if not self.is_greeted and not self._greet(frames):
                 return
             self.links.received(self.node, frames)
+            if self._reader.incomplete_bytes > LONG_FRAME_BYTES and self.heard_at - self._busy_at >= _BUSY_INTERVAL:
+                self._busy_at = self.heard_at
+                self.links.announce_busy()
+                self.links.on_busy(self.node)
         except (Malformed, struct.error) as cause:  # struct.error: truncated payload
             who = f"node {self.node}" if self.is_greeted else f"an unknown peer at {self._peer()}"
             log.warning("node %d: invalid data from %s: %s", self.links.env.node, who, cause)

@@ -194,8 +194,10 @@ class Vocabulary:
     keys: Callable[[Any], Sequence[Hashable]] = lambda _command: ()
     # The name of a command for the slow log; never data of a client.
     name: Callable[[Any], str] = lambda _command: "?"
+    # About how many bytes commands take when they are encoded; cheaper than encoding them.
+    size_bytes: Callable[[list[Any]], int] = lambda _commands: 0
 
-    def holds_for_all(self, predicate: Callable[[Any], bool], batch: bytes) -> bool:
+    def holds_for_all(self, predicate: Callable[[Any], bool], batch: bytes | memoryview) -> bool:
         """Return whether a predicate holds for all commands of an encoded batch; False for an invalid batch."""
         try:
             return all(map(predicate, self.decode(batch)))
@@ -213,7 +215,13 @@ def packed(commands: list[Any], vocabulary: Vocabulary, bytes_max: int) -> tuple
     """
     count = len(commands)
     if count > _SAMPLE_COUNT:
-        count = min(count, 1 + _SAMPLE_COUNT * bytes_max // len(vocabulary.encode(commands[:_SAMPLE_COUNT])))
+        sample = commands[:_SAMPLE_COUNT]
+        sample_bytes = vocabulary.size_bytes(sample)
+        sample_bytes = sample_bytes if sample_bytes > bytes_max else len(vocabulary.encode(sample))
+        count = min(count, 1 + _SAMPLE_COUNT * bytes_max // sample_bytes)
+    # Encoding many long values only to find that they do not fit would block the loop.
+    while count > 1 and vocabulary.size_bytes(commands[:count]) > 2 * bytes_max:
+        count //= 2
     payload = vocabulary.encode(commands[:count])
     while len(payload) > bytes_max and count > 1:
         count = max(1, count * bytes_max // len(payload))

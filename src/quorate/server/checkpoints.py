@@ -87,7 +87,7 @@ class Checkpoints:
     def _holds_back(self, part: Part) -> bool:
         """Return whether old log files are kept only because of this part."""
         wal = part.context.wal
-        return wal.segment_count > _SEGMENT_COUNT_KEPT and part.group_id in wal.holding_back()
+        return wal.segment_count > _SEGMENT_COUNT_KEPT and part.group_id in wal.holding_back() and not part.is_log_held
 
     async def _take(self, part: Part) -> None:
         clock = part.context.env.clock

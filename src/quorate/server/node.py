@@ -161,13 +161,14 @@ class Node:
         for stage in (self._end_turn, self.links.flush, context.wal.flush, self._flush_callers):
             self.turn.add(stage)
         self.links.on_frame(Kind.MESSAGE, self._on_message)
+        self.links.on_busy = self._on_busy
         if self.config.audit:
             from quorate.server.audit.part import AuditPart
 
             self.parts[AUDIT_GROUP] = self.audit = AuditPart(context, self._make_base(AUDIT_GROUP))
             self._lanes = self.audit.lanes
         else:
-            for kind in (Kind.FORWARD, Kind.FORWARD_RESULT, Kind.SNAPSHOT, Kind.TRACE, Kind.LISTING):
+            for kind in (Kind.FORWARD, Kind.FORWARD_RESULT, Kind.SNAPSHOT, Kind.SPOOLED, Kind.TRACE, Kind.LISTING):
                 self.links.on_frame(kind, partial(self._on_frame, kind))
             self.links.on_frame(Kind.PUBLISH, self._on_published)
         self.links.on_lost(self._on_lost)
@@ -350,6 +351,10 @@ class Node:
             log.info("node %d: lost the link to node %d", self.env.node, peer)
         for part in self.parts.values():
             part.peer_lost(peer)
+
+    def _on_busy(self, peer: NodeId) -> None:
+        for part in self.parts.values():
+            part.peer_busy(peer)
 
     def _on_found(self, peer: NodeId) -> None:
         if peer not in self.links.refused_by:

@@ -163,6 +163,9 @@ class Part(ABC):
     def peer_lost(self, peer: NodeId) -> None:
         """Handle a broken link."""
 
+    def peer_busy(self, peer: NodeId) -> None:
+        """Handle that a peer is busy with a long frame, which may delay its other messages."""
+
     def peer_found(self, peer: NodeId) -> None:
         """Handle a new link."""
 
@@ -182,6 +185,11 @@ class Part(ABC):
     @abstractmethod
     async def checkpoint(self) -> object:
         """Make the current state durable and release the log before it."""
+
+    @property
+    def is_log_held(self) -> bool:
+        """Whether the part keeps old log files for a peer, so that another checkpoint would not release them."""
+        return False
 
     def rewrite_log(self) -> None:
         """Write the records that a restart needs again, so that old log files can be deleted."""

@@ -3,11 +3,14 @@
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import chain
+from operator import attrgetter
 from typing import Final
 
 import msgspec
 
-from quorate.kernel import GroupId, LogIndex, NodeId, Output, Record, marks, seconds
+from quorate.kernel import GroupId, LogIndex, NodeId, Output, Record, marks
 from quorate.kernel.errors import Refused, StorageError
 from quorate.protocols.ordering import (
     COMMAND,
@@ -15,14 +18,13 @@ from quorate.protocols.ordering import (
     Compact,
     Configuration,
     Entry,
+    PeerBusy,
     PeerLost,
     Reconfigured,
     Replicator,
     Revoked,
     RoleChanged,
-    SendSnapshot,
     SnapshotMarker,
-    SnapshotSent,
     TransferLeadership,
 )
 from quorate.protocols.raft import Raft
@@ -41,6 +43,7 @@ from quorate.replication import (
     TracedGroup,
     Vocabulary,
 )
+from quorate.server.catch_up import CatchUp
 from quorate.server.checkpoints import Throttle
 from quorate.server.eviction import Evictor
 from quorate.server.journals import open_journal
@@ -68,7 +71,7 @@ from quorate.store import (
 
 log = logging.getLogger("quorate.replica")
 
-_SNAPSHOT_RETRY_AFTER: Final = seconds(5)
+_UNAPPLIED_BYTES_MAX: Final = 8 << 20
 _ELEMENTS_PER_ENTRY: Final = 10
 _PAUSED: Final = "the state of this node is being replaced; try again, or connect to another node"
 _WITNESS: Final = "this node is a witness and holds no data; nothing was done. Connect to another node"
@@ -80,6 +83,7 @@ VOCABULARY: Final = Vocabulary(
     tick=lambda: Command(0, [b"QUORATE.TICK"]),
     keys=all_keys,
     name=lambda command: known_name(command.args[0]),
+    size_bytes=lambda commands: sum(map(len, chain.from_iterable(map(attrgetter("args"), commands)))),
 )
 
 
@@ -132,7 +136,10 @@ class Replica(Part):
         self._reconfiguration = Reconfiguration(context, self.group, self.machine)
         self._leases = Leases(context.env.clock, self.group, self.state)
         self._evictor = Evictor(self.group, self.state, context.turn.ask)
-        self.snapshots = Snapshots(
+        # The last checkpoint, if the log is not compacted up to it because a peer needs it; otherwise 0.
+        self._uncompacted_index = LogIndex(0)
+        make_snapshots = partial(
+            Snapshots,
             context.env,
             context.links,
             self.host,
@@ -142,6 +149,8 @@ class Replica(Part):
             applied_index=lambda: self.state.applied_index,
             epoch=lambda: self.group.epoch,
         )
+        self._catch_up = CatchUp(context, group_id, base, self.host, self.machine, make_snapshots)
+        self.snapshots = self._catch_up.snapshots
 
     # -- construction --------
 
@@ -166,7 +175,7 @@ class Replica(Part):
                 gather_turn_max=config.limits.gather_turn_max,
             ),
         )
-        group.on_send_snapshot = self._send_snapshot
+        group.on_send_snapshot = lambda output: self._catch_up.send(output.to)
         group.on_reconfigured = lambda _configuration: context.cluster.changed()
         group.on_failed = context.fail
         return group
@@ -198,7 +207,7 @@ class Replica(Part):
 
     def stop(self) -> None:
         """Fail pending requests and accept no more events."""
-        self.snapshots.stop()
+        self._catch_up.stop()
         self.group.stop()
 
     async def close(self) -> None:
@@ -252,6 +261,9 @@ class Replica(Part):
             case Kind.SNAPSHOT:
                 self.snapshots.receive(sender, PIECES.decode(payload))
                 return
+            case Kind.SPOOLED:
+                if sum(len(entry.payload) for entry in self.group.applying.entries) < _UNAPPLIED_BYTES_MAX:
+                    self.host.receive(sender, payload[4:])
             case Kind.TRACE if isinstance(self.group, TracedGroup):
                 self.group.on_trace(payload)
             case Kind.FORWARD:
@@ -263,6 +275,11 @@ class Replica(Part):
     def peer_lost(self, peer: NodeId) -> None:
         """Report a broken link to the machine."""
         self.host.call(PeerLost(peer))
+
+    def peer_busy(self, peer: NodeId) -> None:
+        """Report to Raft that a long frame delays the messages of a peer."""
+        if isinstance(self.machine, Raft):
+            self.host.call(PeerBusy(peer))
 
     def _on_output(self, output: Output) -> None:
         had_leader = self.group.leader is not None
@@ -300,6 +317,8 @@ class Replica(Part):
             is_short = voters != () and not machine.quorum.has(with_space)
         else:
             is_short = len(with_space) < self._promises.copy_count
+        if context.wal.is_tight:
+            self._catch_up.make_room()
         if self.is_witness:
             group.refuse_all(_WITNESS)
         elif context.wal.is_full:
@@ -320,6 +339,9 @@ class Replica(Part):
         self._leases.look(self.context.relies_on_lease)
         self._throttle.look()
         self._evictor.look(self.context.config)
+        self._catch_up.look()
+        if self._uncompacted_index and not self._catch_up.is_holding and not self._lock.locked():
+            self._compact(self._uncompacted_index)
         if self.state.format == FirstRelease.FORMAT and self.group.is_leader:
             self._end_first_release()
 
@@ -356,11 +378,20 @@ class Replica(Part):
                 self.checkpointed_at = self.context.env.clock.now()
                 self.checkpoint_count += 1
                 self._throttle.reset()
-                if not self.context.failed.done():
-                    is_whole = self.context.wal.is_tight
-                    self.host.call(Compact(index, is_whole))
-                    self._release(is_whole=is_whole)
+                self._compact(await self._catch_up.keep(index))
             return index
+
+    def _compact(self, index: LogIndex) -> None:
+        self._uncompacted_index = self._checkpointed_index if index < self._checkpointed_index else LogIndex(0)
+        if not self.context.failed.done():
+            is_whole = self.context.wal.is_tight
+            self.host.call(Compact(index, is_whole))
+            self._release(is_whole=is_whole)
+
+    @property
+    def is_log_held(self) -> bool:
+        """Whether a peer that is catching up needs entries before the last checkpoint."""
+        return bool(self._uncompacted_index)
 
     def _reload(self) -> None:
         """Return to the last checkpoint."""
@@ -378,14 +409,6 @@ class Replica(Part):
         self.context.turn.ask()
 
     # -- snapshots --------
-
-    def _send_snapshot(self, output: SendSnapshot) -> None:
-        if self.base.usage.used_bytes <= self.context.space.room_of(output.to):
-            self.snapshots.send(output.to)
-            return
-        # The snapshot would not fit on the peer's disk; try again later.
-        later = SnapshotSent(output.to, ok=False)
-        self.context.env.clock.call_after(_SNAPSHOT_RETRY_AFTER, lambda: self.host.call(later))
 
     async def _open_source(self) -> tuple[SnapshotMarker, Source]:
         if self.mark is None or self._checkpointed_index < self.machine.snapshot.index:
@@ -471,8 +494,7 @@ class Replica(Part):
             "overloaded": counters.overloaded_count,
             "checkpoints": self.checkpoint_count,
             "checkpoint_waits": self._throttle.held_count,
-            "snapshots_sent": self.snapshots.sent_count,
-            "snapshots_received": self.snapshots.received_count,
+            **self._catch_up.counters(),
             "malformed": self.host.malformed_count,
         }
 

@@ -21,6 +21,7 @@ from quorate.server.monitor import overview_of, report_of
 from quorate.server.node import Node
 from quorate.server.user_table import UserTable, users_of
 from quorate.services import Catalog
+from quorate.store import LONG_VALUES_FORMAT
 
 if TYPE_CHECKING:
     from quorate.doors.etcd import EtcdServer
@@ -91,6 +92,7 @@ class Server:
             self._resp.report = lambda: report_of(self.overview(has_names=True), self.node.config, self.history)
             if not config.audit:
                 self._resp.settings.limits = self.node.eviction
+            self._resp.allows_long_values = self._on_long_argument
             self._resp.is_witness = lambda: self.node.first.is_witness
             self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self.tls("redis"))
         if listen.etcd:
@@ -111,6 +113,11 @@ class Server:
             self._http.start_drill = self.drills.start
             self.history.start()
             self.http_address = await self._http.start(parse_address(listen.http, "listen.http"), self.tls("http"))
+
+    def _on_long_argument(self) -> bool:
+        """Return whether the cluster accepts a long argument; tell the peers that this node may be busy with it."""
+        self.node.links.announce_busy()
+        return self.node.formats.required >= LONG_VALUES_FORMAT
 
     def reconfigure(self, config: Config) -> None:
         """Use a checked configuration that differs only in reloadable keys."""

@@ -45,7 +45,7 @@ from quorate.store.commands.transactions import (
 )
 from quorate.store.first_release.replay import FirstRelease
 from quorate.store.glob import Glob
-from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits, PageLimits
+from quorate.store.limits import ARGUMENT_BYTES_MAX, LONG_VALUES_FORMAT, OLD_ARGUMENT_BYTES_MAX, Limits, PageLimits
 from quorate.store.lua.calls import SHARD_MARK
 from quorate.store.queues import messages as queue_messages
 from quorate.store.reply import (
@@ -87,9 +87,11 @@ __all__ = [
     "ETCD_STATE",
     "GRANTED_PREFIX",
     "LAST_EPOCH",
+    "LONG_VALUES_FORMAT",
     "NEEDS_LOG",
     "NIL_ARRAY",
     "OK",
+    "OLD_ARGUMENT_BYTES_MAX",
     "PONG",
     "PROVISIONAL",
     "QUEUED",

@@ -24,8 +24,12 @@ CAPACITY_CODES: Final = ("TOOLARGE", "OVERLOADED", "QUEUEFULL")
 """Errors for a lack of capacity or a high cost. Redis has none inside a transaction or script, so its clients do not
 expect a part to be left out. From format 3 on, these errors undo the whole."""
 
-ARGUMENT_BYTES_MAX: Final = 2 * 1024 * 1024
+ARGUMENT_BYTES_MAX: Final = 21 * 1024 * 1024
 """Bytes of one argument of a request. A longer one ends the connection, so clients check it first."""
+LONG_VALUES_FORMAT: Final = 3
+"""Before this format, values and arguments have the two limits below."""
+OLD_VALUE_BYTES_MAX: Final = 1536 * 1024
+OLD_ARGUMENT_BYTES_MAX: Final = 2 * 1024 * 1024
 SCRIPT_BYTES_MAX: Final = 128 * 1024
 SCRIPT_COUNT_MAX: Final = 500
 """Scripts in the cache; the oldest one is evicted first."""
@@ -64,8 +68,8 @@ class Limits:
     group_place: int = 0
     # Bytes of a key. The on-disk tree limits its keys (LMDB: 511 bytes including prefixes).
     key_bytes_max: int = 480
-    # Bytes of a string, or of one element, field or member of a collection.
-    value_bytes_max: int = 1536 * 1024
+    # Bytes of a string, or of one element, field or member of a collection: 16 MiB, with room for an envelope.
+    value_bytes_max: int = 20 * 1024 * 1024
     # None: collections are always stored whole, as they are before format 3.
     pages: PageLimits | None = PageLimits()
     # The next four bound what a checkpoint writes in one step. With pages, their defaults do not apply.

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from math import isnan
 from typing import Final, NamedTuple, TypeAlias
 
-from quorate.kernel import LogIndex
+from quorate.kernel import FORMAT, LogIndex
 from quorate.kernel.errors import Corrupt
 from quorate.protocols.transactions import (
     COLLECTION,
@@ -19,7 +19,7 @@ from quorate.protocols.transactions import (
 from quorate.storage import MemoryBase
 from quorate.store.command import COMMANDS, Command, keys_of
 from quorate.store.commands.transactions import Watch, run_together, transaction_body
-from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
+from quorate.store.limits import ARGUMENT_BYTES_MAX, LONG_VALUES_FORMAT, OLD_VALUE_BYTES_MAX, Limits
 from quorate.store.reply import NIL_ARRAY, CommandError, Reply, ReplyError, unknown_command
 from quorate.store.state.machine import KeyValueStore
 from quorate.store.state.values import KINDS, Entry, Hash, List, Set, SortedSet, Value, decode_entry, encode_entry
@@ -30,6 +30,7 @@ Plain: TypeAlias = bytes | list[bytes] | set[bytes] | dict[bytes, bytes] | dict[
 ROW_BYTES_MAX: Final = ARGUMENT_BYTES_MAX - 256
 """Bytes of a key and its stored value, so that one request can restore them from a backup."""
 _LIMITS: Final = Limits(database_count=1, pages=None)
+_OLD_LIMITS: Final = Limits(database_count=1, pages=None, value_bytes_max=OLD_VALUE_BYTES_MAX)
 _VERSIONS: Final = b"QUORATE.VERSIONS"
 # The commands that use nothing but the values of their keys: all of these modules, and some others.
 _MODULES: Final = (
@@ -96,13 +97,20 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes) -> Call | ReplyE
 
 
 def run_calls(
-    calls: Sequence[Call], read: Rows, prefix: bytes, *, seed: int, now_ms: int, ahead_ms: int = 0
+    calls: Sequence[Call],
+    read: Rows,
+    prefix: bytes,
+    *,
+    seed: int,
+    now_ms: int,
+    ahead_ms: int = 0,
+    cluster_format: int = FORMAT,
 ) -> tuple[list[Reply], dict[bytes, bytes | None]]:
     """Return the replies to calls and their writes, given the rows of all their keys.
 
     `seed` is positive. `now_ms` is the time of the ranges, which is `ahead_ms` ahead of the calendar.
     """
-    store = KeyValueStore(MemoryBase(), _LIMITS)
+    store = KeyValueStore(MemoryBase(), _LIMITS if cluster_format >= LONG_VALUES_FORMAT else _OLD_LIMITS)
     store.apply(LogIndex(seed), now_ms, [])
     store.log_time.offset_ms = ahead_ms
     space, times = store.spaces[0], {prefix + key: time for key, time, _value in read.rows}

@@ -256,7 +256,7 @@ async def a_large_result_fails_the_step():
 
 
 async def a_large_transaction_fails_the_step():
-    await step(name="write")(lambda: current_step().tx.put("k", "x" * 2_100_000))()
+    await step(name="write")(lambda: current_step().tx.put("k", "x" * 22_100_000))()
 
 
 async def a_result_must_fit_its_annotation():

@@ -88,7 +88,7 @@ def test_a_log_of_format_2_replays_as_it_did(filled):
 
 
 def test_a_refused_command_undoes_its_multi_in_ranges():
-    commands = [[b"DEL", b"reserved"], [b"SETRANGE", b"text", b"2000000", b"x"]]
+    commands = [[b"DEL", b"reserved"], [b"SETRANGE", b"text", b"30000000", b"x"]]
     calls = [
         range_calls.Call(commands, [b"reserved", b"text"], []),
         range_calls.Call([[b"GET", b"reserved"]], [b"reserved"], None),

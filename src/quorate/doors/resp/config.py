@@ -18,7 +18,7 @@ class RespConfig:
     connection_count_max: int = 10_000
     # Those of them that have not logged in; the oldest one is closed first.
     stranger_count_max: int = 2_000
-    # Bytes of one argument: the longest value (1.5 MiB) and some room for framing.
+    # Bytes of one argument: the longest value (20 MiB) and some room for framing.
     # A longer one is a protocol error and closes the connection.
     bulk_bytes_max: int = ARGUMENT_BYTES_MAX
     # Arguments of one request; more are a protocol error.

@@ -93,6 +93,7 @@ class Connection(asyncio.Protocol):
             bulk_bytes_max=config.bulk_bytes_max,
             count_max=config.argument_count_max,
             request_bytes_max=config.request_bytes_max,
+            allows_long=server.allows_long_values,
         )
         self.pipeline = Pipeline(config.pipeline_count_max)
         self.output = Output(server)

@@ -24,6 +24,7 @@ from typing import Any, Final
 import hiredis
 
 from quorate.doors.resp.inline import split_inline
+from quorate.store import OLD_ARGUMENT_BYTES_MAX
 
 Request = list[bytes]
 
@@ -78,9 +79,12 @@ class RequestParser:
         count_max: maximum number of arguments, 1,024 or more.
         request_bytes_max: maximum total bytes of the arguments of one request, at least `bulk_bytes_max`.
         native: whether hiredis may be used.
+        allows_long: called when an argument above `OLD_ARGUMENT_BYTES_MAX` begins and when it is complete; returns
+            whether the cluster accepts it.
     """
 
     __slots__ = (
+        "_allows_long",
         "_argument_bytes",
         "_arguments",
         "_buffer",
@@ -95,15 +99,24 @@ class RequestParser:
         "is_authenticated",
     )
 
-    def __init__(self, *, bulk_bytes_max: int, count_max: int, request_bytes_max: int, native: bool = True) -> None:
+    def __init__(
+        self,
+        *,
+        bulk_bytes_max: int,
+        count_max: int,
+        request_bytes_max: int,
+        native: bool = True,
+        allows_long: Callable[[], bool] = lambda: True,
+    ) -> None:
         assert bulk_bytes_max >= _SINGLE_BYTES_MAX, "reader 1 does not check this limit"
         assert count_max >= 1024, "reader 1 does not check this limit"
         assert request_bytes_max >= bulk_bytes_max, "a request can hold its longest argument"
         self._bulk_bytes_max = bulk_bytes_max
+        self._allows_long = allows_long
         self._count_max = count_max
         self._request_bytes_max = request_bytes_max
         # Chunks up to this size cannot exceed a limit, whatever they contain.
-        self._fast_bytes_max = min(bulk_bytes_max, count_max * _PART_BYTES_MIN) if native else 0
+        self._fast_bytes_max = min(bulk_bytes_max, OLD_ARGUMENT_BYTES_MAX, count_max * _PART_BYTES_MIN) if native else 0
         # The message after "-ERR ", set by invalid input.
         self.error: str | None = None
         # Before authentication, limits are smaller and requests are parsed one at a time.
@@ -297,7 +310,11 @@ class RequestParser:
         length = self._read_length(buffer, "too big bulk count string")
         if length is None:
             return False
-        if isinstance(length, bytes) or not 0 <= length <= self._bulk_bytes_max:
+        if (
+            isinstance(length, bytes)
+            or not 0 <= length <= self._bulk_bytes_max
+            or (length > OLD_ARGUMENT_BYTES_MAX and not self._allows_long())
+        ):
             self._refuse("invalid bulk length")
             return False
         if length > UNAUTHENTICATED_BULK_BYTES_MAX and not self.is_authenticated:
@@ -313,7 +330,7 @@ class RequestParser:
             self._offset = offset
             self._wait(buffer, end + 2)
             return False
-        self._arguments.append(bytes(buffer[start:end]))
+        self._arguments.append(bytes(buffer[start:end] if length < INLINE_BYTES_MAX else memoryview(buffer)[start:end]))
         self._argument_bytes += length
         self._missing_count -= 1
         # The two bytes after an argument are skipped without a check, as in Redis.

@@ -71,6 +71,8 @@ class RespServer:
         # Returns the reply to QUORATE.REPORT; None if the backend is not a node.
         self.report: Callable[[], bytes] | None = None
         self.is_witness: Callable[[], bool] = lambda: False
+        # Whether the cluster has the format for long values.
+        self.allows_long_values: Callable[[], bool] = lambda: True
         self.settings = Settings(self.config, Notifications(backend, self.pubsub), self.timings)
         self.tracking = Tracking(self)
         self.memory = ClientMemory(self.config)

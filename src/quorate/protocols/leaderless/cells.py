@@ -33,11 +33,14 @@ class Cells:
     # Key → ordinal of the Persist with its latest cell, until that is durable.
     unstable: dict[bytes, int] = field(default_factory=dict)
     _unstable_order: deque[tuple[int, bytes]] = field(default_factory=deque)
+    # Of all keys and cells.
+    size_bytes: int = 0
 
     def __post_init__(self) -> None:
         """Index the tombstones among the cells on disk."""
         for key, cell in self.by_key.items():
             self.tombstones.track(key, cell)
+            self.size_bytes += len(key) + len(cell)
 
     def get(self, key: bytes) -> bytes:
         """Return the cell of a key; empty if absent."""
@@ -64,6 +67,7 @@ class Cells:
             self.by_key[key] = cell
         else:
             del self.by_key[key]
+        self.size_bytes += len(cell) - len(before) + len(key) * (bool(cell) - bool(before))
         ordinal = self._step.persist(Stored(key, cell))
         self.unstable[key] = ordinal
         self._unstable_order.append((ordinal, key))

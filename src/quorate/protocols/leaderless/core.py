@@ -119,6 +119,11 @@ class Leaderless(Machine):
         return self._cells.by_key
 
     @property
+    def cell_bytes(self) -> int:
+        """The bytes of all cells of this node and their keys."""
+        return self._cells.size_bytes
+
+    @property
     def tombstones(self) -> Tombstones:
         """The tombstones among the cells."""
         return self._cells.tombstones

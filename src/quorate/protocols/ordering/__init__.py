@@ -20,6 +20,7 @@ from quorate.protocols.ordering.basic import BasicReplicator, first_entries
 from quorate.protocols.ordering.calls import (
     Campaign,
     Compact,
+    PeerBusy,
     PeerLost,
     Propose,
     Read,
@@ -66,7 +67,8 @@ __all__ = [
     "COMMAND", "CONFIGURATION", "CONFIGURATIONS", "DESIGNS", "EMPTY", "AuthoredEntry", "BasicReplicator", "Campaign",
     "Committed",
     "Compact", "Configuration", "DeliveredOrder", "Design", "EntriesLost", "Entry", "Epoch", "Index", "InstallSnapshot",
-    "InvariantBroken", "Options", "PeerLost", "Promises", "Propose", "Proposed", "Read", "ReadFailed", "ReadReady",
+    "InvariantBroken", "Options", "PeerBusy",
+    "PeerLost", "Promises", "Propose", "Proposed", "Read", "ReadFailed", "ReadReady",
     "Reconfigure", "Reconfigured", "Refused", "Replicator", "Revoked", "RoleChanged", "SendSnapshot", "Settings",
     "SnapshotMarker", "SnapshotReceived", "SnapshotRefused", "SnapshotSent", "Tentative", "TransferLeadership",
     "Transferred", "View", "first_entries", "in_primary_order",

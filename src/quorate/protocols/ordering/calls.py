@@ -68,6 +68,12 @@ class SnapshotSent(Call, frozen=True, gc=False, tag=True):
     ok: bool
 
 
+class PeerBusy(Call, frozen=True, gc=False, tag=True):
+    """Report that a peer is busy with a long message, which may delay the others. Only Raft accepts it."""
+
+    peer: NodeId
+
+
 class PeerLost(Call, frozen=True, gc=False, tag=True):
     """Report a broken link to a peer: messages in flight may be lost."""
 

@@ -22,12 +22,13 @@ Limits      Tested to 5 voters; see RaftConfig for every bound.
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, ClassVar, assert_never
+from typing import Any, ClassVar, Final, assert_never
 
 from quorate.kernel import (
     Call,
     Called,
     Event,
+    Instant,
     LogIndex,
     Message,
     NodeId,
@@ -40,6 +41,7 @@ from quorate.kernel import (
 from quorate.protocols.ordering import (
     Campaign,
     Compact,
+    PeerBusy,
     PeerLost,
     Propose,
     Read,
@@ -69,6 +71,11 @@ from quorate.protocols.raft.reads import Reads
 from quorate.protocols.raft.records import RECORDS
 from quorate.protocols.raft.roles import Candidate, Follower, Leader
 from quorate.protocols.raft.state import ELECTION, HEARTBEAT, TRANSFER
+
+# In election timeouts: for how long a busy peer counts as alive, and after how long a silence a busy peer is no reason
+# for its follower to wait, because it may no longer lead.
+_BUSY_TIMEOUT_COUNT: Final = 5
+_SILENT_TIMEOUT_COUNT: Final = 20
 
 
 class Raft(Elections, Membership, Reads, Following):
@@ -109,6 +116,7 @@ class Raft(Elections, Membership, Reads, Following):
         SnapshotReceived: "_on_snapshot_received",
         SnapshotSent: "_on_snapshot_sent",
         PeerLost: "_on_peer_lost",
+        PeerBusy: "_on_peer_busy",
     }
     # Pre-votes carry a term that has not begun, so the handlers of votes check terms themselves.
     _CHECKED_BY_HANDLER: ClassVar[frozenset[type[Message]]] = frozenset({RequestVote, VoteResult})
@@ -235,6 +243,16 @@ class Raft(Elections, Membership, Reads, Following):
         self._probe_again(role, progress, LogIndex(reached + 1))
         progress.phase = Probe(is_waiting=True)
 
+    def _on_peer_busy(self, call: PeerBusy) -> None:
+        """Count a peer as alive. This delays only timeouts; it extends no lease and confirms no read."""
+        role, timeout = self.role, self.config.election_timeout
+        until = Instant(self.now + _BUSY_TIMEOUT_COUNT * timeout)
+        if isinstance(role, Leader) and call.peer in role.progress:
+            role.progress[call.peer].busy_until = until
+        elif isinstance(role, Follower) and role.leader == call.peer:
+            is_recent = role.heard_at is not None and self.now - role.heard_at < _SILENT_TIMEOUT_COUNT * timeout
+            role.busy_until = until if is_recent else Instant(0)
+
     def _on_peer_lost(self, call: PeerLost) -> None:
         """Treat all messages in flight on a broken link as lost."""
         role = self.role
@@ -245,10 +263,11 @@ class Raft(Elections, Membership, Reads, Following):
                     marks.hit("raft: the link to a peer broke")
                     self._probe_again(role, lost, LogIndex(lost.match_index + 1))
                     # Wait for the next heartbeat, because there is no link now.
-                    lost.phase = Probe(is_waiting=True)
+                    lost.phase, lost.busy_until = Probe(is_waiting=True), Instant(0)
             case Follower(leader, _, reads) if leader == call.peer:
                 for read in reads.values():
                     self._answer(ReadFailed(read.token))
                 reads.clear()
+                role.busy_until = Instant(0)
             case _:
                 pass  # a candidate retries after its election timeout

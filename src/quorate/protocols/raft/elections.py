@@ -26,6 +26,9 @@ class Elections(Leading):
                 # The deadline has moved since the timer was set: it is cheaper to set the timer here than for every
                 # message.
                 self._arm_rest()
+            case Follower() if self.now < self.role.busy_until:
+                marks.hit("raft: a follower waits for its busy leader")
+                self._arm_election(self._draw_election_timeout())
             case Follower() | PreCandidate() | Candidate():
                 if self._may_campaign:
                     self._campaign()
@@ -99,7 +102,7 @@ class Elections(Leading):
         """Step down after an election timeout without answers from a quorum (thesis §6.2), so that clients move on."""
         active = [self.node]
         for peer, progress in role.progress.items():
-            if progress.is_active:
+            if progress.is_active or self.now < progress.busy_until:
                 active.append(peer)
             progress.is_active = False
         if self.quorum.has(active):

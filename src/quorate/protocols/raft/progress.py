@@ -4,7 +4,7 @@ from collections import deque
 
 import msgspec
 
-from quorate.kernel import LogIndex
+from quorate.kernel import Instant, LogIndex
 
 
 class Probe(msgspec.Struct):
@@ -54,6 +54,8 @@ class Progress(msgspec.Struct):
     awaited_index: LogIndex = LogIndex(0)
     # Whether a message was sent to the peer since the last heartbeat.
     is_fresh: bool = False
+    # Until then the peer counts as active; see `PeerBusy`.
+    busy_until: Instant = Instant(0)
 
     def become_probe(self, next_index: LogIndex) -> None:
         """Discard the messages in flight and probe again where the logs agree."""

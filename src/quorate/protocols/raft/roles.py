@@ -52,6 +52,8 @@ class Follower(msgspec.Struct):
     heard_at: Instant | None = None
     # By request number, oldest first.
     reads: dict[int, ForwardedRead] = msgspec.field(default_factory=dict)
+    # Until then this node does not campaign; see `PeerBusy`.
+    busy_until: Instant = Instant(0)
 
 
 class PreCandidate(msgspec.Struct):

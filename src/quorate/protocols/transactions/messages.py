@@ -12,7 +12,7 @@ KEY_BYTES_MAX: Final = 480
 KEY_COUNT_MAX: Final = 10_000
 """Keys and spans of one request, and so of a transaction that writes."""
 BUNDLE_COUNT_MAX: Final = 128
-READ_BYTES_MAX: Final = 16 << 20
+READ_BYTES_MAX: Final = 32 << 20
 SCANNED_COUNT_MAX: Final = 100_000
 """Keys in the spans that a transaction compares."""
 END: Final = b"\xff" * (KEY_BYTES_MAX + 1)

@@ -34,7 +34,9 @@ from quorate.protocols.leaderless import (
 )
 from quorate.protocols.multi_leader import own_topology
 from quorate.replication import LEADERLESS_MESSAGES, TURN_TIME, Gathering, Host, Kind, LeaderlessNode
+from quorate.server.checkpoints import Throttle
 from quorate.server.config import STICKY, Keyspace
+from quorate.server.heap_bounds import leaderless_bytes_max
 from quorate.server.leaderless.backup_shares import cells_of
 from quorate.server.leaderless.key_listing import KeyListing
 from quorate.server.leaderless.layout import Unwritten, decoded, records_at_rest
@@ -49,6 +51,7 @@ from quorate.store import Caller, Reply, ReplyError, leaderless
 log = logging.getLogger("quorate.leaderless")
 
 _TICK_INTERVAL: Final = seconds(1)
+_KEY_OVERHEAD_BYTES: Final = 300
 _NOT_YET: Final = ReplyError(
     "UNREACHABLE", "this node does not know yet which nodes hold the keyspace; nothing was done"
 )
@@ -83,6 +86,11 @@ class LeaderlessReplica(KeyspacePart):
         self._unwritten = Unwritten()
         self._last_ordinal = 0
         self._record_count = 0
+        # The log bytes of the changes that a checkpoint is writing.
+        self._saving_bytes = 0
+        self._throttle = Throttle(self)
+        # Whether the next requests may pass the throttle. The writes of other nodes could keep it closed forever.
+        self._may_pass = False
         self._lock = asyncio.Lock()
         self._is_stopped = False
 
@@ -172,6 +180,8 @@ class LeaderlessReplica(KeyspacePart):
 
     def look(self) -> None:
         """Adopt the topology in the cluster's settings if it is newer; on the leader, write one if it is due."""
+        self._may_pass = True
+        self._throttle.look()
         agreed, _version = self._agreement.read()
         if agreed is not None:
             if self.machine is None:
@@ -200,7 +210,8 @@ class LeaderlessReplica(KeyspacePart):
         # The local replica may answer at once, which can start the next step of a command.
         clock = self.context.env.clock
         until = clock.now() + TURN_TIME
-        while host is not None and (requests := jobs.take()):
+        while host is not None and (self._may_pass or not self._throttle.is_held()) and (requests := jobs.take()):
+            self._may_pass = False
             host.call(Batch(requests, clock.wall_ns()))
             if clock.now() > until:
                 self.context.turn.ask()
@@ -234,8 +245,14 @@ class LeaderlessReplica(KeyspacePart):
         self._call(PeerUp(peer))
 
     def adapt_to_space(self) -> None:
-        """Refuse writes while this node's disk is short of space."""
+        """Refuse writes while this node's disk is short of space, or its copies fill their share of the heap."""
         self.jobs.write_refusal = ReplyError("DISKFULL", NODE_SHORT) if self.context.space.is_short else None
+        if self.heap_bytes > (limit := leaderless_bytes_max(self.context.config)):
+            self.jobs.write_refusal = ReplyError(
+                "OOM",
+                f"keyspace {self.name} is kept in memory, and takes more than {limit:,} bytes on this node; nothing "
+                "was written. Delete keys, add nodes, or raise storage.checkpoint_log_bytes",
+            )
 
     def _on_output(self, output: Output) -> None:
         match output:
@@ -273,7 +290,7 @@ class LeaderlessReplica(KeyspacePart):
     @property
     def growth(self) -> tuple[int, int]:
         """The number of records since the last checkpoint, and their approximate size in bytes."""
-        return self._record_count, self._unwritten.log_bytes
+        return self._record_count, self._unwritten.log_bytes + self._saving_bytes
 
     async def checkpoint(self) -> None:
         """Write the changes to the base and release the log before them."""
@@ -281,13 +298,16 @@ class LeaderlessReplica(KeyspacePart):
             if not self._record_count:
                 return
             taken, ordinal, record_count = self._unwritten, self._last_ordinal, self._record_count
-            self._unwritten = Unwritten(taken.heads)
+            self._unwritten, self._saving_bytes = Unwritten(taken.heads), taken.log_bytes
             try:
                 await self._save(taken)
             except DiskFull:
                 self._unwritten.changes = {**taken.changes, **self._unwritten.changes}
                 self._unwritten.log_bytes += taken.log_bytes
                 raise
+            finally:
+                self._saving_bytes = 0
+            self._throttle.reset()
             self.checkpointed_at = self.context.env.clock.now()
             self._record_count -= record_count
             self.checkpoint_count += 1
@@ -400,6 +420,12 @@ class LeaderlessReplica(KeyspacePart):
             return 0
         return len(self.machine.leaderless.cells) - len(self.machine.leaderless.tombstones)
 
+    @property
+    def heap_bytes(self) -> int:
+        """An estimate of the memory that the cells take, with their entries in the indexes."""
+        state = self.machine.leaderless if self.machine is not None else None
+        return state.cell_bytes + len(state.cells) * _KEY_OVERHEAD_BYTES if state is not None else 0
+
     def _record(self, command: bytes, is_write: bool, span_ns: int) -> None:  # noqa: FBT001  (a callback)
         kind = "write" if is_write else "read"
         self.context.timings.record_batch(kind, 1, (command.decode(),), {"replicas": span_ns}, self.name)
@@ -421,6 +447,8 @@ class LeaderlessReplica(KeyspacePart):
             "in_doubt": jobs.in_doubt_count,
             "pending": jobs.pending_count,
             "checkpoints": self.checkpoint_count,
+            "checkpoint_waits": self._throttle.held_count,
+            "heap_bytes": self.heap_bytes,
             "topology_version": self.topology.version if self.topology is not None else 0,
             "settled_version": self.settled_version,
             "malformed": self.host.malformed_count if self.host is not None else 0,

@@ -53,6 +53,8 @@ from quorate.server.ranges.key_listing import KeyListing
 from quorate.store import (
     ARGUMENT_BYTES_MAX,
     DEFECT,
+    LONG_VALUES_FORMAT,
+    OLD_ARGUMENT_BYTES_MAX,
     STEP_MS_MIN,
     Caller,
     CommandError,
@@ -120,6 +122,16 @@ class Clients:
         timings, stages_ns = self._shared.context.timings, {"transaction": self._shared.now() - began_at}
         timings.record_batch("transaction", request_count, map(known_name, names), stages_ns, self._name)
 
+    @property
+    def _format(self) -> int:
+        """The format that all nodes support."""
+        return self._shared.context.links.versions().required
+
+    @property
+    def _missing_bytes(self) -> int:
+        """By how much the limits of requests and rows are lower until the cluster has the format for long values."""
+        return 0 if self._format >= LONG_VALUES_FORMAT else ARGUMENT_BYTES_MAX - OLD_ARGUMENT_BYTES_MAX
+
     def flush(self) -> None:
         """Send the replies of this turn."""
         answered, self._answered = self._answered, []
@@ -138,9 +150,11 @@ class Clients:
     async def _run_request(self, body: bytes, caller: Caller) -> None:
         clock, began_at = self._gateway.clock, self._shared.now()
         try:
+            if len(body) > (limit := ARGUMENT_BYTES_MAX - self._missing_bytes):  # from a client in this process
+                raise TooLarge(f"a transaction may have {limit:,} bytes, got {len(body):,}; split it into several")
             seen, request = REQUESTS.decode(body)
             await self._wait_for_clock()
-            await self._reach(seen, _validate(request))
+            await self._reach(seen, _validate(request, range_calls.ROW_BYTES_MAX - self._missing_bytes))
             for one in request.commits if isinstance(request, Commits) else [request]:
                 if isinstance(one, Commit):  # so that different commits cannot share an id, and with it their votes
                     one.id = one.id[:8] + hashlib.blake2b(REQUESTS.encode(one), digest_size=8).digest()
@@ -237,7 +251,13 @@ class Clients:
         # The time of the ranges never goes back. If a wrong clock has moved it ahead, dates are converted.
         ahead_ms = now_ms - clock.wall() // 1_000
         replies, writes = range_calls.run_calls(
-            calls, read, self._prefix, seed=seed, now_ms=now_ms, ahead_ms=ahead_ms if ahead_ms > STEP_MS_MIN else 0
+            calls,
+            read,
+            self._prefix,
+            seed=seed,
+            now_ms=now_ms,
+            ahead_ms=ahead_ms if ahead_ms > STEP_MS_MIN else 0,
+            cluster_format=self._format,
         )
         if context.clock.is_provisional:
             known = {0, *(split_expiry(value or b"")[0] for _key, _time, value in read.rows)}
@@ -247,11 +267,10 @@ class Clients:
 
     async def _maybe_commit(self, keys: Keys, since: int, writes: dict[bytes, bytes | None], owner: bytes) -> bool:
         size_bytes = sum(len(value or b"") for value in writes.values())
-        if size_bytes > ARGUMENT_BYTES_MAX:
-            raise TooLarge(
-                f"the values that a request changes may have {ARGUMENT_BYTES_MAX:,} bytes, got {size_bytes:,}"
-            )
-        _check_rows(writes, range_calls.ROW_BYTES_MAX - KEY_BYTES_MAX)  # with an index, a restore sends the key twice
+        if size_bytes > (limit := ARGUMENT_BYTES_MAX - self._missing_bytes):
+            raise TooLarge(f"the values that a request changes may have {limit:,} bytes, got {size_bytes:,}")
+        # With an index, a restore sends the key twice.
+        _check_rows(writes, range_calls.ROW_BYTES_MAX - self._missing_bytes - KEY_BYTES_MAX)
         outcome = await self._indexer.commit(Commit(self._gateway.new_id(), since, keys, writes, owner))
         if outcome.kind == "forgotten":
             raise TimedOut("the outcome of the request is no longer known; it may have been executed")
@@ -270,13 +289,13 @@ def _to_reply(cause: Exception) -> Reply:
     return ReplyError("UNKNOWN", f"internal error: {type(cause).__name__}; the request may have been executed")
 
 
-def _validate(request: Request) -> int:
+def _validate(request: Request, row_bytes_max: int) -> int:
     """Return the latest time that a request needs. Raise Refused if it could break an invariant of a range."""
     match request:
         case Commits(commits):
             if sum([len(one.writes) + len(one.compared.points) for one in commits]) > KEY_COUNT_MAX:
                 raise Refused(f"a bundle may have {KEY_COUNT_MAX:,} keys")
-            return max(map(_validate, commits))
+            return max(_validate(one, row_bytes_max) for one in commits)
         case Get():
             keys, time = Keys(request.keys), request.at
         case Scan():
@@ -287,7 +306,7 @@ def _validate(request: Request) -> int:
             keys, time = Keys(request.keys), 0
         case Commit():
             keys, time = request.compared, max(request.since, born_at(request.id) - _DRIFT_US_MAX)
-            _check_rows(request.writes, range_calls.ROW_BYTES_MAX)
+            _check_rows(request.writes, row_bytes_max)
             values = request.writes.values()
             if (
                 not 0 < len(values) <= KEY_COUNT_MAX

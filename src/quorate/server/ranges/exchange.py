@@ -170,8 +170,8 @@ class Exchange:
         self._outgoing_bytes = 0
         # Random, so that answers from before a restart do not match.
         self._token = context.env.rng.getrandbits(62)
-        # Token → node, deadline and result of the requests in flight.
-        self._asked: dict[int, tuple[NodeId, int, asyncio.Future[Result]]] = {}
+        # Token → node, deadline, result and start of the requests in flight.
+        self._asked: dict[int, tuple[NodeId, int, asyncio.Future[Result], int]] = {}
 
     def is_up(self, node: NodeId) -> bool:
         """Return whether a node is reachable."""
@@ -199,7 +199,8 @@ class Exchange:
         future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         if self.is_up(to):
             self._token += 1
-            self._asked[self._token] = (to, self._context.env.clock.now() + timeout, future)
+            now = self._context.env.clock.now()
+            self._asked[self._token] = (to, now + timeout, future, now)
             self.send(to, range_id, Ask(self._token, epoch, question))
         else:
             future.set_result(None)
@@ -232,9 +233,16 @@ class Exchange:
         elif (asked := self._asked.pop(note.token, None)) and not asked[2].done():
             asked[2].set_result(note.result)
 
+    def postpone(self, span: int) -> None:
+        """Give each request at least a span (ns) more, unless it is older than the request timeout."""
+        now, age_max = self._context.env.clock.now(), self._context.config.request_timeout
+        for token, (node, deadline, future, asked_at) in self._asked.items():
+            if deadline < now + span and now < asked_at + age_max:
+                self._asked[token] = (node, now + span, future, asked_at)
+
     def expire(self, lost: NodeId | None = None) -> None:
         """End the requests whose time is over, and those to a node whose link broke."""
         now = self._context.env.clock.now()
-        for token, (node, deadline, _future) in list(self._asked.items()):
+        for token, (node, deadline, _future, _asked_at) in list(self._asked.items()):
             if node == lost or now > deadline:
                 self._take(node, 0, Answer(token, None))

@@ -32,6 +32,8 @@ class Shared:
     exchange: Exchange
     # Starts a coroutine that ends with the node.
     spawn: Callable[..., object]
+    # Whether changes must wait, because checkpoints are behind; see `Throttle`.
+    is_held: Callable[[], bool]
     directory: Directory = field(default_factory=Directory)
     # Ids of the ranges whose timers run, and of those with work for the end of this turn.
     awake: dict[int, None] = field(default_factory=dict)

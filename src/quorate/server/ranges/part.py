@@ -12,9 +12,10 @@ from typing import Any, Final
 
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import DiskFull, OperationError, Refused, StorageError, TimedOut
-from quorate.protocols.ordering import PeerLost, Read
+from quorate.protocols.ordering import PeerBusy, PeerLost, Read
 from quorate.protocols.raft import AppendEntries, RequestVote
 from quorate.protocols.transactions import expired_keys
+from quorate.server.checkpoints import Throttle
 from quorate.server.config import Keyspace
 from quorate.server.part import KeyspacePart, PartContext, Seat
 from quorate.server.ranges.balancer import plan
@@ -39,6 +40,7 @@ _BALANCE_INTERVAL_S: Final = 1.0
 _EXPIRY_INTERVAL_S: Final = 0.5
 _CATALOG_INTERVAL: Final = seconds(60)
 _SWEEP_PAUSE_S: Final = 0.002
+_HELD_PAUSE_S: Final = 0.05
 _RELEASE_TIMEOUT: Final = seconds(60)
 
 
@@ -50,7 +52,8 @@ class RangesPart(KeyspacePart):
         context.timings.declare(("transaction", "replication", "apply"), name)
         self.copies = Copies(base, context.wal, self.group_id, keyspace.indexed_fields("local"))
         self.exchange = Exchange(context, self.group_id, self._deliver, round(keyspace.clock_error_ms * 1_000))
-        self.shared = Shared(context, name, keyspace, self.copies, self.exchange, self._spawn)
+        self._throttle = Throttle(self)
+        self.shared = Shared(context, name, keyspace, self.copies, self.exchange, self._spawn, self._throttle.is_held)
         self.replicas: dict[int, RangeReplica] = {}
         self.upkeeps: dict[int, Upkeep] = {}
         self.gateway = Gateway(self.shared, self.replicas)
@@ -177,7 +180,7 @@ class RangesPart(KeyspacePart):
         replica, respond = self.replicas.get(range_id), partial(self.exchange.answer, sender, ask.token)
         if isinstance(ask.question, Piece):
             is_installing = replica is None and range_id in self.copies.held
-            respond(None if is_installing else self._transfers.receive(range_id, ask.question))
+            self._transfers.receive(sender, range_id, ask.question, respond, is_installing=is_installing)
         elif replica is None:
             respond(None)
         else:
@@ -209,6 +212,12 @@ class RangesPart(KeyspacePart):
             if replica.raft.leader == peer:
                 self._to_wake[replica.id] = None
 
+    def peer_busy(self, peer: NodeId) -> None:
+        """Give requests and heartbeats more time, because a long frame delays them."""
+        self.exchange.postpone(3 * self.shared.election_timeout)
+        for range_id in list(self.shared.awake):
+            self.replicas[range_id].host.call(PeerBusy(peer))
+
     def peer_found(self, peer: NodeId) -> None:
         """Report all local ranges to a peer, and wake those in which it follows this node."""
         for replica in self.replicas.values():
@@ -223,6 +232,7 @@ class RangesPart(KeyspacePart):
         self.exchange.expire()
         self.exchange.pace.adjust(len(self.shared.awake))
         self.gateway.look()
+        self._throttle.look()
         self._transfers.look()
         for range_id in list(islice(self._to_wake, max(_WAKE_COUNT_MIN, _WAKE_COUNT_MAX - len(self.shared.awake)))):
             del self._to_wake[range_id]
@@ -243,12 +253,18 @@ class RangesPart(KeyspacePart):
             self._is_sweeping = True
             self._spawn(self._sweep())
 
+    async def _pause(self) -> None:
+        """Wait between two steps of background work that changes the table."""
+        await asyncio.sleep(_SWEEP_PAUSE_S)
+        while self._throttle.is_held():  # noqa: ASYNC110  (it ends with time, too)
+            await asyncio.sleep(_HELD_PAUSE_S)
+
     async def _sweep(self) -> None:
-        while self.copies.maybe_erase():  # noqa: ASYNC110  (pauses between steps)
-            await asyncio.sleep(_SWEEP_PAUSE_S)
+        while self.copies.maybe_erase():
+            await self._pause()
         for upkeep in list(self._to_sweep):
             for _ in upkeep.sweep():
-                await asyncio.sleep(_SWEEP_PAUSE_S)
+                await self._pause()
             del self._to_sweep[upkeep]
         self._is_sweeping = False
 
@@ -265,8 +281,8 @@ class RangesPart(KeyspacePart):
         return report is not None and report.id in self.replicas and self.replicas[report.id].is_leader
 
     async def _build_local_indexes(self) -> None:
-        while self.copies.table.maybe_build():  # noqa: ASYNC110  (pauses between steps)
-            await asyncio.sleep(_SWEEP_PAUSE_S)
+        while self.copies.table.maybe_build():
+            await self._pause()
 
     async def _build_global_indexes(self) -> None:
         """Apply the declaration of this node while it leads the cluster."""
@@ -296,8 +312,9 @@ class RangesPart(KeyspacePart):
 
     @property
     def growth(self) -> tuple[int, int]:
-        """The number of log records or changed rows since the last checkpoint, and the size of the records."""
-        return max(self.copies.record_count, self.copies.table.change_count), self.copies.log_bytes
+        """The number of log records or changed rows since the last checkpoint, and the size of either."""
+        row_count, row_bytes = self.copies.table.backlog
+        return max(self.copies.record_count, row_count), max(self.copies.log_bytes, row_bytes)
 
     async def checkpoint(self) -> None:
         """Make all copies durable, and release the log."""
@@ -307,6 +324,8 @@ class RangesPart(KeyspacePart):
                 self.copies.log(0, [])  # so that a start notices if the state files are lost or old
                 self.checkpointed_at = self.shared.now()
                 self.checkpoint_count += 1
+                self._throttle.reset()
+                self.context.turn.ask()
 
     # -- members --------
 
@@ -373,6 +392,8 @@ class RangesPart(KeyspacePart):
             "ranges_led": sum(replica.is_leader for replica in self.replicas.values()),
             "ranges_awake": len(self.shared.awake),
             "checkpoints": self.checkpoint_count,
+            "checkpoint_waits": self._throttle.held_count,
+            **self._transfers.counters(),
         }
 
     def request_counters(self) -> dict[str, int]:

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.kernel import NodeId, Output, Received, milliseconds
+from quorate.kernel import LogIndex, NodeId, Output, Received, milliseconds
 from quorate.kernel.errors import StorageError
 from quorate.protocols.ordering import (
     Campaign,
@@ -26,7 +26,7 @@ from quorate.protocols.ordering import (
     RoleChanged,
     SendSnapshot,
 )
-from quorate.protocols.raft import AppendResult, Leader, RaftMessage
+from quorate.protocols.raft import AppendEntries, AppendResult, Leader, RaftMessage
 from quorate.protocols.transactions import (
     BATCHES,
     BUNDLE_COUNT_MAX,
@@ -45,6 +45,7 @@ from quorate.protocols.transactions import (
     Vote,
     Votes,
 )
+from quorate.replication import LogHolds
 from quorate.server.ranges.claims import Claims
 from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import Changes, Respond, Result, Sleep
@@ -78,8 +79,7 @@ class RangeReplica:
         self.request_count = self.applied_bytes = self.size_bytes = self.requests_per_s = 0
         self.samples: deque[bytes] = deque(maxlen=SAMPLE_COUNT)
         self.hot_key: bytes | None = None
-        # Until then, the receiver of a snapshot may need the entries that follow it.
-        self.keeps_log_until: int = shared.now()
+        self.holds = LogHolds(shared.context.env.clock, self.raft, f"range {range_id} of {shared.name}")
         self._shared = shared
         self._clock = shared.exchange.clock
         self._send_snapshot = send_snapshot
@@ -199,7 +199,10 @@ class RangeReplica:
             self._round_started = self._round_needed
             self.host.call(Read(self._round_started))
         if self._needs_entry and not self._proposed:
-            self._propose_batch()
+            if self._queued and self._shared.is_held():
+                self._shared.touched[self.id] = None
+            else:
+                self._propose_batch()
 
     def _propose_batch(self) -> None:
         index, size_bytes = self.raft.log.last_index + 1, 0
@@ -298,6 +301,10 @@ class RangeReplica:
             return
         if not isinstance(message, AppendResult):
             self.host.wake()
+        if isinstance(message, AppendEntries) and self._shared.is_held():
+            # Take only the heartbeat that matches every log. The leader repeats the entries when this node has room
+            # and reports them missing.
+            message = AppendEntries(message.term, LogIndex(0), 0, (), LogIndex(0), message.round)
         self.host.take(Received(sender, message))
 
     def campaign(self) -> None:

@@ -2,31 +2,43 @@
 
 Any replica may send its applied state, because that is committed. So a range can elect a leader even if some of its
 voters never applied the split that created it.
+
+One piece is in flight at a time. The receiver delays its answer while checkpoints are behind, and answers a repeated
+piece again, so a transfer survives a broken link. The sender keeps the log after the snapshot; see `LogHolds`.
 """
 
+import asyncio
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import count
 from typing import Final
 
-from quorate.kernel import NodeId, marks
+from quorate.kernel import Instant, NodeId, marks
 from quorate.protocols.ordering import SnapshotSent
 from quorate.protocols.transactions import DONE, STATES, Versions, Vote
+from quorate.replication import PATIENCE, RESUMING_FORMAT, Hold, TransferCounts, TransferProgress
 from quorate.server.ranges.copies import FIRST_INDEX
-from quorate.server.ranges.exchange import Piece
+from quorate.server.ranges.exchange import Piece, Respond
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.replica import RangeReplica
 
 _PIECE_BYTES: Final = 64 << 10
-_SENDING_COUNT_MAX: Final = 4
+SENDING_COUNT_MAX: Final = 4
+_RETRY_AFTER_S: Final = 0.2
+_REFUSED: Final = Vote("conflict")
+"""Versions before `RESUMING_FORMAT` refuse a piece with None, which is also the result of a lost one."""
 
 
 @dataclass(slots=True)
 class _Arrival:
+    sender: NodeId
     transfer: bytes
     versions: Versions
+    progress: TransferProgress
     piece_count: int = 0
-    deadline: int = 0
+    heard_at: int = 0
+    # Receives the answer to the last piece when the table has room for the next one.
+    waiting: Respond | None = None
 
 
 def take_rows(rows: Iterator[tuple[bytes, bytes]], size_bytes: int) -> list[tuple[bytes, bytes]]:
@@ -46,6 +58,11 @@ class Transfers:
         self._on_installed = on_installed
         self._sending: dict[tuple[int, NodeId], None] = {}
         self._arriving: dict[int, _Arrival] = {}
+        self._counts = TransferCounts()
+
+    def counters(self) -> dict[str, int]:
+        """Return metrics by name."""
+        return self._counts.counters(sending_count=len(self._sending), receiving_count=len(self._arriving))
 
     def is_splitting(self, replica: RangeReplica) -> bool:
         """Return whether the right half of a split may not be on a majority yet.
@@ -59,11 +76,9 @@ class Transfers:
         """Start to send a snapshot, if possible. Raft asks again if the peer still needs one."""
         if (replica.id, to) in self._sending:
             return
-        if (
-            len(self._sending) >= _SENDING_COUNT_MAX
-            or self.is_splitting(replica)
-            or not self._shared.exchange.is_up(to)
-        ):
+        is_up = self._shared.exchange.is_up
+        active_count = sum(is_up(peer) for _range_id, peer in self._sending)
+        if active_count >= SENDING_COUNT_MAX or self.is_splitting(replica) or not is_up(to):
             replica.host.call(SnapshotSent(to, ok=False))
         else:
             self._sending[replica.id, to] = None
@@ -75,41 +90,98 @@ class Transfers:
         replica.host.call(SnapshotSent(to, is_sent))
 
     async def _stream(self, replica: RangeReplica, to: NodeId) -> bool:
-        context = self._shared.context
-        transfer, marker, state = context.env.rng.randbytes(8), replica.copy.applied, STATES.encode(replica.state)
+        env = self._shared.context.env
+        transfer, marker, state = env.rng.randbytes(8), replica.copy.applied, STATES.encode(replica.state)
         rows = replica.machine.versions.export(replica.state.start, replica.state.end)
+        hold = replica.holds.add(to, marker.index)
+        progress = TransferProgress(env.clock, f"{replica.holds.name}: sending a snapshot to node {to}")
         for ordinal in count():
             taken = take_rows(rows, _PIECE_BYTES)
-            piece = Piece(transfer, ordinal, marker, taken, None if taken else state)
-            if await self._shared.exchange.ask(to, replica.id, 0, piece, context.config.request_timeout) != DONE:
+            if not await self._deliver(
+                replica, hold, Piece(transfer, ordinal, marker, taken, None if taken else state)
+            ):
+                hold.release()
                 return False
-            replica.keeps_log_until = self._shared.now() + context.config.request_timeout
             if not taken:
                 break
+            self._counts.sent_bytes += _bytes_of(taken)
+            progress.add(_bytes_of(taken))
+        self._counts.sent_count += 1
         return True
 
-    def receive(self, range_id: int, piece: Piece) -> Vote | None:
-        """Store a piece; return None if it is refused."""
-        copies, context = self._shared.copies, self._shared.context
-        if piece.marker.index <= copies.reached(range_id)[0] or context.wal.is_full:
-            return None
-        if piece.ordinal == 0 and range_id not in self._arriving:
-            self._arriving[range_id] = _Arrival(piece.transfer, copies.reserve(piece.transfer))
-        arrival = self._arriving.get(range_id)
-        if arrival is None or (arrival.transfer, arrival.piece_count) != (piece.transfer, piece.ordinal):
-            return None
-        arrival.piece_count += 1
-        arrival.deadline = self._shared.now() + context.config.request_timeout
-        arrival.versions.load(piece.rows)
+    async def _deliver(self, replica: RangeReplica, hold: Hold, piece: Piece) -> bool:
+        """Send a piece, again if it or its answer was lost; return whether the peer has stored it."""
+        shared, is_repeated = self._shared, False
+        can_resume = shared.context.links.version_of(hold.peer) >= RESUMING_FORMAT
+        timeout = shared.context.config.request_timeout * (1 + (_bytes_of(piece.rows) >> 20))
+        while shared.now() < hold.until:
+            result = await shared.exchange.ask(hold.peer, replica.id, 0, piece, timeout)
+            if result == DONE and shared.now() < hold.until:
+                hold.until = Instant(shared.now() + PATIENCE)
+                if is_repeated:
+                    marks.hit("ranges: resumed a snapshot")
+                    self._counts.resumed_count += 1
+                return True
+            if result is not None or not can_resume or not replica.host.is_running:
+                break
+            is_repeated = True
+            await asyncio.sleep(_RETRY_AFTER_S)
+        return False
+
+    def receive(self, sender: NodeId, range_id: int, piece: Piece, respond: Respond, *, is_installing: bool) -> None:
+        """Store a piece, unless it is a repetition. `is_installing`: an earlier snapshot waits for its checkpoint."""
+        copies = self._shared.copies
+        if piece.marker.index <= copies.reached(range_id)[0]:
+            respond(DONE if piece.state is not None and range_id in copies.held else _REFUSED)
+            return
+        arrival = None if is_installing or self._shared.context.wal.is_full else self._arrival(sender, range_id, piece)
+        if arrival is None:
+            respond(_REFUSED)
+            return
+        arrival.heard_at = self._shared.now()
+        if piece.ordinal == arrival.piece_count:
+            arrival.piece_count += 1
+            arrival.versions.load(piece.rows)
+            self._counts.received_bytes += _bytes_of(piece.rows)
+            arrival.progress.add(_bytes_of(piece.rows))
         if piece.state is not None:
             marks.hit("ranges: installed a snapshot")
+            self._counts.received_count += 1
             del self._arriving[range_id]
             copies.install(STATES.decode(piece.state), piece.marker, arrival.versions)
             self._on_installed(range_id)
-        return DONE
+        elif self._shared.is_held():
+            arrival.waiting = respond
+            return
+        respond(DONE)
+
+    def _arrival(self, sender: NodeId, range_id: int, piece: Piece) -> _Arrival | None:
+        """Return the snapshot that a piece continues or begins; None if it does neither."""
+        shared, arrival = self._shared, self._arriving.get(range_id)
+        if arrival is not None and arrival.transfer == piece.transfer:
+            return arrival if piece.ordinal <= arrival.piece_count else None
+        if piece.ordinal:
+            return None
+        if arrival is not None:
+            if arrival.sender != sender and shared.now() < arrival.heard_at + shared.context.config.request_timeout:
+                return None
+            shared.copies.abandon(arrival.versions)
+        # Not the name of the transfer: a repeated first piece may find the rows of its first attempt among the garbage.
+        versions = shared.copies.reserve(shared.context.env.rng.randbytes(8))
+        what = f"range {range_id} of {shared.name}: receiving a snapshot from node {sender}"
+        progress = TransferProgress(shared.context.env.clock, what)
+        arrival = self._arriving[range_id] = _Arrival(sender, piece.transfer, versions, progress)
+        return arrival
 
     def look(self) -> None:
-        """Discard the snapshots whose senders have stopped."""
+        """Continue the snapshots that wait for room, and discard those whose senders have stopped."""
         for range_id, arrival in list(self._arriving.items()):
-            if self._shared.now() > arrival.deadline:
+            if arrival.waiting is not None and not self._shared.is_held():
+                respond, arrival.waiting, arrival.heard_at = arrival.waiting, None, self._shared.now()
+                respond(DONE)
+            elif self._shared.now() > arrival.heard_at + PATIENCE:
                 self._shared.copies.abandon(self._arriving.pop(range_id).versions)
+
+
+def _bytes_of(rows: list[tuple[bytes, bytes]]) -> int:
+    return sum([len(name) + len(data) for name, data in rows])

@@ -11,12 +11,13 @@ from quorate.kernel import LogIndex, NodeId, marks, seconds
 from quorate.protocols.ordering import Compact, Reconfigure, TransferLeadership
 from quorate.protocols.raft import Leader
 from quorate.protocols.transactions import RESERVED, SECOND_US, STATES, Absorb, Freeze, Split, Thaw
+from quorate.server.heap_bounds import held_log_bytes_max
 from quorate.server.ranges.copies import MERGED
 from quorate.server.ranges.exchange import Move, Sleep
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.replica import SAMPLE_COUNT, RangeReplica
-from quorate.server.ranges.transfers import Transfers, take_rows
+from quorate.server.ranges.transfers import SENDING_COUNT_MAX, Transfers, take_rows
 
 _LOAD_WINDOW: Final = seconds(2)
 _MERGE_BYTES_MAX: Final = 1 << 20
@@ -57,8 +58,8 @@ class Upkeep:
             replica.samples.clear()
         if self._activity != (activity := (replica.copy.applied.index, replica.request_count)):
             self._activity, self._active_at = activity, now
-        if now >= replica.keeps_log_until:
-            self._compact()
+        replica.holds.look()
+        self._compact()
         role = replica.raft.role
         if not replica.is_leader or not isinstance(role, Leader):
             self._move = None
@@ -82,9 +83,8 @@ class Upkeep:
     def _compact(self) -> None:
         """Drop applied entries from memory; all of them if the range sleeps and no member can have missed any."""
         replica, shared = self.replica, self._shared
-        is_whole = replica.id not in shared.awake and all(
-            map(shared.exchange.is_up, replica.raft.configuration.members)
-        )
+        is_asleep = replica.id not in shared.awake and not replica.holds
+        is_whole = is_asleep and all(map(shared.exchange.is_up, replica.raft.configuration.members))
         # Raft compacts only once per index, so the last one is saved for that.
         index = LogIndex(replica.copy.applied.index - (not is_whole))
         # Raft visits all entries that it keeps, so it is not asked after every few small ones.
@@ -93,7 +93,8 @@ class Upkeep:
         )
         if replica.raft.snapshot.index < index and (is_whole or has_grown):
             self._compacted_bytes = replica.applied_bytes
-            replica.host.call(Compact(index, is_whole))
+            bytes_max = held_log_bytes_max(shared.context.config) // SENDING_COUNT_MAX
+            replica.host.call(Compact(replica.holds.compactable(index, bytes_max), is_whole))
 
     def _floor(self) -> int:
         return self._gateway.clock.now() - self._shared.keyspace.history_s * SECOND_US

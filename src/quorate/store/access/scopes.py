@@ -12,7 +12,7 @@ from quorate.store.access.user import User
 from quorate.store.bodies import BodyCodec
 from quorate.store.commands.transactions import transaction_body
 from quorate.store.leaderless.options import unwrap
-from quorate.store.limits import ARGUMENT_BYTES_MAX
+from quorate.store.limits import OLD_ARGUMENT_BYTES_MAX
 from quorate.store.reply import CommandError, ReplyError
 
 SCRIPTS: Final = ("eval", "evalsha", "eval_ro", "evalsha_ro")
@@ -40,10 +40,10 @@ def confined(args: list[bytes], guard: Guard, outer: int = 0) -> list[bytes]:
         scope = _Scope(args[0].upper(), args[1], guard.user.permissions, tuple(guard.areas))
         return [b"EVAL.AS_RO" if name.endswith("_ro") else b"EVAL.AS", _SCOPES.encode(scope), *args[2:]]
     if name == "quorate.exec" and b"EVAL" in args[1] and (body := transaction_body(args)):
-        size_bytes = 0
+        size_bytes, size_max = 0, max(len(args[1]), OLD_ARGUMENT_BYTES_MAX) + OLD_ARGUMENT_BYTES_MAX
         for command in body.commands:
             command.args = confined(command.args, guard, level)
-            if (size_bytes := size_bytes + sum(map(len, command.args))) > 2 * ARGUMENT_BYTES_MAX:
+            if (size_bytes := size_bytes + sum(map(len, command.args))) > size_max:
                 raise CommandError("TOOLARGE", "the transaction has too many scripts; split it")
         return [args[0], msgspec.msgpack.encode(body), *args[2:]]
     if name not in WRAPPERS:

@@ -7,7 +7,7 @@ from zlib import crc32
 
 from quorate.store.commands.numbers import INT_MAX, integer, syntax_error
 from quorate.store.glob import PATTERN_BYTES_MAX, Glob, check_cost
-from quorate.store.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED, Limits
+from quorate.store.limits import BYTES_PER_ELEMENT, LONG_VALUES_FORMAT, LOOKED_UP, OLD_VALUE_BYTES_MAX, ORDERED, Limits
 from quorate.store.pages.names import CURSORS, Names
 from quorate.store.reply import CommandError
 from quorate.store.state.space import Space
@@ -42,8 +42,11 @@ def is_lifted(space: Space, name: str) -> bool:
 def check_size(space: Space, size_bytes: int) -> None:
     """Raise CommandError if a string or element is too large; add the cost of writing it."""
     space.store.spend(size_bytes // BYTES_PER_ELEMENT)
-    if size_bytes > space.store.limits.value_bytes_max:
-        raise CommandError("TOOLARGE", f"value is larger than {space.store.limits.value_bytes_max} bytes")
+    size_max = space.store.limits.value_bytes_max
+    if 0 < space.store.format < LONG_VALUES_FORMAT:  # the first release had a setting for it
+        size_max = min(size_max, OLD_VALUE_BYTES_MAX)
+    if size_bytes > size_max:
+        raise CommandError("TOOLARGE", f"value is larger than {size_max} bytes")
 
 
 def check_key(space: Space, key: bytes) -> None:
@@ -62,7 +65,7 @@ def check_elements(space: Space, elements: Iterable[bytes], count: int) -> None:
     """
     size_max = space.store.limits.value_bytes_max
     for element in elements:
-        if len(element) > size_max:
+        if len(element) > size_max or len(element) > OLD_VALUE_BYTES_MAX:
             check_size(space, len(element))
     if count > space.store.limits.element_count_max and not is_lifted(space, "element_count_max"):
         raise CommandError(

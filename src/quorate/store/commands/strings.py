@@ -5,7 +5,7 @@ from typing import Final
 from quorate.store.command import command
 from quorate.store.commands.arguments import ALL, ONE, PAIRS, check_key, check_size, due_ms
 from quorate.store.commands.numbers import arity_error, integer, syntax_error
-from quorate.store.limits import BYTES_PER_ELEMENT
+from quorate.store.limits import BYTES_PER_ELEMENT, OLD_VALUE_BYTES_MAX
 from quorate.store.reply import OK, CommandError, Reply
 from quorate.store.state.space import Space, WrongTypeError
 
@@ -36,7 +36,7 @@ def _get(space: Space, args: list[bytes]) -> Reply:
 @command("SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]", -3, "write denyoom", ONE)
 def _set(space: Space, args: list[bytes]) -> Reply:
     value = args[2]
-    if len(value) > space.store.limits.value_bytes_max:
+    if len(value) > space.store.limits.value_bytes_max or len(value) > OLD_VALUE_BYTES_MAX:
         check_size(space, len(value))
     if len(args) == 3:
         space.put(args[1], value)

@@ -9,6 +9,7 @@ from quorate.protocols.ordering import (
     Compact,
     Configuration,
     EntriesLost,
+    PeerBusy,
     PeerLost,
     Propose,
     Read,
@@ -59,6 +60,18 @@ def cut_off_with(cluster: RaftCluster, *payloads: bytes) -> None:
     cluster.cut([3], [1, 2])
     cluster.propose(1, *payloads)
     cluster.settle()
+
+
+def a_follower_waits_for_its_busy_leader() -> None:
+    """It waits only for some time, however often the peer is busy: that node may have lost the leadership."""
+    cluster = led()
+    cluster.crash(1)
+    for second in range(15):
+        for node in (2, 3):
+            cluster.call(node, PeerBusy(NodeId(1)))
+        cluster.run(milliseconds(1_000))
+        assert second > 8 or cluster.leader is None
+    assert cluster.leader is not None
 
 
 def a_forwarded_read_expired() -> None:

@@ -1,0 +1,89 @@
+"""CatchUp: keeps the log of a group for peers that get a snapshot, and decides what such a peer is sent."""
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.kernel import GroupId, LogIndex, NodeId, seconds
+from quorate.protocols.ordering import Replicator, SnapshotSent
+from quorate.protocols.raft import Raft
+from quorate.replication import Host, LogHolds, Snapshots
+from quorate.server.heap_bounds import held_log_bytes_max
+from quorate.server.log_spool import LogSpool
+from quorate.server.part import PartContext
+from quorate.storage import Base
+
+_RETRY_AFTER: Final = seconds(5)
+_SPOOL_BYTES_MIN: Final = 1 << 30
+
+
+class CatchUp:
+    """With Raft the held entries move to disk at each checkpoint; other designs keep them in memory."""
+
+    def __init__(
+        self,
+        context: PartContext,
+        group: GroupId,
+        base: Base,
+        host: Host,
+        machine: Replicator,
+        make_snapshots: Callable[[LogHolds], Snapshots],
+    ) -> None:
+        self._context = context
+        self._base = base
+        self._host = host
+        self._holds = LogHolds(context.env.clock, machine, f"group {group}")
+        self._spool = LogSpool(context, group, machine, self._holds) if isinstance(machine, Raft) else None
+        self.snapshots = make_snapshots(self._holds)
+
+    @property
+    def is_holding(self) -> bool:
+        """Whether entries are kept for a peer."""
+        return bool(self._holds)
+
+    def counters(self) -> dict[str, int]:
+        """Return metrics by name."""
+        return self.snapshots.counters() | {"log_spool_bytes": self._spool.size_bytes if self._spool else 0}
+
+    def stop(self) -> None:
+        """Abort all transfers."""
+        self.snapshots.stop()
+        if self._spool is not None:
+            self._spool.stop()
+            self._spool.clear()
+
+    def look(self) -> None:
+        """Free what no peer needs any longer. Call it regularly."""
+        self.snapshots.look()
+        self._holds.look()
+        if self._spool is not None and not self._holds:
+            self._spool.clear()
+
+    def send(self, to: NodeId) -> None:
+        """Send a peer whose next entries are compacted those entries, if they were kept, or else a snapshot."""
+
+        def ask_again() -> None:
+            self._host.call(SnapshotSent(to, ok=False))
+
+        if self.snapshots.is_sending(to) or (self._spool is not None and self._spool.maybe_send(to, ask_again)):
+            return
+        if self._base.usage.used_bytes <= self._context.space.room_of(to):
+            self.snapshots.send(to)
+        else:  # the snapshot would not fit on the peer's disk
+            self._context.env.clock.call_after(_RETRY_AFTER, ask_again)
+
+    async def keep(self, index: LogIndex) -> LogIndex:
+        """Keep the entries up to a checkpoint that peers need; return up to where the log may be compacted."""
+        context = self._context
+        if context.wal.is_tight:
+            self._holds.release_before(index)
+        if self._spool is None:
+            return self._holds.compactable(index, held_log_bytes_max(context.config))
+        # A log that is larger than the state is no better than a new snapshot.
+        await self._spool.save(index, max(self._base.usage.used_bytes, _SPOOL_BYTES_MIN))
+        return index
+
+    def make_room(self) -> None:
+        """Give up the entries on disk, because the disk is almost full."""
+        if self._spool is not None and self._spool.size_bytes:
+            self._spool.stop()
+            self._spool.clear()
