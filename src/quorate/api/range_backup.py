@@ -36,7 +36,9 @@ from quorate.store import ARGUMENT_BYTES_MAX, range_calls
 Row: TypeAlias = tuple[bytes, int, bytes | None]
 
 MAGIC: Final = b"quorate backup 2\n"
-MARKER: Final = b"quorate:restore"
+PAGED_MAGIC: Final = b"quorate backup 3\n"
+"""The same format, but some rows are pages, heads or streams, which older versions must refuse."""
+MARKER: Final = range_calls.rows.RESTORE_MARKER
 """This key exists during a restore. It names the backup, and the only attempt that may write."""
 # Each block is restored by one transaction.
 BLOCK_ROW_COUNT: Final = 1_000
@@ -73,10 +75,13 @@ async def save_backup(
     try:
         with _created(Path(file)) as target:
             target.write(MAGIC)
-            crc = 0
-            async for payload in _export(keyspace, header):
+            crc, magic = 0, MAGIC
+            async for payload, is_new in _export(keyspace, header):
+                magic = PAGED_MAGIC if is_new else magic
                 crc = google_crc32c.extend(crc, payload)
                 target.write(_FRAME.pack(len(payload), crc) + payload)
+            target.seek(0)
+            target.write(magic)
     except HistoryCollected as cause:
         raise HistoryCollected(
             f"nothing was saved: the history at {format_time(header.since or header.until)} is no longer kept; "
@@ -102,30 +107,32 @@ def _created(file: Path) -> Iterator[BinaryIO]:
     sync_directory(file.parent)
 
 
-async def _export(keyspace: RangeKeyspace, header: Header) -> AsyncIterator[bytes]:
-    yield _HEADERS.encode(header)
+async def _export(keyspace: RangeKeyspace, header: Header) -> AsyncIterator[tuple[bytes, bool]]:
+    """Yield the payloads of a file, each with whether the rows so far need `PAGED_MAGIC`."""
+    yield _HEADERS.encode(header), False
     block: list[Row] = []
-    size_bytes = 0
+    size_bytes, is_new = 0, False
     async for key, time, value in keyspace.stored_rows(header.since or None, header.until):
         if key == MARKER:
             raise Refused("nothing was saved, because it would include a restore; save a full backup after its end")
         row_bytes = len(key) + len(value or b"")
         if block and (len(block) == BLOCK_ROW_COUNT or size_bytes + row_bytes > _BLOCK_BYTES):
-            yield _ROWS.encode(block)
+            yield _ROWS.encode(block), is_new
             block, size_bytes = [], 0
         if row_bytes > (limit := range_calls.ROW_BYTES_MAX):
             raise Refused(f"nothing was saved: {key!r} has {row_bytes:,} bytes, and the limit is {limit:,}")
         block.append((key, time, value))
         size_bytes += row_bytes
+        is_new = is_new or range_calls.rows.needs_format(key, value)
     if block:
-        yield _ROWS.encode(block)
-    yield _END
+        yield _ROWS.encode(block), is_new
+    yield _END, is_new
 
 
 def _payloads(file: Path) -> Iterator[bytes]:
     """Yield the header and the blocks of rows. Raise Corrupt."""
     with file.open("rb") as source:
-        if source.read(len(MAGIC)) != MAGIC:
+        if source.read(len(MAGIC)) not in (MAGIC, PAGED_MAGIC):
             raise Corrupt(f"{file} was not written by this version of `quorate backup export`")
         crc = 0
         while len(frame := source.read(_FRAME.size)) == _FRAME.size:
@@ -174,12 +181,17 @@ async def restore_backup(keyspace: RangeKeyspace, files: Sequence[str | Path], *
     plan = f"{first.keyspace} {first.until} {until} ".encode()
     attempt = plan + b"%d" % await keyspace.now()
 
-    async def begin(tx: RangeTransaction) -> None:
-        if not (await tx.get(MARKER) or b"").startswith(plan) and (found := await _describe_first_key(tx)):
-            raise UsageError(f"the keyspace {keyspace.name} is not empty ({found}); nothing was written")
+    async def maybe_begin(tx: RangeTransaction) -> bool:
+        if not (await tx.get(MARKER) or b"").startswith(plan):
+            if found := await _describe_first_key(tx):
+                raise UsageError(f"the keyspace {keyspace.name} is not empty ({found}); nothing was written")
+            if await _maybe_clear_pages(keyspace, tx):
+                return False
         tx.put(MARKER, attempt)
+        return True
 
-    await keyspace.run(begin, isolation="serializable")
+    while not await keyspace.run(maybe_begin, isolation="serializable"):
+        pass
     try:
         for _header, file in chain:
             for payload in islice(_payloads(file), 1, None):
@@ -188,6 +200,17 @@ async def restore_backup(keyspace: RangeKeyspace, files: Sequence[str | Path], *
     except (OperationError, Corrupt, OSError) as cause:
         raise Stopped(f"the restore may be incomplete; repeat it with the same arguments ({cause})") from cause
     return until
+
+
+async def _maybe_clear_pages(keyspace: RangeKeyspace, tx: RangeTransaction) -> bool:
+    """Delete some rows that deleted collections have left, if there are any. The backup may have the same ids."""
+    count = 0
+    for span in (range_calls.rows.GARBAGE_ROWS, range_calls.rows.PAGES):
+        async for key, _time, _stored in keyspace.stored_rows(None, tx.read_time, span):
+            tx.put_stored(key, None)
+            if (count := count + 1) == BLOCK_ROW_COUNT:
+                return True
+    return count > 0
 
 
 async def _describe_first_key(tx: RangeTransaction) -> str:

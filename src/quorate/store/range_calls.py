@@ -1,36 +1,50 @@
 """Redis commands over ranges: a gateway reads their keys, runs the usual handlers, and commits the changes."""
 
 from collections.abc import Callable, Sequence
-from math import isnan
+from dataclasses import replace
+from functools import cache, partial
 from typing import Final, NamedTuple, TypeAlias
 
 from quorate.kernel import FORMAT, LogIndex
-from quorate.kernel.errors import Corrupt
-from quorate.protocols.transactions import (
-    COLLECTION,
-    EXPIRING,
-    KEY_BYTES_MAX,
-    KEY_COUNT_MAX,
-    RESERVED,
-    STRING,
-    Rows,
-    split_expiry,
-)
+from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX, RESERVED, Rows
 from quorate.storage import MemoryBase
 from quorate.store.command import COMMANDS, Command, keys_of
 from quorate.store.commands.transactions import Watch, run_together, transaction_body
-from quorate.store.limits import ARGUMENT_BYTES_MAX, LONG_VALUES_FORMAT, OLD_VALUE_BYTES_MAX, Limits
+from quorate.store.limits import ARGUMENT_BYTES_MAX, LONG_VALUES_FORMAT, OLD_VALUE_BYTES_MAX, Limits, PageLimits
+from quorate.store.pages.head import Head
+from quorate.store.random_stream import Stream
+from quorate.store.range_pages import rows
+from quorate.store.range_pages.plain import LargeCollection, Plain, assemble, to_plain
+from quorate.store.range_pages.probe import Probe
+from quorate.store.range_pages.rows import is_valid, type_name
+from quorate.store.range_pages.snapshot import MissingRowError, Read, Snapshot, read_in_parts
+from quorate.store.range_pages.space import RangePages
 from quorate.store.reply import NIL_ARRAY, CommandError, Reply, ReplyError, unknown_command
 from quorate.store.state.machine import KeyValueStore
-from quorate.store.state.values import KINDS, Entry, Hash, List, Set, SortedSet, Value, decode_entry, encode_entry
 
-Plain: TypeAlias = bytes | list[bytes] | set[bytes] | dict[bytes, bytes] | dict[bytes, float]
-"""A string, list, set, hash or sorted set."""
+__all__ = [
+    "ROW_BYTES_MAX",
+    "Call",
+    "LargeCollection",
+    "Outcome",
+    "Plain",
+    "Setting",
+    "assemble",
+    "fetch_and_run",
+    "is_valid",
+    "parse_call",
+    "read_in_parts",
+    "rows",
+    "run_calls",
+    "to_plain",
+    "type_name",
+]
+
+Outcome: TypeAlias = tuple[list[Reply], dict[bytes, bytes | None]]
+"""The replies to calls, and their writes."""
 
 ROW_BYTES_MAX: Final = ARGUMENT_BYTES_MAX - 256
 """Bytes of a key and its stored value, so that one request can restore them from a backup."""
-_LIMITS: Final = Limits(database_count=1, pages=None)
-_OLD_LIMITS: Final = Limits(database_count=1, pages=None, value_bytes_max=OLD_VALUE_BYTES_MAX)
 _VERSIONS: Final = b"QUORATE.VERSIONS"
 # The commands that use nothing but the values of their keys: all of these modules, and some others.
 _MODULES: Final = (
@@ -45,9 +59,9 @@ _MODULES: Final = (
     "sorted_sets",
     "strings",
 )
+_STREAM_MODULES: Final = ("stream_arguments", "stream_groups", "stream_information", "streams")
 _OTHERS: Final = (b"DEL", b"UNLINK", b"EXISTS", b"TOUCH", b"TYPE", b"RENAME", b"RENAMENX", _VERSIONS)
 _LISTINGS: Final = (b"SCAN", b"KEYS", b"DBSIZE")
-_TYPE_NAMES: Final = [kind.name for kind in KINDS.values()]
 
 
 class Call(NamedTuple):
@@ -71,7 +85,7 @@ class Call(NamedTuple):
         return self.watches is None and self.commands[0][0] in _LISTINGS
 
 
-def parse_call(args: list[bytes], keyspace: str, prefix: bytes) -> Call | ReplyError:
+def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: int = FORMAT) -> Call | ReplyError:
     """Return the call for a request, or why it is refused."""
     if args[0] in _LISTINGS:
         return Call([args], [], None)
@@ -86,7 +100,10 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes) -> Call | ReplyE
         if spec is None:
             return unknown_command(command or [b""])
         module = getattr(spec.handler, "func", spec.handler).__module__.rpartition(".")[2]
-        if module not in _MODULES and command[0] not in _OTHERS:
+        if module in _STREAM_MODULES:
+            if cluster_format < rows.FORMAT:
+                return ReplyError("ERR", f"keyspace {keyspace} can hold streams after `quorate rollout finalize`")
+        elif module not in _MODULES and command[0] not in _OTHERS:
             return ReplyError("ERR", f"'{spec.name}' is not available in keyspace {keyspace}, which is in ranges")
         keys += keys_of(spec, command)
     if len(keys) > KEY_COUNT_MAX or any(len(key) > KEY_BYTES_MAX for key in keys):
@@ -96,35 +113,108 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes) -> Call | ReplyE
     return Call(commands, [key[len(prefix) :] for key in keys], watches, body is not None and body.is_atomic)
 
 
-def run_calls(
-    calls: Sequence[Call],
-    read: Rows,
-    prefix: bytes,
-    *,
-    seed: int,
-    now_ms: int,
-    ahead_ms: int = 0,
-    cluster_format: int = FORMAT,
-) -> tuple[list[Reply], dict[bytes, bytes | None]]:
-    """Return the replies to calls and their writes, given the rows of all their keys.
+class Setting(NamedTuple):
+    """What the result of calls depends on, besides the rows."""
 
-    `seed` is positive. `now_ms` is the time of the ranges, which is `ahead_ms` ahead of the calendar.
+    prefix: bytes
+    # Positive and random.
+    seed: int
+    # The time of the ranges, which is `ahead_ms` ahead of the calendar.
+    now_ms: int
+    ahead_ms: int = 0
+    cluster_format: int = FORMAT
+    page_limits: PageLimits = PageLimits()
+
+
+@cache
+def _limits(cluster_format: int, page_limits: PageLimits) -> Limits:
+    limits = Limits(database_count=1, pages=page_limits if cluster_format >= rows.FORMAT else None)
+    return limits if cluster_format >= LONG_VALUES_FORMAT else replace(limits, value_bytes_max=OLD_VALUE_BYTES_MAX)
+
+
+class _ScaledStream(Stream):
+    """Draws about the same position if a collection is a little shorter, as it may be in a `Probe`."""
+
+    def below(self, bound: int) -> int:
+        return self.next() * bound >> 64
+
+
+class _Store(KeyValueStore):
+    """The store for one run of calls. The random numbers of a command do not depend on the results of earlier ones."""
+
+    def __init__(self, read: Rows, setting: Setting, snapshot: Snapshot, *, is_probing: bool = False) -> None:
+        super().__init__(MemoryBase(), _limits(setting.cluster_format, setting.page_limits))
+        self.apply(LogIndex(setting.seed), setting.now_ms, [])
+        self.log_time.offset_ms = setting.ahead_ms
+        self.place = (0, 0)
+        self.pages = self.range_pages = RangePages(self, snapshot, setting.prefix, b"%d %d" % (setting.seed, read.at))
+        self.probe = Probe(self, snapshot) if is_probing else None
+        space = self.spaces[0]
+        for key, _time, value in read.rows:
+            if value is not None:
+                entry = space.table[setting.prefix + key] = rows.decode(value)
+                if entry.expires_ms:
+                    space.due[setting.prefix + key] = entry.expires_ms
+                if type(entry.value) is not bytes and isinstance(entry.value, Head):
+                    if self.probe is not None:
+                        self.probe.attach(entry.value)
+                    entry.value.bind(self.pages.for_heads)
+        for key in list(space.due):
+            space.find(key)  # deletes it if it has expired, so it cannot return on a node with a slower clock
+
+    def stream(self) -> Stream:
+        self.place = (self.place[0], self.place[1] + 1)
+        return _ScaledStream(self.applied_index, *self.place)
+
+
+async def fetch_and_run(calls: Sequence[Call], read: Rows, setting: Setting, fetch: Read) -> Outcome:
+    """Return the outcome of calls, given the rows of all their keys. `fetch` reads pages at the time of those rows.
+
+    Raises:
+        Refused, TooLarge: see `Snapshot.fetch`.
     """
-    store = KeyValueStore(MemoryBase(), _LIMITS if cluster_format >= LONG_VALUES_FORMAT else _OLD_LIMITS)
-    store.apply(LogIndex(seed), now_ms, [])
-    store.log_time.offset_ms = ahead_ms
+    heads = {key: head for key, _time, value in read.rows if (head := rows.head_in(value)) is not None}
+    snapshot = Snapshot(heads)
+    while heads and (wanted := _probe(calls, read, setting, snapshot)):
+        await snapshot.fetch(wanted, fetch)
+    while True:
+        try:
+            return _run(calls, read, setting, snapshot)
+        except MissingRowError as missing:
+            wanted = snapshot.around(missing.name)
+        await snapshot.fetch(wanted, fetch)
+
+
+def run_calls(calls: Sequence[Call], read: Rows, prefix: bytes, *, seed: int, now_ms: int) -> Outcome:
+    """Like `fetch_and_run`, for rows without heads."""
+    return _run(calls, read, Setting(prefix, seed, now_ms), Snapshot({}))
+
+
+def _probe(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot) -> list[bytes]:
+    """Return the names of rows that the calls will probably need next."""
+    store = _Store(read, setting, snapshot, is_probing=True)
+    probe = store.probe
+    assert probe is not None, "the store is probing"
+    for number, call in enumerate(calls):
+        store.reset_cost()
+        store.place = (number, 0)
+        for args in call.commands:
+            store.args = args
+            probe.run(partial(COMMANDS[args[0]].handler, store.spaces[0], args))
+    return list(probe.wanted)
+
+
+def _run(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot) -> Outcome:
+    store, prefix = _Store(read, setting, snapshot), setting.prefix
     space, times = store.spaces[0], {prefix + key: time for key, time, _value in read.rows}
-    space.table = {prefix + key: _decode(value) for key, _time, value in read.rows if value is not None}
-    space.due = {key: entry.expires_ms for key, entry in space.table.items() if entry and entry.expires_ms}
-    for key in list(space.due):
-        space.find(key)  # deletes it if it has expired, so it cannot return on a node with a slower clock
 
     def run(command: Command) -> Reply:
         return [read.at for _key in command.args[1:]] if command.args[0] == _VERSIONS else store.run(command)
 
     replies: list[Reply] = []
-    for call in calls:
+    for number, call in enumerate(calls):
         store.reset_cost()  # the commands of a transaction count together
+        store.place = (number, 0)
         if call.watches is None:
             replies.append(run(Command(0, call.commands[0])))
         elif any(times[watch.key] > watch.version or watch.key in space.dirty for watch in call.watches):
@@ -132,7 +222,13 @@ def run_calls(
         else:
             replies.append(_run_transaction(store, call, run))
     assert all(key in times for key in space.dirty), "commands write only the keys that they name"
-    return replies, {key[len(prefix) :]: _encode(space.table[key]) for key in space.dirty}
+    if paged := store.range_pages.writes():
+        # Commits compare only heads, so no page may change without its head.
+        owners = {key[len(RESERVED) : rows.OWNER_BYTES] for key in paged}
+        for key, entry in space.table.items():
+            if entry is not None and isinstance(entry.value, Head) and entry.value.file.id in owners:
+                space.dirty[key] = None
+    return replies, {key[len(prefix) :]: rows.encode(space.table[key]) for key in space.dirty} | paged
 
 
 def _run_transaction(store: KeyValueStore, call: Call, run: Callable[[Command], Reply]) -> Reply:
@@ -142,58 +238,3 @@ def _run_transaction(store: KeyValueStore, call: Call, run: Callable[[Command], 
     except CommandError as undone:
         store.spaces[0].dirty = dirty
         return undone.reply
-
-
-def type_name(value: bytes) -> str:
-    """Return the Redis type of a stored value without its expiry."""
-    return _TYPE_NAMES[0 if value[:1] == STRING else value[1] & 15]
-
-
-def to_plain(stored: bytes) -> Plain:
-    """Return a stored value as built-in types. Raise Corrupt."""
-    match value := _decode(stored).value:
-        case bytes():
-            return value
-        case List():
-            return list(value)
-        case Set():
-            return set(value)
-        case Hash():
-            return dict(value)
-        case SortedSet() if all(type(member) is bytes and type(score) is float for score, member in value.order):
-            return value.scores
-    raise Corrupt("a stored value has a type that ranges do not hold")
-
-
-def is_valid(stored: bytes | None) -> bool:
-    """Return whether a client may write a value, as it does when it restores a backup."""
-    if stored is None or stored[:1] == STRING:
-        return True
-    expires_ms, value = split_expiry(stored)
-    if value != stored and not 0 < expires_ms < 1 << 63:
-        return False
-    try:
-        if value[:1] != COLLECTION or type_name(value) in ("string", "stream"):
-            return value[:1] == STRING
-        found = _decode(stored).value
-    except (Corrupt, IndexError):
-        return False
-    return 0 < len(found) <= _LIMITS.element_count_max and (not isinstance(found, SortedSet) or _is_well_formed(found))
-
-
-def _is_well_formed(value: SortedSet) -> bool:
-    return len(value.order) == len(value.scores) and all(
-        type(member) is bytes and type(score) is float and not isnan(score) for score, member in value.order
-    )
-
-
-def _decode(stored: bytes) -> Entry[Value]:
-    expires_ms, value = split_expiry(stored)
-    return Entry(value[1:] if value[:1] == STRING else decode_entry(value[1:]).value, 0, expires_ms)
-
-
-def _encode(entry: Entry[Value] | None) -> bytes | None:
-    if entry is None:
-        return None
-    value, expiry = entry.value, EXPIRING + entry.expires_ms.to_bytes(8) if entry.expires_ms else b""
-    return expiry + (STRING + value if isinstance(value, bytes) else COLLECTION + encode_entry(Entry(value, 0, 0)))

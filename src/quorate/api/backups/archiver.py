@@ -25,6 +25,7 @@ from quorate.kernel.errors import (
 )
 from quorate.server import copies_of_all, exports, load_share
 from quorate.storage import MemoryBase
+from quorate.store import range_calls
 
 BLOCK_BYTES: Final = 1 << 20
 LAYER_COUNT_MAX: Final = 32
@@ -135,7 +136,8 @@ class Archiver:
         digest, layer = Digest(), []
         async for block in _blocks(_differences(old, self._source.pairs(at, view), digest)):
             name = f"{number}-{sha256(msgspec.msgpack.encode(block)).hexdigest()}"
-            layer.append((name, self._repository.write(f"blocks/{name}", block)))
+            has_pages = not (is_group(part) or node) and any(range_calls.rows.needs_format(*one) for one in block)
+            layer.append((name, self._repository.write(f"blocks/{name}", block, has_pages=has_pages)))
         layers = (parent.layers if parent else []) + ([layer] if layer else [])
         return Image(part, node, view.position, view.checksum, view.time_us, self._source.meta, bytes(digest), layers)
 
@@ -216,7 +218,8 @@ class Archiver:
         # An empty segment is replaced by the next one, so that an idle cluster adds no objects.
         since = head.position if head.row_count else head.since
         segment = Segment(view.position, view.time_us, since, view.checksum, len(rows), head.part)
-        self._repository.write(str(segment), rows)
+        writes = (msgspec.msgpack.decode(row)[::2] for row in rows if not is_group(head.part))
+        self._repository.write(str(segment), rows, has_pages=any(range_calls.rows.needs_format(*one) for one in writes))
         if not head.row_count and head != segment:
             self._repository.objects.delete(str(head))
         return segment

@@ -36,6 +36,8 @@ Pair: TypeAlias = tuple[bytes, bytes]
 Change: TypeAlias = tuple[bytes, bytes | None]
 
 MAGIC: Final = b"quorate repository 1\n"
+PAGED_MAGIC: Final = b"quorate repository 2\n"
+"""Marks an object with pages, heads or streams of a keyspace in ranges, which older versions must refuse."""
 _DAY_US: Final = 86_400_000_000
 
 
@@ -118,10 +120,10 @@ class Repository:
     def __init__(self, objects: Objects) -> None:
         self.objects = objects
 
-    def write(self, name: str, value: object) -> int:
+    def write(self, name: str, value: object, *, has_pages: bool = False) -> int:
         """Create an object; return its size. Raise Conflict if it exists with another content."""
         body = zlib.compress(msgspec.msgpack.encode(value), 1)
-        data = MAGIC + sha256(name.encode() + body).digest() + body
+        data = (PAGED_MAGIC if has_pages else MAGIC) + sha256(name.encode() + body).digest() + body
         if not self.objects.create(name, data) and self.objects.read(name) != data:
             raise Conflict(f"another run has written {name} first; this one saved nothing")
         return len(data)
@@ -133,7 +135,8 @@ class Repository:
         except FileNotFoundError:
             raise Corrupt(f"{name} is missing from the repository") from None
         body = data[len(MAGIC) + 32 :]
-        if not data.startswith(MAGIC + sha256(name.encode() + body).digest()):
+        digest = sha256(name.encode() + body).digest()
+        if not data.startswith((MAGIC + digest, PAGED_MAGIC + digest)):
             raise Corrupt(f"{name} in the repository is damaged, or was written by a newer version")
         return msgspec.msgpack.decode(zlib.decompress(body), type=kind)
 

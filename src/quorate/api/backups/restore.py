@@ -26,7 +26,7 @@ from quorate.api.backups.timeline import Point, Timeline
 from quorate.api.config_file import load_config
 from quorate.api.local_configs import write_local_configs
 from quorate.api.process import serve_real
-from quorate.api.range_backup import BLOCK_ROW_COUNT, Row, write_rows
+from quorate.api.range_backup import BLOCK_ROW_COUNT, MARKER, Row, write_rows
 from quorate.kernel import NodeId
 from quorate.kernel.errors import ConfigError, Corrupt, Unreachable, UsageError
 from quorate.protocols.leaderless import Stored, rule_named
@@ -53,7 +53,7 @@ from quorate.server import (
     write_record,
 )
 from quorate.storage import Base, LMDBBase, MemoryBase, restore_chunks
-from quorate.store import STEP_MS_MIN, etcd, is_lasting, pages_of, prefix_end
+from quorate.store import STEP_MS_MIN, etcd, is_lasting, pages_of, prefix_end, range_calls
 
 Report = Callable[[str], None]
 
@@ -236,20 +236,33 @@ def _expiring_earlier(pairs: Iterable[Pair], span_ms: int) -> Iterator[Pair]:
 async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair]) -> int:
     keyspace, written, found = member.ranges(part.removeprefix("keyspace.")), Digest(), Digest()
     rows, size_bytes, count = list[Row](), 0, 0
+    is_marked = needs_unmark = False
     for key, value in pairs:
-        count += 1
+        is_page_row = range_calls.rows.is_page_row(key)
+        if is_page_row and not is_marked:  # so that no page is removed before the digests are compared
+            await keyspace.put(MARKER, b"pages")
+            needs_unmark = True
+        is_marked = is_marked or is_page_row or key == MARKER
+        count += not is_page_row
         rows.append((key, 0, value))
-        if not value.startswith(EXPIRING):
+        if _is_compared(key, value):
             written.add((key, value))
         if (size_bytes := size_bytes + len(key) + len(value)) > _BATCH_BYTES or len(rows) == BLOCK_ROW_COUNT:
             await write_rows(keyspace, rows)
             rows, size_bytes = [], 0
     await write_rows(keyspace, rows)
     async for key, _time, stored in keyspace.stored_rows(None, await keyspace.now()):
-        if stored and not stored.startswith(EXPIRING):
+        if stored and _is_compared(key, stored):
             found.add((key, stored))
     _require_equal(part, found, written)
+    if needs_unmark:
+        await keyspace.delete(MARKER)
     return count
+
+
+def _is_compared(key: bytes, stored: bytes) -> bool:
+    """Return whether a row is unaffected by expiry, which also adds garbage rows, and by the restore itself."""
+    return not (stored.startswith(EXPIRING) or key.startswith(range_calls.rows.GARBAGE_ROWS[0]) or key == MARKER)
 
 
 async def _check_cells(members: list[Member], name: str, joined: Joined) -> None:

@@ -68,6 +68,7 @@ class SyncRangeKeyspace(Twin[RangeKeyspace]):
     delete = blocking(RangeKeyspace.delete)
     now = blocking(RangeKeyspace.now)
     ranges = blocking(RangeKeyspace.ranges)
+    check_pages = blocking(RangeKeyspace.check_pages)
     scan = iterated(RangeKeyspace.scan)
     changes = iterated(RangeKeyspace.changes)
     feed = iterated(RangeKeyspace.feed)

@@ -125,6 +125,7 @@ class Channel:
 
     async def pages(self, scan: Scan) -> AsyncIterator[Rows]:
         """Yield the pages of a scan, all at the time of the first one."""
+        scan = replace(scan, knows_pages=True)
         while scan.start < scan.end:
             page = await self.ask(scan)
             yield page

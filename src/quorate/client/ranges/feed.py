@@ -18,8 +18,10 @@ class Committed(NamedTuple):
     writes: dict[bytes, range_calls.Plain | None]
 
 
-async def earliest(versions: AsyncIterator[tuple[bytes, int, bytes | None]], until: int) -> tuple[list[Committed], int]:
-    """Return the first commits that fit into the buffer, and the time up to which none is missing."""
+async def earliest(
+    versions: AsyncIterator[tuple[bytes, int, bytes | None]], until: int
+) -> tuple[list[tuple[int, dict[bytes, bytes | None]]], int]:
+    """Return the first stored commits that fit into the buffer, and the time up to which none is missing."""
     commits, size_bytes = SortedDict(), 0
     async for key, time, value in versions:
         if time <= until:
@@ -29,11 +31,7 @@ async def earliest(versions: AsyncIterator[tuple[bytes, int, bytes | None]], unt
             dropped_time, dropped = commits.popitem()
             size_bytes -= sum(_size(*write) for write in dropped.items())
             until = dropped_time - 1
-    return [Committed(time, _decoded(writes)) for time, writes in commits.items()], until
-
-
-def _decoded(writes: dict[bytes, bytes | None]) -> dict[bytes, range_calls.Plain | None]:
-    return {key: stored and range_calls.to_plain(stored) for key, stored in writes.items()}
+    return list(commits.items()), until
 
 
 def _size(key: bytes, value: bytes | None) -> int:

@@ -25,6 +25,7 @@ from quorate.protocols.transactions import (
     TERM_BYTES_MAX,
     Commit,
     Get,
+    Keys,
     Request,
     Span,
     Vote,
@@ -115,9 +116,10 @@ class Indexer:
 
     async def _with_entries(self, commit: Commit, catalog: Catalog) -> Commit:
         fields = [field for field in (*catalog.ready, catalog.building) if field]
-        if not fields:
+        keys = sorted(key for key in commit.writes if key < RESERVED)  # pages have no entries
+        if not (fields and keys):
             return replace(commit, catalog_version=catalog.version)
-        old = await self._ask(Get(sorted(commit.writes), commit.since))
+        old = await self._ask(Get(keys, commit.since))
         entries: dict[bytes, bytes | None] = {}
         for key, _time, stored in old.rows:
             for field in fields:
@@ -126,7 +128,8 @@ class Indexer:
                     entries |= {before: None, after: STRING + key}
         entries.pop(b"", None)
         # The written keys are compared at every isolation level, because the entries depend on their old values.
-        compared, writes = commit.keys, commit.writes | entries
+        compared = Keys(sorted({*commit.compared.points, *keys}), commit.compared.spans)
+        writes = commit.writes | entries
         if (key_count := max(len(compared), len(writes))) > KEY_COUNT_MAX:
             raise TooLarge(
                 f"a transaction may have {KEY_COUNT_MAX:,} keys and index entries, got {key_count:,}; "

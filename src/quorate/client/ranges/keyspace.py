@@ -12,10 +12,10 @@ from quorate.client.keyspace import Key
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
 from quorate.client.ranges.feed import Committed, earliest
 from quorate.client.ranges.indexes import Term
+from quorate.client.ranges.pages import STORED_SPANS, check_pages, value_at
 from quorate.client.ranges.transaction import Isolation, RangeTransaction
 from quorate.kernel.errors import Conflict, TimedOut, UsageError
 from quorate.protocols.transactions import (
-    RESERVED,
     SECOND_US,
     Commit,
     Describe,
@@ -187,13 +187,21 @@ class RangeKeyspace:
     ) -> AsyncIterator[Version]:
         """Yield all writes with since < time <= until, ordered by key and then by time. No more can appear later."""
         async for key, time, stored in self.stored_rows(to_time(since), until, to_span(prefix, start, end)):
-            yield Version(key, time, stored and range_calls.to_plain(stored))
+            yield Version(key, time, await value_at(self._channel, key, time, stored))
 
-    async def stored_rows(self, since: int | None, until: Moment, span: Span = (b"", RESERVED)) -> AsyncIterator[Row]:
-        """Like `changes`, or `scan` if `since` is None, but values include their type and expiry, for backups."""
-        async for page in self._channel.pages(Scan(*span, to_time(until), PAGE_ROW_COUNT, since)):
-            for row in page.rows:
-                yield row
+    async def stored_rows(self, since: int | None, until: Moment, span: Span | None = None) -> AsyncIterator[Row]:
+        """Like `changes`, or `scan` if `since` is None, but values include their type and expiry, for backups.
+
+        Without a span, the rows with the pages of large collections follow those of the keys.
+        """
+        for one in STORED_SPANS if span is None else [span]:
+            async for page in self._channel.pages(Scan(*one, to_time(until), PAGE_ROW_COUNT, since)):
+                for row in page.rows:
+                    yield row
+
+    async def check_pages(self) -> list[str]:
+        """Read the whole keyspace; return a sentence for each large Redis collection with leaked or missing pages."""
+        return await check_pages(self._channel, await self.now())
 
     async def feed(self, since: Moment, prefix: Key = b"", *, poll: float = 1.0) -> AsyncIterator[Committed]:
         """Yield whole transactions in commit order, forever. A poll that finds none yields an item without writes.
@@ -207,8 +215,8 @@ class RangeKeyspace:
         while True:
             now = max(reached, await self.now())
             commits, reached = await earliest(self.stored_rows(reached, now, to_span(prefix, b"", None)), now)
-            for commit in commits or [Committed(reached, {})]:
-                yield commit
+            for time, writes in commits or [(reached, {})]:
+                yield Committed(time, {key: await value_at(self._channel, key, time, writes[key]) for key in writes})
             if reached == now:
                 await asyncio.sleep(pause)
 

@@ -32,6 +32,7 @@ from quorate.protocols.transactions import (
     Vote,
     term_of,
 )
+from quorate.store import range_calls
 
 Isolation: TypeAlias = Literal["read-committed", "snapshot", "serializable", "strict-serializable"]
 ISOLATIONS: Final[tuple[Isolation, ...]] = get_args(Isolation)
@@ -257,7 +258,7 @@ class RangeTransaction:
     def put_stored(self, key: bytes, stored: bytes | None) -> None:
         """Write a value from `RangeKeyspace.stored_rows`, with its type and expiry."""
         self._require_open()
-        self._writes[to_key(key)] = stored
+        self._writes[key if isinstance(key, bytes) and range_calls.rows.is_page_row(key) else to_key(key)] = stored
 
     def delete(self, key: Key) -> None:
         """Remove a key when the transaction commits."""

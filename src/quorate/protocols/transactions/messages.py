@@ -18,7 +18,7 @@ SCANNED_COUNT_MAX: Final = 100_000
 END: Final = b"\xff" * (KEY_BYTES_MAX + 1)
 """Sorts after every key."""
 RESERVED: Final = b"\xff" * 17
-"""The keys from this one on belong to global indexes."""
+"""The keys from this one on belong to global indexes, and to the pages of large collections."""
 CATALOG: Final = RESERVED + b"catalog"
 STRING: Final = b"\0"
 """The first byte of a stored string. See `values` for the others."""
@@ -107,6 +107,8 @@ class Scan(Tagged):
     resume_after: Time = 0
     # Only values with this field and term; see `term_of`.
     where: tuple[str, bytes] | None = None
+    # An older client would take the head of a large collection for its value, and save it without its pages.
+    knows_pages: bool = False
 
 
 class Check(Tagged):

@@ -23,6 +23,7 @@ from quorate.kernel.errors import (
     TimedOut,
     TooLarge,
     Unreachable,
+    WrongType,
 )
 from quorate.protocols.transactions import (
     CATALOG,
@@ -34,6 +35,7 @@ from quorate.protocols.transactions import (
     REQUESTS,
     RESPONSES,
     SECOND_US,
+    STRING,
     Check,
     Claim,
     Commit,
@@ -41,6 +43,8 @@ from quorate.protocols.transactions import (
     Get,
     Keys,
     Request,
+    Response,
+    Row,
     Rows,
     Scan,
     Span,
@@ -65,6 +69,7 @@ from quorate.store import (
 )
 
 log = logging.getLogger("quorate.ranges")
+rows = range_calls.rows
 
 _DRIFT_US_MAX: Final = 10 * SECOND_US
 """A client cannot advance the clock of a node further ahead of its wall clock."""
@@ -102,7 +107,7 @@ class Clients:
             self._answer(caller, ReplyError("OVERLOADED", "too many requests are pending; this one was not executed"))
         elif args[0] == COMMAND:
             self._shared.spawn(self._run_request(args[2], caller))
-        elif isinstance(call := range_calls.parse_call(args, self._name, self._prefix), ReplyError):
+        elif isinstance(call := range_calls.parse_call(args, self._name, self._prefix, self._format), ReplyError):
             self._answer(caller, call)
         elif connection in self._queues:
             self._queues[connection].append((call, caller))
@@ -157,13 +162,31 @@ class Clients:
             await self._reach(seen, _validate(request, range_calls.ROW_BYTES_MAX - self._missing_bytes))
             for one in request.commits if isinstance(request, Commits) else [request]:
                 if isinstance(one, Commit):  # so that different commits cannot share an id, and with it their votes
+                    self._check_format(one)
                     one.id = one.id[:8] + hashlib.blake2b(REQUESTS.encode(one), digest_size=8).digest()
-            response = await self._gateway.run(request)
+            response = await self._respond(request)
         except Exception as cause:  # noqa: BLE001  (the caller must get a reply)
             self._answer(caller, _to_reply(cause))
         else:
             self._answer(caller, RESPONSES.encode((clock.now(), response)))
         self._record(began_at, 1, [COMMAND])
+
+    def _check_format(self, commit: Commit) -> None:
+        if self._format < rows.FORMAT and any(rows.needs_format(*write) for write in commit.writes.items()):
+            raise Refused("large collections and streams can be written after `quorate rollout finalize`")
+
+    async def _respond(self, request: Request) -> Response:
+        if isinstance(request, Get) and (key := rows.key_for_pages(request.keys)) is not None:
+            # The rights to that key have admitted the request.
+            owner = request.keys[1][: rows.OWNER_BYTES]
+            if not request.at or (await self._gateway.get(Get([owner], request.at))).rows[0][2] != STRING + key:
+                raise Refused(f"the collection {key!r} is incomplete, or these are not its pages")
+        response = await self._gateway.run(request)
+        if isinstance(request, Scan) and not request.knows_pages and isinstance(response, Rows):
+            for key, _time, stored in response.rows:
+                if rows.is_paged(stored):
+                    raise WrongType(f"{key!r} holds a large Redis collection, which needs a newer Python client")
+        return response
 
     async def _wait_for_clock(self) -> None:
         """Wait until a peer has checked the clock of this node after its start. Raise Unreachable."""
@@ -219,7 +242,7 @@ class Clients:
                 return [await self._listing.run(calls[0].commands[0])]
             return await self._transact(calls)
         except Exception as cause:  # noqa: BLE001  (the callers must get replies)
-            if isinstance(cause, (TooLarge, HistoryCollected)) and len(calls) > 1:
+            if isinstance(cause, (TooLarge, HistoryCollected, Refused)) and len(calls) > 1:
                 return [reply for call in calls for reply in await self._replies([call])]
             return [_to_reply(cause)] * len(calls)
 
@@ -232,7 +255,7 @@ class Clients:
         for attempt in count():
             if not attempt or await gateway.claim(Claim(owner, keys)) == DONE:
                 read = await gateway.get(Get(keys, is_latest=True)) if keys else Rows(0, [])
-                replies, writes = self._run_calls(calls, read)
+                replies, writes = await self._run_calls(calls, read)
                 if not writes and attempt:
                     await gateway.claim(Claim(owner, keys, is_release=True))
                 if not writes or await self._maybe_commit(Keys(keys), read.at, writes, owner):
@@ -242,23 +265,19 @@ class Clients:
             await asyncio.sleep(rng.random() * min(1 + attempt, 16) / 1_000)
         raise Conflict("other clients kept changing the keys of this request; it was not executed")
 
-    def _run_calls(
-        self, calls: Sequence[range_calls.Call], read: Rows
-    ) -> tuple[list[Reply], dict[bytes, bytes | None]]:
+    async def _run_calls(self, calls: Sequence[range_calls.Call], read: Rows) -> range_calls.Outcome:
         """Return the replies to calls and their writes. Raise Unreachable for an expiry that would come too early."""
         clock, context = self._gateway.clock, self._shared.context
         seed, now_ms = 1 + context.env.rng.getrandbits(60), clock.now() // 1_000
         # The time of the ranges never goes back. If a wrong clock has moved it ahead, dates are converted.
         ahead_ms = now_ms - clock.wall() // 1_000
-        replies, writes = range_calls.run_calls(
-            calls,
-            read,
-            self._prefix,
-            seed=seed,
-            now_ms=now_ms,
-            ahead_ms=ahead_ms if ahead_ms > STEP_MS_MIN else 0,
-            cluster_format=self._format,
-        )
+        ahead_ms = ahead_ms if ahead_ms > STEP_MS_MIN else 0
+        setting = range_calls.Setting(self._prefix, seed, now_ms, ahead_ms, self._format, self._shared.page_limits)
+
+        async def fetch(keys: list[bytes]) -> list[Row]:
+            return (await self._gateway.get(Get(keys, read.at))).rows
+
+        replies, writes = await range_calls.fetch_and_run(calls, read, setting, fetch)
         if context.clock.is_provisional:
             known = {0, *(split_expiry(value or b"")[0] for _key, _time, value in read.rows)}
             if any(split_expiry(value or b"")[0] not in known for value in writes.values()):
@@ -311,7 +330,7 @@ def _validate(request: Request, row_bytes_max: int) -> int:
             if (
                 not 0 < len(values) <= KEY_COUNT_MAX
                 or CATALOG in request.writes
-                or not all(map(range_calls.is_valid, values))
+                or not all(map(range_calls.is_valid, values, request.writes))
             ):
                 raise Refused(f"a transaction must write 1 to {KEY_COUNT_MAX:,} strings or valid collections")
         case _:

@@ -17,6 +17,7 @@ from quorate.server.part import PartContext
 from quorate.server.ranges.copies import Copies, Copy
 from quorate.server.ranges.directory import Directory
 from quorate.server.ranges.exchange import Exchange
+from quorate.store import PageLimits
 
 _TRAILING_BYTES_MAX: Final = 4 << 20
 
@@ -35,6 +36,8 @@ class Shared:
     # Whether changes must wait, because checkpoints are behind; see `Throttle`.
     is_held: Callable[[], bool]
     directory: Directory = field(default_factory=Directory)
+    # Simulations use tiny pages. The gateways of a keyspace need not agree.
+    page_limits: PageLimits = field(default_factory=PageLimits)
     # Ids of the ranges whose timers run, and of those with work for the end of this turn.
     awake: dict[int, None] = field(default_factory=dict)
     touched: dict[int, None] = field(default_factory=dict)

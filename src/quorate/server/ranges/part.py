@@ -26,6 +26,7 @@ from quorate.server.ranges.exchange import Answer, Ask, Exchange, Missing, Move,
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.index_builder import IndexBuilder
+from quorate.server.ranges.page_sweeper import PageSweeper
 from quorate.server.ranges.replica import RangeReplica
 from quorate.server.ranges.transfers import Transfers
 from quorate.server.ranges.upkeep import Upkeep
@@ -58,6 +59,7 @@ class RangesPart(KeyspacePart):
         self.upkeeps: dict[int, Upkeep] = {}
         self.gateway = Gateway(self.shared, self.replicas)
         self._clients = Clients(self.shared, self.gateway, name)
+        self._page_sweeper = PageSweeper(self.shared, self.gateway, self.replicas, self._pause)
         self._transfers = Transfers(self.shared, lambda range_id: self._spawn(self._start_when_durable(range_id)))
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._lock = asyncio.Lock()
@@ -269,9 +271,10 @@ class RangesPart(KeyspacePart):
         self._is_sweeping = False
 
     async def _expire(self) -> None:
-        """Delete the expired keys of the ranges that this node leads, with ordinary transactions."""
+        """Delete the expired keys and unused pages of the ranges that this node leads, with ordinary transactions."""
         while True:
             await asyncio.sleep(_EXPIRY_INTERVAL_S)
+            self._page_sweeper.look()
             for keys in expired_keys(self.copies.table, self.exchange.clock.now() // 1_000):
                 await self._clients.expire([key for key in keys if self._leads(key)])
                 await asyncio.sleep(_SWEEP_PAUSE_S)

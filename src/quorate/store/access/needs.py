@@ -19,6 +19,7 @@ from quorate.store.commands.tenures import GRANTED_PREFIX
 from quorate.store.commands.transactions import transaction_body, transaction_parts
 from quorate.store.glob import fixed_prefix
 from quorate.store.leaderless.options import unwrap
+from quorate.store.range_pages.rows import key_for_pages
 from quorate.store.reply import CommandError, ReplyError, printable
 from quorate.store.state.ordered_keys import prefix_end
 
@@ -217,6 +218,8 @@ def _span(modes: str, prefix: bytes) -> _Need:
 
 def _range_needs(request: ranges.Request) -> Iterator[_Need]:
     match request:
+        case ranges.Get(keys=read) if (owner := key_for_pages(read)) is not None:
+            yield _Need("R", owner)
         case ranges.Get() | ranges.Claim():
             yield from (_Need("R" if isinstance(request, ranges.Get) else "W", key) for key in request.keys)
         case ranges.Scan(start, end):

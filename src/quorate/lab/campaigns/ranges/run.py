@@ -15,12 +15,15 @@ from msgspec.structs import replace
 from quorate.client import ISOLATIONS, RangeKeyspace, RemoteExecutor
 from quorate.kernel import Duration, NodeId, milliseconds, seconds
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
+from quorate.lab.campaigns.paged_collections import TINY_PAGES
+from quorate.lab.campaigns.ranges.collections import RangeCollections, has_garbage
 from quorate.lab.campaigns.ranges.targeted import run_targeted
 from quorate.lab.campaigns.ranges.workload import ACCOUNTS, LISTS, REGISTERS, SLOTS, Workload
 from quorate.lab.campaigns.server_run import PROGRESS_BOUND, LoopRun, run_loop
-from quorate.protocols.transactions import STATES, Commit, Vote
+from quorate.protocols.transactions import STATES, Commit, Scan, Vote
 from quorate.server import Index, Keyspace, Move, Placement, RangesPart
 from quorate.sim import LinkPolicy
+from quorate.store import range_calls
 
 _NAME: Final = "shop"
 _SKEW_MS_MAX: Final = 400
@@ -81,6 +84,11 @@ class RangesRun(LoopRun):
             idle.append(client)
 
         self._tasks: list[asyncio.Task[None]] = []
+        if self.conditions.has_tiny_pages:
+            self.exercises = [RangeCollections(self.lab, self.world.choices.random("collections in ranges"))]
+            addresses = [self.cluster.address_of(host.node - 1) for host in self.cluster.hosts]
+            stop_at = self.lab.clock.now() + span - self.world.now
+            self._tasks.append(asyncio.create_task(self.exercises[0].run(addresses, stop_at)))
         while self.world.now < span:
             burst_count = min(len(idle), self.conditions.worker_count + 1)
             self._tasks += [asyncio.create_task(step(idle.pop())) for _ in range(burst_count)]
@@ -127,6 +135,7 @@ class RangesRun(LoopRun):
     def _watch(self, node: NodeId, part: RangesPart) -> None:
         """Compare the effects of a node's entries with those on other nodes, and aim faults at its commits."""
         apply, commit, self._watched[node] = part.copies.apply, part.gateway.commit, part
+        part.shared.page_limits = TINY_PAGES
 
         def watched_apply(copy: Any) -> list[Vote | None]:
             votes, effect = apply(copy), zlib.crc32(STATES.encode(copy.state))
@@ -154,7 +163,8 @@ class RangesRun(LoopRun):
         if "skew" in act:
             self._skew(node, rng.randint(-_SKEW_MS_MAX, _SKEW_MS_MAX))
         if "split" in act:
-            upkeep.maybe_split_at(rng.choice(SLOTS[1:]).encode())
+            if not (self.conditions.has_tiny_pages and rng.random() < 0.5 and _maybe_split_pages(upkeep, rng)):
+                upkeep.maybe_split_at(rng.choice(SLOTS[1:]).encode())
             upkeep.replica.end_turn()
         if act == "merge":
             upkeep.maybe_merge_left()
@@ -189,6 +199,12 @@ class RangesRun(LoopRun):
             if self.world.now > deadline:
                 raise Failed("no progress", "all nodes are healthy, but some keys cannot be read or written")
             await asyncio.sleep(0.2)
+        if self.conditions.has_tiny_pages:
+            await self.exercises[0].finish(self.cluster.address_of(next(iter(self._parts())) - 1))
+            while await has_garbage(shop):
+                if self.world.now > deadline + PROGRESS_BOUND:
+                    raise Failed("no progress", "unused pages are not removed")
+                await asyncio.sleep(0.5)
         await executor.close()
         self._workload.judge()
         while problem := self._unrest():
@@ -209,6 +225,14 @@ class RangesRun(LoopRun):
                     if other not in parts or _content(parts[other], range_id) != _content(part, range_id):
                         return Failed("divergence", f"{where} differs from its copy on node {other}")
         return None
+
+
+def _maybe_split_pages(upkeep: Any, rng: random.Random) -> bool:
+    """Split a range at one of its pages."""
+    state, (start, end) = upkeep.replica.state, range_calls.rows.PAGES
+    scan = Scan(max(start, state.start), min(end, state.end), state.time, 200)
+    found = upkeep.replica.machine.versions.page(scan).rows if scan.start < scan.end else []
+    return bool(found and upkeep.maybe_split_at(rng.choice(found)[0]))
 
 
 def _content(part: RangesPart, range_id: int) -> object:
@@ -232,5 +256,6 @@ def run_ranges(options: SimOptions, fixed: dict[str, object] | None = None, *, t
         "exercises": (),
         "node_count": (3, 4, 4, 3, 5, 4, 3)[options.seed % 7],
         "has_random_faults": options.seed % 3 != 0,
+        "has_tiny_pages": not fixed and options.seed % 13 < 4,
     }
     return run_loop(options, always | (fixed or {}), trace=trace, kind=RangesRun)

@@ -1,0 +1,32 @@
+"""The client for tiny pages on a keyspace in ranges, and the check that its unused pages are removed."""
+
+from quorate.client import Connection, RangeKeyspace
+from quorate.env import Address
+from quorate.lab.campaigns.options import Failed
+from quorate.lab.campaigns.paged_collections import PagedCollections
+from quorate.store import range_calls
+
+
+class RangeCollections(PagedCollections):
+    """Uses database 0. Ranges have no COPY."""
+
+    async def connect(self, address: Address) -> Connection:
+        """Return a connection to the keyspace."""
+        return await Connection.open(self.env.streams, address)
+
+    def _filled(self, shape: str) -> list[bytes]:
+        return super()._filled("RENAME l m" if shape.startswith("COPY") else shape)
+
+
+async def has_garbage(shop: RangeKeyspace) -> bool:
+    """Return whether some pages wait to be removed. Raise Failed if pages are missing, or nothing will remove them."""
+    rows = range_calls.rows
+    if problems := await shop.check_pages():
+        raise Failed("divergence", problems[0])
+    stored = {key: value async for key, _time, value in shop.stored_rows(None, await shop.now())}
+    if any(key.startswith(rows.GARBAGE_ROWS[0]) for key in stored):
+        return True
+    owners = {key[: rows.OWNER_BYTES] for key in stored if key.startswith(rows.PAGES[0])}
+    if len(owners) != sum(map(rows.is_paged, stored.values())):
+        raise Failed("divergence", "a Redis command has removed a head, but left no garbage row")
+    return False

@@ -1,0 +1,236 @@
+"""Large collections in ranges: replies, rounds, removal of pages, feeds, backups and damaged rows."""
+
+import asyncio
+import random
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from quorate.api import range_backup, restore_backup, save_backup
+from quorate.kernel import LogIndex
+from quorate.kernel.errors import Refused, WrongType
+from quorate.lab.campaigns.paged_collections import TINY_PAGES
+from quorate.lab.campaigns.ranges.collections import RangeCollections, has_garbage
+from quorate.protocols.transactions import RESERVED, STRING, Get, Rows, Scan
+from quorate.server import Index
+from quorate.store import Command, KeyValueStore, Limits, MemoryBase, PageLimits, range_calls
+from quorate.store.range_pages import plain, rows
+from tests.sim.test_ranges import Bed, simulated
+
+EXPORT = Path(__file__).parents[1] / "releases" / "export-with-pages-3.bin"
+
+
+class Table:
+    """Rows in a dictionary, with the cost of the last request."""
+
+    def __init__(self, limits: PageLimits, cluster_format: int = 3) -> None:
+        self.rows, self.limits, self.format, self.seed = {}, limits, cluster_format, 0
+
+    async def _fetch(self, keys):
+        self.fetch_count += 1
+        self.row_count += len(keys)
+        return [(key, 1, self.rows.get(key)) for key in keys]
+
+    def run(self, *commands, is_atomic=False):
+        commands = [one.encode().split() if isinstance(one, str) else one for one in commands]
+        calls = [range_calls.parse_call(args, "shop", b"") for args in commands]
+        keys = sorted({key for call in calls for key in call.keys})
+        calls = [range_calls.Call(commands, keys, [], is_atomic=True)] if is_atomic else calls
+        self.seed, self.fetch_count, self.row_count = self.seed + 1, 0, 0
+        setting = range_calls.Setting(b"", self.seed, 1, 0, self.format, self.limits)
+        read = Rows(1, [(key, 1, self.rows.get(key)) for key in keys])
+        with pytest.raises(StopIteration) as done:
+            range_calls.fetch_and_run(calls, read, setting, self._fetch).send(None)
+        replies, self.writes = done.value.value
+        assert all(range_calls.is_valid(value, key) for key, value in self.writes.items())
+        self.rows |= self.writes
+        return replies
+
+
+def words(count: int, shape: str = "w{0}", step: int = 1) -> str:
+    return " ".join(shape.format(number * step) for number in range(count))
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 40))])
+def test_tiny_pages_reply_like_whole_values(seed: int) -> None:
+    table, client = Table(TINY_PAGES), RangeCollections(None, random.Random(seed))
+    model = KeyValueStore(MemoryBase(), Limits(pages=None))
+    for index in range(1, 300):
+        commands = client._draw()
+        table.run(*client._draw(), "INCRBY n x", is_atomic=True)
+        assert not table.writes
+        expected = model.apply(LogIndex(index), 1, [Command(0, args) for args in commands])
+        assert table.run(*commands) == expected, commands
+
+
+def test_rounds_follow_the_depth_and_pages_follow_the_elements() -> None:
+    table = Table(PageLimits(whole_count_max=16, cell_count_max=16))
+    table.run(f"HSET h {words(3000, 'w{0} v')}", f"ZADD z {words(3000, '{0} w{0}')}", f"SADD s {words(3000)}")
+    table.run(f"RPUSH l {words(3000)}", "XGROUP CREATE x g 0 MKSTREAM", *["XADD x 1-* f v"] * 1000)
+    # The trees have three levels. A request → its most reads of up to 256 rows, and its most rows.
+    bounds = {
+        "HLEN h": (0, 0), "HSET h w7 x": (4, 6), f"HMGET h {words(40)}": (3, 60), "HGETALL h": (4, 400),
+        "HSCAN h 0 COUNT 10": (4, 25), f"HDEL h {words(500)}": (6, 400), "ZINCRBY z 1000 w7": (7, 14),
+        f"ZADD z {words(40, '7 w{0}', 70)}": (7, 120), "ZRANGEBYSCORE z 100 900": (7, 90), "ZPOPMIN z 50": (9, 90),
+        "SRANDMEMBER s 40": (3, 60), "SPOP s 60": (6, 200), "SINTERCARD 2 s s": (7, 400), "LRANGE l 900 1900": (3, 80),
+        "LPOS l w2999": (9, 220), "LTRIM l 1000 2000": (5, 16), "XREADGROUP GROUP g c COUNT 500 STREAMS x >": (9, 80),
+        f"XACK x g {words(200, '1-{0}', 2)}": (9, 140), "DEL h z s": (0, 0),
+    }  # fmt: skip
+    costs = {}
+    for line in bounds:
+        table.run(line)
+        costs[line] = table.fetch_count, table.row_count
+    assert {line[:20]: cost for line, cost in costs.items() if not all(map(int.__le__, cost, bounds[line]))} == {}
+    assert len(table.writes) == 6
+    assert table.run(*["LPOP l"] * 256)[-1] == b"w1255"
+    assert table.fetch_count <= 12
+
+
+def test_old_values_stay_whole_until_the_upgrade_is_finalized_and_they_are_written() -> None:
+    table = Table(PageLimits(), cluster_format=2)
+    table.run(f"ZADD z {words(5000, '{0} w{0}')}")
+    assert list(table.rows) == [b"z"]
+    assert "rollout finalize" in range_calls.parse_call(b"XADD x * f v".split(), "shop", b"", 2).text
+    table.format = 3
+    assert (table.run("ZCARD z"), table.writes) == ([5000], {})
+    table.run("ZADD z 1 new")
+    assert table.run("ZINCRBY z 3000 w7", "ZRANK z w7")[1] == 3008
+    assert sum(len(key) + len(value or b"") for key, value in table.writes.items()) < 32_768
+
+
+def test_rows_that_do_not_fit_together_are_refused() -> None:
+    table = Table(TINY_PAGES)
+    table.run(f"RPUSH l {words(40)}")
+    sound, head = dict(table.rows), rows.head_in(table.rows[b"l"])
+    key = RESERVED + head.file.id + head.elements.root
+    root = rows.decode_page(sound[key])
+
+    def root_with(**fields):
+        return STRING + msgspec.msgpack.encode(msgspec.structs.replace(root, **fields))
+
+    for bad in (b"\1", STRING, root_with(count=7), root_with(values=[b""] * len(root)), root_with(counts=[])):
+        assert not range_calls.is_valid(bad, key)
+    damages = [None, root_with(values=[head.elements.root, *root.values[1:]]), root_with(counts=root.counts[::-1])]
+    for damage in damages:
+        table.rows = sound | {key: damage}
+        with pytest.raises(Refused, match="'l' is incomplete"):
+            table.run("LRANGE l 0 -1")
+        assert table.run("DEL l") == [1]
+    table.rows = sound | {b"copy": sound[b"l"]}
+    for line in ("LPOP copy", "RENAME copy mine"):
+        with pytest.raises(Refused, match="another key"):
+            table.run(line)
+
+
+async def tiny(bed: Bed):
+    for part in bed.parts():
+        part.shared.page_limits = TINY_PAGES
+    return await bed.redis()
+
+
+async def page_rows(bed: Bed) -> list[bytes]:
+    return [key async for key, _, _ in bed.shop.stored_rows(None, await bed.shop.now()) if key >= RESERVED]
+
+
+@simulated(indexes={"f": Index("f", "global")})
+async def test_pages_are_removed_however_their_head_ends(bed: Bed) -> None:
+    ask, shop = await tiny(bed), bed.shop
+    for key in ("deleted", "expired", "replaced", "put", "blind", "trimmed"):
+        await ask(f"RPUSH s:{key} {words(70)}")
+    before = await shop.now()
+    for line in ("DEL s:deleted", "PEXPIRE s:expired 9", "SET s:replaced 1", "LTRIM s:trimmed 68 -1"):
+        await ask(line)
+    await ask("RENAME s:trimmed s:kept")
+    assert await shop.check_pages() == []
+    await asyncio.sleep(4)
+    assert not await has_garbage(shop)
+    await shop.put("put", 1)
+    await shop.delete("blind")
+    await asyncio.sleep(62)
+    assert len(await page_rows(bed)) == 2
+    assert await ask("LRANGE s:kept 0 -1") == [b"w68", b"w69"]
+    assert [len(one.value) async for one in shop.changes(before - 2_000_000, before)] == [70] * 6
+    owner, leaf = await page_rows(bed)
+    [stored] = [value async for _, _, value in shop.stored_rows(None, await shop.now(), (leaf, leaf + b"\0"))]
+    await range_backup.write_rows(shop, [(leaf, 0, None), (owner + b"\7" * 6, 0, stored)])
+    assert await shop.check_pages() == ["b'kept': 1 pages are missing", "b'kept': 1 pages have leaked"]
+
+
+@simulated()
+async def test_concurrent_writers_and_a_feed_see_every_version(bed: Bed, monkeypatch) -> None:
+    ask, since = await tiny(bed), await bed.shop.now()
+
+    async def push(place: int) -> None:
+        own = await bed.redis(place)
+        for number in range(6):
+            await own(f"RPUSH s:l {place}-{number}")
+
+    await asyncio.gather(*map(push, range(3)))
+    final, versions = await ask("LRANGE s:l 0 -1"), []
+    async for commit in bed.shop.feed(since):
+        if not commit.writes:
+            break
+        versions.append(commit.writes[b"l"])
+    assert versions == [final[:length] for length in range(1, 19)]
+    monkeypatch.setattr(plain, "ASSEMBLED_BYTES_MAX", 100)
+    assert [one.value async for one in bed.shop.changes(since, await bed.shop.now())][-1] == ("list", 18)
+    now, pages = await bed.shop.now(), await page_rows(bed)
+    with pytest.raises(Refused, match="not its pages"):
+        await bed.shop._channel.ask(Get([b"other", pages[1]], now))
+    with pytest.raises(WrongType, match="newer Python client"):
+        await bed.shop._channel.ask(Scan(b"l", RESERVED, now, 10))
+    with pytest.raises(Refused, match="cannot block"):
+        await ask("XREAD BLOCK 0 STREAMS s:x $")
+
+
+FILL = [f"HSET s:h {words(9, 'w{0} v')}", f"SADD s:s {words(9)}", f"ZADD s:z {words(9, '{0} w{0}')}"]
+FILL += [f"RPUSH s:l {words(70)}", *["XADD s:x 1-* f v"] * 5, "XGROUP CREATE s:x g 0"]
+FILL += ["XREADGROUP GROUP g c COUNT 2 STREAMS s:x >", "XADD s:y 1-1 f v"]
+NAMES = [b"w%d" % number for number in range(70)]
+FILLED = {
+    b"h": dict.fromkeys(NAMES[:9], b"v"), b"s": set(NAMES[:9]), b"z": dict(zip(NAMES, range(9), strict=False)),
+    b"l": NAMES, b"x": {b"1-%d" % number: [b"f", b"v"] for number in range(5)}, b"y": {b"1-1": [b"f", b"v"]},
+}  # fmt: skip
+
+
+async def latest(bed: Bed, since: int) -> dict:
+    return {one.key: one.value async for one in bed.shop.changes(since, await bed.shop.now()) if one.value != b""}
+
+
+@simulated()
+async def test_a_stored_export_with_pages_is_restored(bed: Bed) -> None:
+    since = await bed.shop.now()
+    await restore_backup(bed.shop, [EXPORT])
+    assert await latest(bed, since) == FILLED | {range_backup.MARKER: None}
+    assert (await (await bed.redis())("XPENDING s:x g"))[0] == 2
+
+
+@simulated()
+async def test_a_slow_restore_replaces_the_pages_of_a_later_state(bed: Bed, tmp_path: Path, monkeypatch) -> None:
+    ask, shop, (empty, full, later) = await tiny(bed), bed.shop, [tmp_path / name for name in "012"]
+    await save_backup(shop, empty)
+    for line in FILL:
+        await ask(line)
+    saved_at = await save_backup(shop, full)
+    assert [file.read_bytes()[:17] for file in (empty, full)] == [b"quorate backup 2\n", b"quorate backup 3\n"]
+    await ask("LTRIM s:l 60 -1")
+    await ask("RENAME s:z s:a")
+    await save_backup(shop, later, after=full)
+    write_rows = range_backup.write_rows
+
+    async def slowly(*args) -> None:
+        await write_rows(*args)
+        await asyncio.sleep(0.6)
+
+    monkeypatch.setattr(range_backup, "write_rows", slowly)
+    monkeypatch.setattr(range_backup, "BLOCK_ROW_COUNT", 7)
+    for until, key, length in ((saved_at, "z", 70), (None, "a", 10)):
+        await ask(f"RPUSH s:l {words(30)}")
+        await ask("LTRIM s:l -1 -1")
+        await bed.fill(list("ahlsxyz"), None)
+        await restore_backup(shop, [full, later], until=until)
+        await asyncio.sleep(2)
+        assert not await has_garbage(shop)
+        assert await ask("LRANGE s:l 0 -1") == NAMES[-length:]
+        assert await ask(f"ZRANGE s:{key} 0 -1") == NAMES[:9]
