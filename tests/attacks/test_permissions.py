@@ -7,9 +7,22 @@ from hashlib import sha1
 import pytest
 
 from quorate.kernel.errors import Denied
-from quorate.protocols.transactions import REQUESTS, RESERVED, Check, Claim, Commit, Commits, Describe, Get, Keys, Scan
+from quorate.protocols.transactions import (
+    REQUESTS,
+    RESERVED,
+    RESPONSES,
+    Check,
+    Claim,
+    Commit,
+    Commits,
+    Describe,
+    Get,
+    Keys,
+    Scan,
+)
 from quorate.services.workflows import workflow
 from quorate.store import Command, Hold, transaction
+from quorate.store.range_pages.rows import head_in
 
 TENANT = "+@all -@admin ~a:* %R~r:* %W~w:* &a:*"
 KEYSPACES = {
@@ -168,6 +181,23 @@ def test_range_transactions_check_every_key(secured):
             assert await db.ranges("shop").get("a") == b"1"
             with pytest.raises(Denied):
                 await db.ranges("shop").put("a", "2")
+
+
+def test_rights_to_a_key_cover_its_pages_and_no_others(secured):
+    @secured(3, {"shop": KEYSPACES["shop"]})
+    async def _(site):
+        eve, elements = await site.user("+@read +@write ~s:a*"), [b"x"] * 600
+        async with site.client() as db:
+            shop = db.ranges("shop")
+            since = await shop.now()
+            assert await eve("RPUSH s:a" + " x" * 600) == await site.admin("RPUSH s:b" + " secret" * 600) == 600
+            await asyncio.sleep(1)
+            now = await shop.now()
+            assert [one.value async for one in shop.changes(since, now, "a")] == [elements]
+        reply = await site.admin("QUORATE.RANGES shop", REQUESTS.encode((0, Get([b"b"], now))))
+        page = RESERVED + head_in(RESPONSES.decode(reply)[1].rows[0][2]).file.id + bytes(6)
+        assert await eve("QUORATE.RANGES shop", REQUESTS.encode((0, Get([page], now)))) == "NOPERM"
+        assert await eve("QUORATE.RANGES shop", REQUESTS.encode((0, Get([b"a", page], now)))) == "REFUSED"
 
 
 def test_scripts_cannot_write_hidden_keys(secured):
