@@ -197,7 +197,8 @@ def test_rights_to_a_key_cover_its_pages_and_no_others(secured):
         reply = await site.admin("QUORATE.RANGES shop", REQUESTS.encode((0, Get([b"b"], now))))
         page = RESERVED + head_in(RESPONSES.decode(reply)[1].rows[0][2]).file.id + bytes(6)
         assert await eve("QUORATE.RANGES shop", REQUESTS.encode((0, Get([page], now)))) == "NOPERM"
-        assert await eve("QUORATE.RANGES shop", REQUESTS.encode((0, Get([b"a", page], now)))) == "REFUSED"
+        assert await eve("QUORATE.RANGES shop", REQUESTS.encode((0, Get([b"a", page], now)))) == "ERR"
+        assert "not its pages" in str(eve.error)
 
 
 def test_scripts_cannot_write_hidden_keys(secured):

@@ -172,7 +172,7 @@ class RangesRun(LoopRun):
             nodes = rng.sample([host.node for host in self.cluster.hosts], len(voters))
             upkeep.order(Move(voters, tuple(sorted(nodes))))
         if "skew" in act and rng.random() < 0.25:
-            key = next(key for key in LISTS if key.encode() >= upkeep.replica.state.start)
+            key = next((key for key in LISTS if key.encode() >= upkeep.replica.state.start), LISTS[-1])
             self._tasks.append(self.world.lab.loop.create_task(self._depose(node, key, rng)))
         elif "leader" in act:
             upkeep.order(Move(voters, voters, rng.choice(voters)))
