@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Final
 
 from quorate.client import Indexer
-from quorate.kernel import marks, seconds
+from quorate.kernel import seconds
 from quorate.kernel.errors import OperationError
 from quorate.protocols.transactions import RESERVED, STRING, Commit, Get, Keys, Row, Scan, Span
 from quorate.server.ranges.gateway import Gateway
@@ -106,7 +106,6 @@ class PageSweeper:
 
     async def _check_owners(self, owners: list[bytes]) -> None:
         for owner in await self._unused(owners, self._gateway.clock.now()):
-            marks.hit("ranges: found pages without a head")
             await self._remove_collection(owner)
 
     async def _collect_all(self, garbage: list[bytes]) -> None:
@@ -142,7 +141,6 @@ class PageSweeper:
             return
         writes: dict[bytes, bytes | None] = {garbage: None, key: None}
         if (stored := found[key]) and (page := rows.decode_page(stored)).height:
-            marks.hit("ranges: removed pages that were cut off")
             for child in (key[: rows.OWNER_BYTES] + number for number in page.values):
                 writes |= {child: None} if page.height == 1 else {_garbage_row(child): STRING}
         await self._maybe_commit(at, [garbage], writes)

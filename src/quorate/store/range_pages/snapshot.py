@@ -1,4 +1,4 @@
-"""Snapshot: the pages of some collections at one time, as far as they have been fetched.
+"""Snapshot: the pages of some collections as of a commit time, as far as they have been fetched.
 
 Clients can write heads and pages, because they restore backups. So each page is checked against the row that refers to
 it: the pages form a tree with exact counts, and belong to the key. No command can loop or reach the data of other keys.

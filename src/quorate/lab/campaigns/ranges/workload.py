@@ -185,7 +185,7 @@ class Workload:
         elif self._has_index:
             values = {key.decode(): value for key, value in await shop.find("balance", low=-(10**9), high=10**9)}
         else:
-            values = {key.decode(): value async for key, value in shop.scan()}
+            values = {key.decode(): value async for key, value in shop.scan(end="{")}  # not the collections
         self._audits.append(Operation(process=0, f="read", result={key: _balance(values.get(key)) for key in ACCOUNTS}))
 
     async def maybe_finish(self, shop: RangeKeyspace) -> bool:
