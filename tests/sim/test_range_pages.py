@@ -14,6 +14,7 @@ from quorate.lab.campaigns.paged_collections import TINY_PAGES
 from quorate.lab.campaigns.ranges.collections import RangeCollections, has_garbage
 from quorate.protocols.transactions import RESERVED, STRING, Get, Rows, Scan
 from quorate.server import Index
+from quorate.server.ranges import page_sweeper
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, PageLimits, range_calls
 from quorate.store.range_pages import plain, rows
 from tests.sim.test_ranges import Bed, simulated
@@ -216,6 +217,7 @@ async def test_a_slow_restore_replaces_the_pages_of_a_later_state(bed: Bed, tmp_
     assert [file.read_bytes()[:17] for file in (empty, full)] == [b"quorate backup 2\n", b"quorate backup 3\n"]
     await ask("LTRIM s:l 60 -1")
     await ask("RENAME s:z s:a")
+    monkeypatch.setattr(range_backup, "BLOCK_ROW_COUNT", 7)
     await save_backup(shop, later, after=full)
     write_rows = range_backup.write_rows
 
@@ -224,7 +226,7 @@ async def test_a_slow_restore_replaces_the_pages_of_a_later_state(bed: Bed, tmp_
         await asyncio.sleep(0.6)
 
     monkeypatch.setattr(range_backup, "write_rows", slowly)
-    monkeypatch.setattr(range_backup, "BLOCK_ROW_COUNT", 7)
+    monkeypatch.setattr(page_sweeper, "CHECK_INTERVAL", 0)
     for until, key, length in ((saved_at, "z", 70), (None, "a", 10)):
         await ask(f"RPUSH s:l {words(30)}")
         await ask("LTRIM s:l -1 -1")
