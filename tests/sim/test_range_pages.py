@@ -236,3 +236,17 @@ async def test_a_slow_restore_replaces_the_pages_of_a_later_state(bed: Bed, tmp_
         assert not await has_garbage(shop)
         assert await ask("LRANGE s:l 0 -1") == NAMES[-length:]
         assert await ask(f"ZRANGE s:{key} 0 -1") == NAMES[:9]
+
+
+@simulated()
+async def test_no_page_is_removed_during_a_restore(bed: Bed) -> None:
+    ask = await tiny(bed)
+    await ask(f"RPUSH s:l {words(9)}")
+    stored = await page_rows(bed)
+    await bed.shop.put(range_backup.MARKER, "attempt")
+    await ask("DEL s:l")
+    await asyncio.sleep(2)
+    assert (await page_rows(bed))[1:] == stored  # after the garbage row
+    await bed.shop.delete(range_backup.MARKER)
+    await asyncio.sleep(2)
+    assert await page_rows(bed) == []
