@@ -127,7 +127,8 @@ class Checkpoints:
         """Return whether old log files are kept only because of this part."""
         wal, segment_bytes = part.context.wal, part.context.config.storage.segment_bytes_max
         kept_count = _KEPT_BYTES // segment_bytes if segment_bytes >= _SEGMENT_BYTES_MIN else 0
-        return wal.segment_count > max(_SEGMENT_COUNT_KEPT, kept_count) and part.group_id in wal.holding_back()
+        has_too_many = wal.segment_count > max(_SEGMENT_COUNT_KEPT, kept_count)
+        return has_too_many and part.group_id in wal.holding_back() and not part.is_log_held
 
     async def _take(self, part: Part) -> None:
         clock = part.context.env.clock

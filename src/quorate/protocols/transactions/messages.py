@@ -12,13 +12,13 @@ KEY_BYTES_MAX: Final = 480
 KEY_COUNT_MAX: Final = 10_000
 """Keys and spans of one request, and so of a transaction that writes."""
 BUNDLE_COUNT_MAX: Final = 128
-READ_BYTES_MAX: Final = 16 << 20
+READ_BYTES_MAX: Final = 32 << 20
 SCANNED_COUNT_MAX: Final = 100_000
 """Keys in the spans that a transaction compares."""
 END: Final = b"\xff" * (KEY_BYTES_MAX + 1)
 """Sorts after every key."""
 RESERVED: Final = b"\xff" * 17
-"""The keys from this one on belong to global indexes."""
+"""The keys from this one on belong to global indexes, and to the pages of large collections."""
 CATALOG: Final = RESERVED + b"catalog"
 STRING: Final = b"\0"
 """The first byte of a stored string. See `values` for the others."""
@@ -107,6 +107,8 @@ class Scan(Tagged):
     resume_after: Time = 0
     # Only values with this field and term; see `term_of`.
     where: tuple[str, bytes] | None = None
+    # An older client would take the head of a large collection for its value, and save it without its pages.
+    knows_pages: bool = False
 
 
 class Check(Tagged):
