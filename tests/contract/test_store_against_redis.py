@@ -21,13 +21,13 @@ from quorate.store import (
     Limits,
     MemoryBase,
     NilArray,
-    PageLimits,
     Pairs,
     ReplyError,
     ReplySet,
     SimpleString,
     format_double,
 )
+from quorate.store.limits import PageLimits
 
 pytestmark = pytest.mark.real
 

@@ -5,17 +5,9 @@ import random
 
 import pytest
 
-from quorate.store import (
-    Command,
-    KeyValueStore,
-    Limits,
-    MemoryBase,
-    PageLimits,
-    ReplyError,
-    ReplySet,
-    audit_pages,
-    transaction,
-)
+from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, ReplySet, transaction
+from quorate.store.limits import PageLimits
+from quorate.store.state.page_audit import audit_pages
 from tests.searches import search
 
 TINY = PageLimits(whole_count_max=3, whole_bytes_max=64, cell_count_max=4, bytes_max=200, sweep_count=2)

@@ -15,7 +15,8 @@ from quorate.lab.campaigns.ranges.collections import RangeCollections, has_garba
 from quorate.protocols.transactions import RESERVED, STRING, Get, Rows, Scan
 from quorate.server import Index
 from quorate.server.ranges import page_sweeper
-from quorate.store import Command, KeyValueStore, Limits, MemoryBase, PageLimits, range_calls
+from quorate.store import Command, KeyValueStore, Limits, MemoryBase, range_calls
+from quorate.store.limits import PageLimits
 from quorate.store.range_pages import plain, rows
 from tests.sim.test_ranges import Bed, simulated
 

@@ -13,7 +13,7 @@ from quorate.kernel.errors import OperationError, Unreachable
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.server import Keyspace, Placement, Replication
 from quorate.sim import World, make_env
-from quorate.store import SET_BACK
+from quorate.store.state.log_time import SET_BACK
 
 pytestmark = pytest.mark.slow
 

@@ -41,7 +41,7 @@ from quorate.storage import (
     inspect_lmdb,
     state_format,
 )
-from quorate.store import audit_pages
+from quorate.store import page_audit
 
 # How a process ends by its own fault. The kernel and operators end it with other signals.
 _CRASH_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
@@ -114,7 +114,7 @@ def examine(directory: Path, console: Console) -> bool:
                 _require_sound(path)
                 with contextlib.closing(_open_base(path, has_pairs=False)) as base:
                     state = open_state(base)
-                    problems = audit_pages(state)
+                    problems = page_audit.audit_pages(state)
                 counts = state.key_count
                 console.print(f"group {group}: checkpoint at index {state.applied_index}, {counts:,} keys")
                 for problem in problems:

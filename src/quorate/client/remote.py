@@ -37,7 +37,7 @@ from quorate.kernel.errors import (
     TooLarge,
     Unreachable,
 )
-from quorate.store import ARGUMENT_BYTES_MAX, OLD_ARGUMENT_BYTES_MAX, Command, named_keys, place_of
+from quorate.store import ARGUMENT_BYTES_MAX, Command, named_keys, place_of, store_limits
 
 SESSION_COUNT_MAX = 64
 """Maximum number of writes in flight; more wait. Each needs its own session, which the cluster stores."""
@@ -227,7 +227,7 @@ class RemoteExecutor:
             connection: Connection | None = None
             try:
                 connection = await self._connected(deadline)
-                if longest > OLD_ARGUMENT_BYTES_MAX:
+                if longest > store_limits.OLD_ARGUMENT_BYTES_MAX:
                     return await self._ask_alone(args, deadline)
                 return await self._ask(connection, args, min(deadline, self.env.clock.now() + self.attempt_timeout))
             except SessionForgotten as cause:
@@ -260,12 +260,12 @@ class RemoteExecutor:
         assert self._address is not None, "the client is connected"
         with contextlib.closing(await self._open(self._address, deadline)) as connection:
             try:
-                timeout = self.attempt_timeout * (1 + sum(map(len, args)) // OLD_ARGUMENT_BYTES_MAX)
+                timeout = self.attempt_timeout * (1 + sum(map(len, args)) // store_limits.OLD_ARGUMENT_BYTES_MAX)
                 return await self._ask(connection, args, min(deadline, self.env.clock.now() + timeout))
             except Refused as cause:
                 if "invalid bulk length" not in str(cause):
                     raise
-                text = f"a value or argument has {max(map(len, args))} bytes; the limit is {OLD_ARGUMENT_BYTES_MAX}"
+                text = f"a value or argument has {max(map(len, args))} bytes; the limit is {store_limits.OLD_ARGUMENT_BYTES_MAX}"
                 raise TooLarge(text) from None
 
     def _ask(self, connection: Connection, args: list[bytes], deadline: float) -> Awaitable[Any]:

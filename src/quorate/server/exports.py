@@ -28,7 +28,7 @@ from quorate.server.part import Part
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
 from quorate.storage import chunks_of
-from quorate.store import OK, STAMP_MS_MASK, Answer, Command, Reply, range_calls
+from quorate.store import OK, Answer, Command, Reply, log_time, range_calls
 
 if TYPE_CHECKING:
     from quorate.server.node import Node
@@ -224,7 +224,11 @@ def _log(entries: list[Entry], now_us: int) -> AsyncIterator[bytes]:
     def row(entry: Entry) -> bytes:
         is_stamped = entry.kind == COMMAND and len(entry.payload) >= STAMP.size
         # Rounded up, so that a restore to a time has no later write. Limited, because a leader's clock may be wrong.
-        time_us = min((STAMP.unpack_from(entry.payload)[0] & STAMP_MS_MASK) * 1_000 + 999, now_us) if is_stamped else 0
+        time_us = (
+            min((STAMP.unpack_from(entry.payload)[0] & log_time.STAMP_MS_MASK) * 1_000 + 999, now_us)
+            if is_stamped
+            else 0
+        )
         return encode((b"", time_us, encode(entry)))
 
     return _each(chunks_of(None, ((entry.index.to_bytes(8), row(entry)) for entry in entries), _CHUNK_BYTES))

@@ -21,7 +21,7 @@ from quorate.server.monitor import overview_of, report_of
 from quorate.server.node import Node
 from quorate.server.user_table import UserTable, users_of
 from quorate.services import Catalog
-from quorate.store import LONG_VALUES_FORMAT
+from quorate.store import store_limits
 
 if TYPE_CHECKING:
     from quorate.doors.etcd import EtcdServer
@@ -118,7 +118,7 @@ class Server:
     def _on_long_argument(self) -> bool:
         """Return whether the cluster accepts a long argument; tell the peers that this node may be busy with it."""
         self.node.links.announce_busy()
-        return self.node.formats.required >= LONG_VALUES_FORMAT
+        return self.node.formats.required >= store_limits.LONG_VALUES_FORMAT
 
     def reconfigure(self, config: Config) -> None:
         """Use a checked configuration that differs only in reloadable keys."""

@@ -10,7 +10,7 @@ from quorate.kernel import MILLISECOND, GroupId, NodeId
 from quorate.protocols.ordering import COMMAND
 from quorate.replication import STAMP, Kind, Links, Stamps, TrustedClock
 from quorate.server.raft_part import Replica
-from quorate.store import PROVISIONAL, SET_BACK, STAMP_MS_MASK, STEP_MS_MIN, KeyValueStore, NodeInfo
+from quorate.store import KeyValueStore, NodeInfo, log_time
 
 log = logging.getLogger("quorate.clock")
 
@@ -60,7 +60,9 @@ class Timekeeping:
         if state.format < _SINCE_FORMAT:
             return time_ms
         log_ms = last_ms if state.applied_index < last_index else state.time_ms - state.log_time.offset_ms
-        flags = (SET_BACK if log_ms - time_ms > STEP_MS_MIN else 0) | (PROVISIONAL if self.clock.is_provisional else 0)
+        flags = (log_time.SET_BACK if log_ms - time_ms > log_time.STEP_MS_MIN else 0) | (
+            log_time.PROVISIONAL if self.clock.is_provisional else 0
+        )
         return time_ms | flags
 
     def look(self) -> None:
@@ -83,7 +85,7 @@ class Timekeeping:
         }
         if problem := self.clock.problem():
             info.clock_problems.append(problem)
-        if ahead_ms > STEP_MS_MIN:
+        if ahead_ms > log_time.STEP_MS_MIN:
             advice = "; `quorate rollout finalize` corrects it" if info.format < _SINCE_FORMAT else ""
             info.clock_problems.append(f"log time is {ahead_ms // 1_000:,} s ahead of the clock{advice}")
 
@@ -92,5 +94,5 @@ def _last_stamp(replica: Replica) -> tuple[int, int]:
     """Return index and time of the last stamped entry that a group has on this node; the time is 0 if it has none."""
     for entry in reversed(replica.machine.held_entries()):
         if entry.kind == COMMAND and len(entry.payload) >= STAMP.size:
-            return entry.index, STAMP.unpack_from(entry.payload)[0] & STAMP_MS_MASK
+            return entry.index, STAMP.unpack_from(entry.payload)[0] & log_time.STAMP_MS_MASK
     return 0, replica.state.date_ms

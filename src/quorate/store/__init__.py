@@ -3,7 +3,8 @@
 from quorate.deprecated import keep_old_names
 from quorate.storage import MemoryBase
 from quorate.store import access, leaderless, range_calls
-from quorate.store import commands as _commands  # registers the commands
+from quorate.store import commands as store_commands  # registers the commands
+from quorate.store import limits as store_limits
 from quorate.store.access import User
 from quorate.store.backend import (
     Backend,
@@ -30,7 +31,6 @@ from quorate.store.command import (
 )
 from quorate.store.commands.arguments import ScanOptions
 from quorate.store.commands.etcd import ETCD_STATE
-from quorate.store.commands.flush import sparing_services
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
 from quorate.store.commands.tenures import GRANTED_PREFIX, LAST_EPOCH, all_tenures, tenure_counts
@@ -40,12 +40,11 @@ from quorate.store.commands.transactions import (
     named_keys,
     needs_space,
     transaction,
-    transaction_body,
     transaction_parts,
 )
 from quorate.store.first_release.replay import FirstRelease
 from quorate.store.glob import Glob
-from quorate.store.limits import ARGUMENT_BYTES_MAX, LONG_VALUES_FORMAT, OLD_ARGUMENT_BYTES_MAX, Limits, PageLimits
+from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
 from quorate.store.lua.calls import SHARD_MARK
 from quorate.store.queues import messages as queue_messages
 from quorate.store.reply import (
@@ -70,15 +69,11 @@ from quorate.store.reply import (
 )
 from quorate.store.slots import SLOT_COUNT, place_of, slot_of
 from quorate.store.state import eviction_settings as maxmemory
-from quorate.store.state import scan_cursors
-from quorate.store.state.log_time import PROVISIONAL, SET_BACK, STAMP_MS_MASK, STEP_MS_MIN
+from quorate.store.state import log_time, page_audit
 from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
 from quorate.store.state.ordered_keys import Cursors, keys_in_order, prefix_end
-from quorate.store.state.page_audit import audit_pages, pages_of
 from quorate.store.state.space import Change
 from quorate.store.state.values import is_lasting
-
-assert _commands.__name__, "importing the package registers the commands"
 
 __all__ = [
     "ARGUMENT_BYTES_MAX",
@@ -88,20 +83,14 @@ __all__ = [
     "ETCD_STATE",
     "GRANTED_PREFIX",
     "LAST_EPOCH",
-    "LONG_VALUES_FORMAT",
     "NEEDS_LOG",
     "NIL_ARRAY",
     "OK",
-    "OLD_ARGUMENT_BYTES_MAX",
     "PONG",
-    "PROVISIONAL",
     "QUEUED",
     "RAISE_FORMAT",
-    "SET_BACK",
     "SHARD_MARK",
     "SLOT_COUNT",
-    "STAMP_MS_MASK",
-    "STEP_MS_MIN",
     "Answer",
     "Backend",
     "Batch",
@@ -125,7 +114,6 @@ __all__ = [
     "NeedsLog",
     "NilArray",
     "NodeInfo",
-    "PageLimits",
     "Pairs",
     "PeerInfo",
     "Reply",
@@ -139,7 +127,6 @@ __all__ = [
     "access",
     "all_keys",
     "all_tenures",
-    "audit_pages",
     "find",
     "format_double",
     "is_lasting",
@@ -149,23 +136,23 @@ __all__ = [
     "keyspace_reply",
     "known_name",
     "leaderless",
+    "log_time",
     "maxmemory",
     "named_keys",
     "needs_format",
     "needs_space",
-    "pages_of",
+    "page_audit",
     "place_of",
     "prefix_end",
     "queue_counts",
     "queue_messages",
     "range_calls",
-    "scan_cursors",
     "slot_of",
-    "sparing_services",
+    "store_commands",
+    "store_limits",
     "stream_read",
     "tenure_counts",
     "transaction",
-    "transaction_body",
     "transaction_parts",
     "unknown_command",
     "wrong_arity",

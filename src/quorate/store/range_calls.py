@@ -20,6 +20,7 @@ from quorate.store.range_pages.rows import is_valid, type_name
 from quorate.store.range_pages.snapshot import MissingRowError, Read, Snapshot, read_in_parts
 from quorate.store.range_pages.space import RangePages
 from quorate.store.reply import NIL_ARRAY, CommandError, Reply, ReplyError, unknown_command
+from quorate.store.state import scan_cursors as scan_cursors  # noqa: PLC0414  (for the listing of keys)
 from quorate.store.state.machine import KeyValueStore
 
 __all__ = [
@@ -226,7 +227,7 @@ def _run(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot
         owners = {key[len(RESERVED) : rows.OWNER_BYTES] for key in paged}
         for key, entry in space.table.items():
             if entry is not None and isinstance(entry.value, Head) and entry.value.file.id in owners:
-                space.dirty[key] = None
+                space.mark_dirty(key)
     return replies, {key[len(prefix) :]: rows.encode(space.table[key]) for key in space.dirty} | paged
 
 

@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from quorate.server.raft_recovery import SYSTEM_DB, founding_mark, open_state
-from quorate.store import NEEDS_LOG, PROVISIONAL, RAISE_FORMAT, SET_BACK, Command, MemoryBase
+from quorate.store import NEEDS_LOG, RAISE_FORMAT, Command, MemoryBase
+from quorate.store.state.log_time import PROVISIONAL, SET_BACK
 
 NOW = 1_800_000_000_000
 HOUR = 3_600_000

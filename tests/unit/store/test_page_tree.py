@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from quorate.store import CommandError, PageLimits
+from quorate.store import CommandError
+from quorate.store.limits import PageLimits
 from quorate.store.pages.page import PageFile
 from quorate.store.pages.tree import Tree
 

@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
-from quorate.store import Command, KeyValueStore, Limits, MemoryBase, PageLimits, ReplyError, audit_pages, transaction
+from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
+from quorate.store.limits import PageLimits
+from quorate.store.state.page_audit import audit_pages
 from quorate.store.state.page_space import OWNER, PAGE
 
 TINY = Limits(pages=PageLimits(whole_count_max=3, cell_count_max=4, sweep_count=5))

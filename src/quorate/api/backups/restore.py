@@ -53,7 +53,7 @@ from quorate.server import (
     write_record,
 )
 from quorate.storage import Base, LMDBBase, MemoryBase, restore_chunks
-from quorate.store import STEP_MS_MIN, etcd, is_lasting, pages_of, prefix_end, range_calls
+from quorate.store import etcd, is_lasting, log_time, page_audit, prefix_end, range_calls
 
 Report = Callable[[str], None]
 
@@ -82,7 +82,9 @@ async def restore(timeline: Timeline, point: Point, configs: Sequence[Config], r
             await _wait_until_served(members)
             for image in backup.logged[len(groups) :]:
                 pairs = timeline.range_pairs(point, image)
-                if image.time_us > floor + 1_000 * STEP_MS_MIN:  # a wrong clock had moved the time of the ranges ahead
+                if (
+                    image.time_us > floor + 1_000 * log_time.STEP_MS_MIN
+                ):  # a wrong clock had moved the time of the ranges ahead
                     pairs = _expiring_earlier(pairs, (image.time_us - min(backup.cluster.time_us, floor)) // 1_000)
                 count = await _fill_ranges(member, image.part, pairs)
                 report(f"{image.part}: {count:,} keys as of {timeline.date_of(point, image)}")
@@ -189,7 +191,7 @@ def _group_digest(base: Base) -> Digest:
     for pair in base.scan(b"", bytes([SYSTEM_DB])):
         if is_lasting(pair[1]):
             digest.add(pair)
-            for page in pages_of(state, pair[1]):
+            for page in page_audit.pages_of(state, pair[1]):
                 digest.add(page)
     history = etcd.History(state.spaces[SYSTEM_DB])
     for pair in base.scan(_ETCD_KEYS, prefix_end(_ETCD_KEYS)):

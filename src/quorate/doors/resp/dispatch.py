@@ -17,7 +17,7 @@ from quorate.store import (
     ReplyError,
     leaderless,
     maxmemory,
-    sparing_services,
+    store_commands,
     stream_read,
     unknown_command,
 )
@@ -85,7 +85,7 @@ def _take(connection: "Connection", request: Request, spec: CommandSpec | None) 
         return True
     assert spec is not None, "an unknown command is refused"
     if spec.name == "flushdb" and connection.server.backend.info().flushdb_spares_services:
-        request = sparing_services(request)
+        request = store_commands.sparing_services(request)
     if connection.server.users.trail is not None and isinstance(spec, DoorCommand):
         access.record(connection, request, spec)
     if session is not None:

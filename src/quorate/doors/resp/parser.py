@@ -24,7 +24,7 @@ from typing import Any, Final
 import hiredis
 
 from quorate.doors.resp.inline import split_inline
-from quorate.store import OLD_ARGUMENT_BYTES_MAX
+from quorate.store import store_limits
 
 Request = list[bytes]
 
@@ -79,7 +79,7 @@ class RequestParser:
         count_max: maximum number of arguments, 1,024 or more.
         request_bytes_max: maximum total bytes of the arguments of one request, at least `bulk_bytes_max`.
         native: whether hiredis may be used.
-        allows_long: called when an argument above `OLD_ARGUMENT_BYTES_MAX` begins and when it is complete; returns
+        allows_long: called when an argument above `store_limits.OLD_ARGUMENT_BYTES_MAX` begins and when it is complete; returns
             whether the cluster accepts it.
     """
 
@@ -116,7 +116,9 @@ class RequestParser:
         self._count_max = count_max
         self._request_bytes_max = request_bytes_max
         # Chunks up to this size cannot exceed a limit, whatever they contain.
-        self._fast_bytes_max = min(bulk_bytes_max, OLD_ARGUMENT_BYTES_MAX, count_max * _PART_BYTES_MIN) if native else 0
+        self._fast_bytes_max = (
+            min(bulk_bytes_max, store_limits.OLD_ARGUMENT_BYTES_MAX, count_max * _PART_BYTES_MIN) if native else 0
+        )
         # The message after "-ERR ", set by invalid input.
         self.error: str | None = None
         # Before authentication, limits are smaller and requests are parsed one at a time.
@@ -313,7 +315,7 @@ class RequestParser:
         if (
             isinstance(length, bytes)
             or not 0 <= length <= self._bulk_bytes_max
-            or (length > OLD_ARGUMENT_BYTES_MAX and not self._allows_long())
+            or (length > store_limits.OLD_ARGUMENT_BYTES_MAX and not self._allows_long())
         ):
             self._refuse("invalid bulk length")
             return False

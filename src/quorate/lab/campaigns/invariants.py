@@ -27,7 +27,7 @@ from quorate.protocols.raft import HardState
 from quorate.replication import Sink
 from quorate.server import Replica
 from quorate.storage import Base
-from quorate.store import Command, KeyValueStore, PageLimits, audit_pages
+from quorate.store import Command, KeyValueStore, page_audit, store_limits
 
 Effect = tuple[int, int, int, int]
 """The effect of an entry: checksum of the replies, revision, log time, number of keys."""
@@ -105,10 +105,10 @@ class Watcher:
 
     def audit(self, group: GroupId, state: KeyValueStore) -> None:
         """Check that no page has leaked or is missing."""
-        if problems := audit_pages(state, is_deep=True):
+        if problems := page_audit.audit_pages(state, is_deep=True):
             self._break(Failed("invariant", f"group {group}: {problems[0]}"))
 
-    def watched(self, session_count_max: int = 0, pages: PageLimits | None = None) -> type[Replica]:
+    def watched(self, session_count_max: int = 0, pages: store_limits.PageLimits | None = None) -> type[Replica]:
         """Return the production replica class, wrapped for checks. 0 and None: the default limits."""
         watcher = self
 

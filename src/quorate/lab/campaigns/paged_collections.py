@@ -8,9 +8,11 @@ from quorate.env import Address, Env
 from quorate.kernel import LogIndex
 from quorate.lab.campaigns.exercises import Exercise
 from quorate.lab.campaigns.options import Failed
-from quorate.store import Command, KeyValueStore, Limits, MemoryBase, PageLimits, ReplyError
+from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, store_limits
 
-TINY_PAGES: Final = PageLimits(whole_count_max=3, whole_bytes_max=64, cell_count_max=4, bytes_max=200, sweep_count=3)
+TINY_PAGES: Final = store_limits.PageLimits(
+    whole_count_max=3, whole_bytes_max=64, cell_count_max=4, bytes_max=200, sweep_count=3
+)
 
 _STEP: Final = b"{pages}step"
 # A letter is a key of one type, `w` a word, `n` a number, `i` the ID of an entry, and `…` repeats what is before it.

@@ -57,15 +57,14 @@ from quorate.server.ranges.key_listing import KeyListing
 from quorate.store import (
     ARGUMENT_BYTES_MAX,
     DEFECT,
-    LONG_VALUES_FORMAT,
-    OLD_ARGUMENT_BYTES_MAX,
-    STEP_MS_MIN,
     Caller,
     CommandError,
     Reply,
     ReplyError,
     known_name,
+    log_time,
     range_calls,
+    store_limits,
 )
 
 log = logging.getLogger("quorate.ranges")
@@ -135,7 +134,11 @@ class Clients:
     @property
     def _missing_bytes(self) -> int:
         """By how much the limits of requests and rows are lower until the cluster has the format for long values."""
-        return 0 if self._format >= LONG_VALUES_FORMAT else ARGUMENT_BYTES_MAX - OLD_ARGUMENT_BYTES_MAX
+        return (
+            0
+            if self._format >= store_limits.LONG_VALUES_FORMAT
+            else ARGUMENT_BYTES_MAX - store_limits.OLD_ARGUMENT_BYTES_MAX
+        )
 
     def flush(self) -> None:
         """Send the replies of this turn."""
@@ -271,7 +274,7 @@ class Clients:
         seed, now_ms = 1 + context.env.rng.getrandbits(60), clock.now() // 1_000
         # The time of the ranges never goes back. If a wrong clock has moved it ahead, dates are converted.
         ahead_ms = now_ms - clock.wall() // 1_000
-        ahead_ms = ahead_ms if ahead_ms > STEP_MS_MIN else 0
+        ahead_ms = ahead_ms if ahead_ms > log_time.STEP_MS_MIN else 0
         setting = range_calls.Setting(self._prefix, seed, now_ms, ahead_ms, self._format, self._shared.page_limits)
 
         async def fetch(keys: list[bytes]) -> list[Row]:

@@ -17,7 +17,7 @@ from quorate.server.part import PartContext
 from quorate.server.ranges.copies import Copies, Copy
 from quorate.server.ranges.directory import Directory
 from quorate.server.ranges.exchange import Exchange
-from quorate.store import PageLimits
+from quorate.store import store_limits
 
 _TRAILING_BYTES_MAX: Final = 4 << 20
 
@@ -37,7 +37,7 @@ class Shared:
     is_held: Callable[[], bool]
     directory: Directory = field(default_factory=Directory)
     # Simulations use tiny pages. The gateways of a keyspace need not agree.
-    page_limits: PageLimits = field(default_factory=PageLimits)
+    page_limits: store_limits.PageLimits = field(default_factory=store_limits.PageLimits)
     # Ids of the ranges whose timers run, and of those with work for the end of this turn.
     awake: dict[int, None] = field(default_factory=dict)
     touched: dict[int, None] = field(default_factory=dict)

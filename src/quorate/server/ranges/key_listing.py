@@ -9,7 +9,7 @@ from quorate.kernel.errors import QuorateError, TooLarge
 from quorate.protocols.transactions import END, RESERVED, SCANNED_COUNT_MAX, Scan, split_expiry
 from quorate.server.part import Cluster
 from quorate.server.ranges.gateway import Gateway
-from quorate.store import Reply, ScanOptions, prefix_end, range_calls, scan_cursors
+from quorate.store import Reply, ScanOptions, prefix_end, range_calls
 
 _PAGE_ROW_COUNT: Final = 1_000
 _PLAN_WAIT_S: Final = 0.5
@@ -21,7 +21,7 @@ class KeyListing:
     def __init__(self, gateway: Gateway, cluster: Cluster) -> None:
         self._gateway = gateway
         self._cluster = cluster
-        self._plans = scan_cursors.Plans(self._stored_row)
+        self._plans = range_calls.scan_cursors.Plans(self._stored_row)
 
     def _stored_row(self, key: bytes) -> bytes:
         row = self._cluster.query([b"GET", key])
@@ -29,19 +29,21 @@ class KeyListing:
 
     async def _start(self, cursor: int) -> bytes:
         """Return the position of a cursor. An unknown one starts again, which loses no key."""
-        plan_id, page = divmod(cursor, scan_cursors.PAGE_COUNT_MAX)
+        plan_id, page = divmod(cursor, range_calls.scan_cursors.PAGE_COUNT_MAX)
         if plan_id and self._plans.find(plan_id, is_local=True) is None:
-            await self._cluster.run([b"EXISTS", scan_cursors.row_key(plan_id)])  # this node may be behind the log
+            await self._cluster.run(
+                [b"EXISTS", range_calls.scan_cursors.row_key(plan_id)]
+            )  # this node may be behind the log
         plan = self._plans.find(plan_id, is_local=True)
         return plan.start(page) if plan else b""
 
     async def _cursor(self, start: bytes) -> int:
         """Return the cursor of a position. While the first group cannot be written, only this node knows it."""
-        plan_id, args = self._plans.name(scan_cursors.Plan.of([start]), is_local=True)
+        plan_id, args = self._plans.name(range_calls.scan_cursors.Plan.of([start]), is_local=True)
         if args:
             with contextlib.suppress(QuorateError, TimeoutError):
                 await asyncio.wait_for(self._cluster.run(args), _PLAN_WAIT_S)
-        return plan_id * scan_cursors.PAGE_COUNT_MAX
+        return plan_id * range_calls.scan_cursors.PAGE_COUNT_MAX
 
     async def run(self, args: list[bytes]) -> Reply:
         """Run a command. Raise CommandError for invalid options."""

@@ -22,8 +22,8 @@ from quorate.store import (
     maxmemory,
     named_keys,
     place_of,
+    store_commands,
     transaction,
-    transaction_body,
 )
 
 _CROSS_SLOT: Final = ReplyError("CROSSSLOT", "Keys in request don't hash to the same slot")
@@ -139,7 +139,7 @@ class Router:
 
     def _exec_scans(self, command: Command, slot: Slot) -> bool:
         """Send a transaction to the group that its scans have reached; return False if it has none."""
-        body = transaction_body(command.args)
+        body = store_commands.transaction_body(command.args)
         parts = dict(enumerate(body.commands if body else ()))
         scans = {index: self._inner_scan(part) for index, part in parts.items() if part.args[:1] == [b"SCAN"]}
         if body is None or not scans:
