@@ -37,7 +37,8 @@ from quorate.kernel.errors import (
     TooLarge,
     Unreachable,
 )
-from quorate.store import ARGUMENT_BYTES_MAX, Command, named_keys, place_of, store_limits
+from quorate.store import ARGUMENT_BYTES_MAX, Command, named_keys, place_of
+from quorate.store import limits as store_limits
 
 SESSION_COUNT_MAX = 64
 """Maximum number of writes in flight; more wait. Each needs its own session, which the cluster stores."""
@@ -265,7 +266,8 @@ class RemoteExecutor:
             except Refused as cause:
                 if "invalid bulk length" not in str(cause):
                     raise
-                text = f"a value or argument has {max(map(len, args))} bytes; the limit is {store_limits.OLD_ARGUMENT_BYTES_MAX}"
+                limit = store_limits.OLD_ARGUMENT_BYTES_MAX
+                text = f"a value or argument has {max(map(len, args))} bytes; the limit is {limit}"
                 raise TooLarge(text) from None
 
     def _ask(self, connection: Connection, args: list[bytes], deadline: float) -> Awaitable[Any]:

@@ -21,7 +21,7 @@ from quorate.server.monitor import overview_of, report_of
 from quorate.server.node import Node
 from quorate.server.user_table import UserTable, users_of
 from quorate.services import Catalog
-from quorate.store import store_limits
+from quorate.store import limits as store_limits
 
 if TYPE_CHECKING:
     from quorate.doors.etcd import EtcdServer

@@ -3,8 +3,7 @@
 from quorate.deprecated import keep_old_names
 from quorate.storage import MemoryBase
 from quorate.store import access, leaderless, range_calls
-from quorate.store import commands as store_commands  # registers the commands
-from quorate.store import limits as store_limits
+from quorate.store import commands as _commands  # registers the commands
 from quorate.store.access import User
 from quorate.store.backend import (
     Backend,
@@ -74,6 +73,8 @@ from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
 from quorate.store.state.ordered_keys import Cursors, keys_in_order, prefix_end
 from quorate.store.state.space import Change
 from quorate.store.state.values import is_lasting
+
+assert _commands.__name__, "importing the package registers the commands"
 
 __all__ = [
     "ARGUMENT_BYTES_MAX",
@@ -148,8 +149,6 @@ __all__ = [
     "queue_messages",
     "range_calls",
     "slot_of",
-    "store_commands",
-    "store_limits",
     "stream_read",
     "tenure_counts",
     "transaction",

@@ -17,9 +17,11 @@ from quorate.store import (
     ReplyError,
     leaderless,
     maxmemory,
-    store_commands,
     stream_read,
     unknown_command,
+)
+from quorate.store import (
+    commands as store_commands,
 )
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ from typing import Any, Final
 import hiredis
 
 from quorate.doors.resp.inline import split_inline
-from quorate.store import store_limits
+from quorate.store import limits as store_limits
 
 Request = list[bytes]
 
@@ -79,7 +79,7 @@ class RequestParser:
         count_max: maximum number of arguments, 1,024 or more.
         request_bytes_max: maximum total bytes of the arguments of one request, at least `bulk_bytes_max`.
         native: whether hiredis may be used.
-        allows_long: called when an argument above `store_limits.OLD_ARGUMENT_BYTES_MAX` begins and when it is complete; returns
+        allows_long: called when an argument above `OLD_ARGUMENT_BYTES_MAX` begins and when it is complete; returns
             whether the cluster accepts it.
     """
 

@@ -27,7 +27,8 @@ from quorate.protocols.raft import HardState
 from quorate.replication import Sink
 from quorate.server import Replica
 from quorate.storage import Base
-from quorate.store import Command, KeyValueStore, page_audit, store_limits
+from quorate.store import Command, KeyValueStore, page_audit
+from quorate.store import limits as store_limits
 
 Effect = tuple[int, int, int, int]
 """The effect of an entry: checksum of the replies, revision, log time, number of keys."""

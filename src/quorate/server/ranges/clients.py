@@ -64,7 +64,9 @@ from quorate.store import (
     known_name,
     log_time,
     range_calls,
-    store_limits,
+)
+from quorate.store import (
+    limits as store_limits,
 )
 
 log = logging.getLogger("quorate.ranges")

@@ -17,7 +17,7 @@ from quorate.server.part import PartContext
 from quorate.server.ranges.copies import Copies, Copy
 from quorate.server.ranges.directory import Directory
 from quorate.server.ranges.exchange import Exchange
-from quorate.store import store_limits
+from quorate.store import limits as store_limits
 
 _TRAILING_BYTES_MAX: Final = 4 << 20
 

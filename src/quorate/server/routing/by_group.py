@@ -22,8 +22,10 @@ from quorate.store import (
     maxmemory,
     named_keys,
     place_of,
-    store_commands,
     transaction,
+)
+from quorate.store import (
+    commands as store_commands,
 )
 
 _CROSS_SLOT: Final = ReplyError("CROSSSLOT", "Keys in request don't hash to the same slot")
