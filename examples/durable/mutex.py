@@ -1,4 +1,4 @@
-"""Let one run at a time use a resource. A run for each resource grants it, in the order of the requests."""
+"""Only one run at a time uses a resource. A run for each resource grants it, in the order of the requests."""
 
 import contextlib
 from datetime import datetime
