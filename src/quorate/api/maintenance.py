@@ -132,6 +132,8 @@ def examine(directory: Path, console: Console) -> bool:
             try:
                 _require_sound(path)
                 console.print(f"{path.name}: all checksums match; only a start checks that the log continues it")
+                if path.name.startswith("ranges-"):
+                    console.print(f"{path.name}: pages span nodes, so `doctor --keyspace` checks them in the cluster")
             except QuorateError as cause:
                 is_sound = False
                 console.print(f"[red]{path.name}: {cause}[/]", soft_wrap=True)

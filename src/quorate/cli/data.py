@@ -1,21 +1,39 @@
 """Commands for data on disk: examine a directory, back up, restore, make certificates."""
 
+import asyncio
 from pathlib import Path
 from typing import Annotated
 
 import typer
 from rich.console import Console
 
-from quorate.cli.access import Access, for_admin_with_old_login
+from quorate.cli.access import Access, for_admin_with_old_login, for_clients
 
 snapshot = typer.Typer(help="Save a stopped node's data to a file; restore a cluster from such files.")
 
 
-def doctor(directory: Annotated[Path, typer.Argument(help="A node's data directory.")]) -> None:
-    """Examine a data directory without changing it (exit status 1: damaged)."""
-    from quorate.api import examine
+@for_clients
+def doctor(
+    access: Access,
+    directory: Annotated[Path | None, typer.Argument(help="A stopped node's data directory.")] = None,
+    keyspace: Annotated[
+        str | None, typer.Option(help="Instead check the pages of this keyspace in ranges, in the running cluster.")
+    ] = None,
+) -> None:
+    """Examine a data directory, or a keyspace in ranges, without changing it (exit status 1: damaged)."""
+    from quorate.api import connect, examine
 
-    raise typer.Exit(0 if examine(directory, Console()) else 1)
+    async def page_problems(name: str) -> list[str]:
+        async with connect(f"quorate://{access.at}", **access.login) as db:
+            return await db.ranges(name).check_pages()
+
+    if directory is not None and keyspace is None:
+        raise typer.Exit(0 if examine(directory, Console()) else 1)
+    if directory is not None or keyspace is None:
+        raise typer.BadParameter("give either a data directory or --keyspace")
+    problems = asyncio.run(page_problems(keyspace))
+    typer.echo("\n".join([*problems, "not sound" if problems else "sound"]))
+    raise typer.Exit(1 if problems else 0)
 
 
 @snapshot.command("save")
