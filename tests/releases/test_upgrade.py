@@ -17,7 +17,8 @@ from quorate.kernel import FORMAT, seconds
 from quorate.kernel.errors import DefiniteError, OperationError, Refused
 from quorate.lab.processes import Children
 from quorate.runtime import free_address
-from tests.releases.trees import ROOT, SECOND, environment_of, source_tree
+from tests.releases.shelves import Shelves
+from tests.releases.trees import ROOT, SECOND, environment_of, run_python, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 # Few trailing entries, so that a restarted node needs a snapshot of the other version.
@@ -26,7 +27,7 @@ admin_password = "secret"
 group_count = 2
 storage = { checkpoint_entry_count = 30, trailing_entry_count = 5 }
 timing = { election_timeout_ms = 1000, heartbeat_interval_ms = 200 }
-keyspaces.shop = { placement = { by = "range", split_at = ["r1"] } }
+keyspaces.shop = { database = 5, placement = { by = "range", split_at = ["r1"] } }
 keyspaces.carts = { replication = { by = "leaderless" } }
 """
 SCRIPT = b"return redis.call('APPEND', KEYS[1], math.random(9) .. redis.pcall('QUORATE.FORMAT').err:len())"
@@ -167,13 +168,22 @@ def test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills(commit, old_f
                 tasks.create_task(cluster.load(node))
             await cluster.serve()
             await db.keyspace("carts").put("cart", "old")
+            await asyncio.to_thread(shelves.fill, 700)
             await change_versions(cluster, Rollout(db.executor, lambda _line: None, seconds(120)), db, previous)
+            await asyncio.to_thread(shelves.require_whole)
+            await asyncio.to_thread(shelves.fill, 10)  # converts them to pages
+            await asyncio.to_thread(shelves.require_whole)
+            doctor = await asyncio.to_thread(
+                run_python, ROOT, "-m", "quorate", "doctor", "--keyspace=shop", f"--at={cluster.redis[1]}"
+            )
+            assert doctor == b"sound\n"
             await cluster.serve()
             await cluster.require_equal_replicas(db)
             assert await db.keyspace("carts").get("cart") == b"old"
             cluster.is_done = True
 
     cluster, previous = Cluster(tmp_path, old_format), source_tree(commit, tmp_path / commit)
+    shelves = Shelves(cluster.redis[2], ranges_database=5)
     with contextlib.closing(cluster.children):
         asyncio.run(main())
     assert check(History(cluster.events), "register").verdict == "valid"
