@@ -479,7 +479,8 @@ def _sealed_pairs(pairs: dict[bytes, bytes | None]) -> Iterator[tuple[bytes, byt
         value = pairs[key]
         if value is None:
             continue
-        if len(key) <= PREFIX_BYTES:  # the same without calls, which would take a third of the time
+        # The same without calls, which would take a third of the time.
+        if len(key) <= PREFIX_BYTES and len(value) <= _LONG_VALUE_BYTES:
             stored = b"\1" + key
             yield stored, value + pack(checksum(stored + value))
         else:

@@ -37,6 +37,7 @@ STATE_FILE_ADDRESS_BYTES: Final = MAP_BYTES_MIN + (4 << 20)
 # With less than this free, an I/O error is reported as a full disk.
 FULL_BYTES: Final = 16 << 20
 _GROWTH_FACTOR: Final = 4
+_FREED_BYTES_MAX: Final = 16 << 20
 # Most views are short scans. Waiting for them is cheaper than a copy.
 _VIEW_WAIT_COUNT, _VIEW_WAIT_S = 50, 0.002
 _NO_ADDRESS_SPACE: Final = "this process has no address space left for the state; raise ulimit -v or LimitAS"
@@ -264,15 +265,27 @@ class LMDBFile:
     def use_copy(self, map_bytes: int = 0) -> None:
         """Replace the file by its copy; without a size, the map is chosen for the copy."""
         data = self._path / "data.mdb"
-        os.replace(self._copy_path / "data.mdb", data)
-        # The old environment keeps its own lock file, and closes when its last view is released.
-        (self._path / "lock.mdb").unlink()
-        with self.guard:
-            self.read.abort()
-            if not self._views:
-                self.environment.close()
-            self._open(map_bytes or _map_bytes_for(data.stat().st_size))
-        _sync(self._path)
+        with data.open("r+b") as old_file:
+            os.replace(self._copy_path / "data.mdb", data)
+            # The old environment keeps its own lock file, and closes when its last view is released.
+            (self._path / "lock.mdb").unlink()
+            with self.guard:
+                self.read.abort()
+                old_environment, has_views = self.environment, bool(self._views)
+                self._open(map_bytes or _map_bytes_for(data.stat().st_size))
+            _sync(self._path)
+            if not has_views:
+                _free_gradually(old_file.fileno())
+                old_environment.close()
+
+
+def _free_gradually(descriptor: int) -> None:
+    """Empty a file that has no name. Freeing gigabytes at once would delay the syncs of the log, and all reads."""
+    status = os.fstat(descriptor)
+    if status.st_nlink == 0:
+        for size_bytes in reversed(range(0, status.st_size, _FREED_BYTES_MAX)):
+            os.ftruncate(descriptor, size_bytes)
+            os.fsync(descriptor)
 
 
 def _map_bytes_for(file_bytes: int) -> int:

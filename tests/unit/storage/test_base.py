@@ -251,6 +251,26 @@ def test_a_restore_that_does_not_fit_gives_its_space_back(tmp_path: Path, monkey
 
 
 @pytest.mark.real
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_a_replaced_file_is_emptied_unless_it_has_another_name(tmp_path, monkeypatch, is_linked) -> None:
+    monkeypatch.setattr("quorate.storage.lmdbbase.UNUSED_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("quorate.storage.lmdbfile._FREED_BYTES_MAX", 1 << 20)
+    pairs = {b"%04d" % number: b"x" * 1_000 for number in range(2_000)}
+
+    async def main() -> None:
+        base = LMDBBase(tmp_path, ThreadPoolExecutor(1))
+        await base.checkpoint(pairs, b"full")
+        if is_linked:
+            (tmp_path / "link").hardlink_to(tmp_path / "data.mdb")
+        with (tmp_path / "data.mdb").open("rb") as old, marks.expect("lmdb: shrunk"):
+            await base.checkpoint(dict.fromkeys(pairs), b"empty")
+            assert len(old.read()) > 2_000_000 if is_linked else old.read() == b""
+        assert (base.meta, everything(base)) == (b"empty", [])
+        base.close()
+
+    asyncio.run(main())
+
+
 def test_a_file_that_is_mostly_unused_shrinks_and_views_stay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression: an emptied store kept all its disk space."""
     monkeypatch.setattr("quorate.storage.lmdbbase.UNUSED_BYTES_MAX", 1 << 20)

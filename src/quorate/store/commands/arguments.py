@@ -176,16 +176,13 @@ def due_ms(space: Space, word: bytes, text: bytes, name: str) -> int:
     Returns:
         The expiry in log time, above 0; may be in the past.
     """
-    number = integer(text)
-    invalid = CommandError("ERR", f"invalid expire time in '{name}' command")
-    if number <= 0:
-        raise invalid
+    number = given = integer(text)
     if word in (b"EX", b"EXAT"):
         number *= 1000
     if word in (b"EX", b"PX"):
         number += space.store.horizon_ms
-    if number > INT_MAX:
-        raise invalid
+    if given <= 0 or number > INT_MAX:
+        raise CommandError("ERR", f"invalid expire time in '{name}' command")
     return number if word in (b"EX", b"PX") else space.store.log_time.to_expiry(number, space.store.time_ms)
 
 
