@@ -63,12 +63,14 @@ def _zadd(space: Space, args: list[bytes]) -> Reply:
     flags, pairs = _zadd_flags(args)
     value = space.mutable(args[1], SortedSet)
     check_elements(space, (member for _, member in pairs), len(value) + len(pairs))
-    new_sizes = {} if b"XX" in flags else {member: len(member) for _, member in pairs if member not in value.scores}
-    grown_bytes = check_growth(space, args[1], sum(new_sizes.values()))
+    score_of = value.scores.get
+    olds = {member: score_of(member) for _, member in pairs}
+    new_bytes = 0 if b"XX" in flags else sum([len(member) for member, old in olds.items() if old is None])
+    grown_bytes = check_growth(space, args[1], new_bytes)
     space.keep(value, (member for _, member in pairs))
     if b"INCR" in flags:
         ((increment, member),) = pairs
-        old = value.scores.get(member)
+        old = olds[member]
         score = increment if old is None else _sum(old, increment)
         if _is_kept(flags, old, score):
             return None
@@ -78,9 +80,10 @@ def _zadd(space: Space, args: list[bytes]) -> Reply:
         return score
     added_count = updated_count = 0
     for score, member in pairs:
-        old = value.scores.get(member)
+        old = olds[member]
         if _is_kept(flags, old, score) or old == score:
             continue
+        olds[member] = score
         # Adding 0 makes a negative zero positive. In Redis, the encoding decides whether the sign is kept.
         value.set(member, score + 0.0)
         added_count += old is None
