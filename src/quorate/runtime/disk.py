@@ -4,12 +4,15 @@ import asyncio
 import concurrent.futures
 import errno
 import os
+import time
 from pathlib import Path
 
 from quorate.kernel.errors import DiskError, DiskFull, SyncFailed, UsageError
 from quorate.runtime.workers import SYNC_WORKERS
 
 _FULL = (errno.ENOSPC, errno.EDQUOT)
+# The coarsest times that a file system keeps.
+_TIMESTAMP_STEP_NS = 2 * 10**9
 
 
 def _translate(cause: OSError, name: str) -> Exception:
@@ -87,6 +90,8 @@ class RealDisk:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self._syncer: concurrent.futures.Executor | None = None
+        # For each directory, the time of the last change that is known to be durable.
+        self._synced_changes: dict[str, int] = {}
 
     def _path(self, name: str) -> Path:
         parts = name.split("/")
@@ -137,12 +142,16 @@ class RealDisk:
             raise _translate(cause, str(path)) from cause
 
     def sync_names(self) -> None:
-        """Sync the directory and all directories below it."""
+        """Sync the directory and those below it that may have changed, also through other means than this object."""
         for path, _directories, _files in os.walk(self.directory):
             try:
                 descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
                 try:
-                    os.fsync(descriptor)
+                    settled_ns, changed_ns = time.time_ns() - _TIMESTAMP_STEP_NS, os.fstat(descriptor).st_ctime_ns
+                    if self._synced_changes.get(path) != changed_ns:
+                        os.fsync(descriptor)
+                    if changed_ns < settled_ns:  # otherwise the next change could get the same time
+                        self._synced_changes[path] = changed_ns
                 finally:
                     os.close(descriptor)
             except OSError as cause:

@@ -60,6 +60,8 @@ log = logging.getLogger("quorate.wal")
 INLINE_BYTES_MAX = 262_144
 # … and recent syncs took at most this long on average. Greater: the event loop blocks longer.
 INLINE_SYNC_S_MAX = 0.004
+# A new segment costs three syncs on the event loop. After a slower sync than this, it waits for a calmer moment.
+ROLL_SYNC_S_MAX = 0.010
 # Delay before a write to a full disk is retried.
 RETRY_S = 0.2
 # Delay before an idle log writes a mark.
@@ -119,7 +121,7 @@ class WriteAheadLog:
         self._floors: dict[GroupId, int] = {}
         self._releases: list[tuple[int, GroupId, int]] = []
         self._task: asyncio.Task[None] | None = None
-        self._sync_s = 0.0
+        self._sync_s = self._last_sync_s = 0.0
         self._is_full = False
         self._is_short = False
         # Whether the log should save space; updated by `is_short_of_space`.
@@ -350,6 +352,7 @@ class WriteAheadLog:
     def _note_sync_time(self, span_s: float) -> None:
         self.on_synced(round(span_s * 1e9))
         self._sync_s += (span_s - self._sync_s) / 8
+        self._last_sync_s = span_s
 
     def _become_stable(self, ordinal: int) -> None:
         self.stable_ordinal = ordinal
@@ -425,6 +428,8 @@ class WriteAheadLog:
         segment = self._segments[-1]
         bytes_max = self._segment_bytes_max // 16 if self.is_tight else self._segment_bytes_max
         if segment.end_offset < bytes_max or segment.last_ordinal < segment.first_ordinal:
+            return
+        if self._last_sync_s > ROLL_SYNC_S_MAX and segment.end_offset < 2 * bytes_max and not self.is_tight:
             return
         assert self.stable_ordinal == self._written_ordinal, "a segment must be stable before the next one begins"
         file = self._open_file()

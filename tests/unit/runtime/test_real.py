@@ -5,6 +5,7 @@ import errno
 import os
 import signal
 import ssl
+import time
 from pathlib import Path
 from random import Random
 
@@ -99,6 +100,27 @@ def test_errors_of_the_system_become_storage_errors(disk: RealDisk, monkeypatch:
     monkeypatch.setattr(os, "fsync", failing(errno.EIO))
     with pytest.raises(SyncFailed):
         disk.sync_names()
+
+
+def test_only_directories_that_may_have_changed_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def synced() -> list[str]:
+        inodes = []
+        monkeypatch.setattr(os, "fsync", lambda descriptor: inodes.append(os.fstat(descriptor).st_ino))
+        disk.sync_names()
+        return [name for name in ("log", "state") if (tmp_path / name).stat().st_ino in inodes]
+
+    disk = RealDisk(tmp_path)
+    disk.open("log/a", create=True).close()
+    (tmp_path / "state").mkdir()
+    monkeypatch.setattr("quorate.runtime.disk._TIMESTAMP_STEP_NS", 10**15)
+    assert synced() == synced() == ["log", "state"]  # their times are too recent to be trusted
+    monkeypatch.setattr("quorate.runtime.disk._TIMESTAMP_STEP_NS", 50 * 10**6)
+    time.sleep(0.06)
+    assert (synced(), synced()) == (["log", "state"], [])
+    (tmp_path / "state" / "by-others").touch()
+    assert synced() == ["state"]
+    disk.remove("log/a")
+    assert "log" in synced()
 
 
 def test_a_directory_has_one_owner_and_is_never_anothers(tmp_path: Path) -> None:
