@@ -3,7 +3,7 @@
 from typing import assert_type
 
 from quorate.services import Client, Run
-from quorate.services.workflows import branch, first, parallel, signal, sleep, step, workflow
+from quorate.services.workflows import branch, first, parallel, signal, sleep, step, wait_until, workflow
 from quorate.sync import SyncDatabase
 
 
@@ -28,6 +28,8 @@ async def book(city: str, nights: int) -> str:
     assert_type(await branch(child, city), int)
     assert_type(await parallel(reserve, [city]), list[int])
     assert_type(await signal("paid", float, within="1d"), float | None)
+    assert_type(await signal("paid", float, heartbeat="5m"), float)
+    assert_type(await wait_until(lambda: nights > 1, within="1d"), bool)
     assert_type(await child(city=city), int)
     await first(child(city), sleep(1))
     await reserve(nights)  # type: ignore[arg-type]

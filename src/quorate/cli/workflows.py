@@ -95,7 +95,7 @@ def show(
     with _connect(access) as db:
         run = db.workflow_run(workflow, run_id)
         info, steps = run.info(), run.steps()
-    detail = bytes(info.result).decode() if info.status == "succeeded" else info.error
+    detail = bytes(info.result).decode() if info.status == "succeeded" else info.error or info.reason
     typer.echo(f"{info.status}: {detail}" if detail else info.status)
     heads = ("started", "seconds", "attempt", "error") if times else ("status", "attempt", "result or error")
     table = Table("path", "kind", "name", *heads, box=None, pad_edge=False)

@@ -32,6 +32,8 @@ class SyncRun(Twin[Run[T]]):
     export = blocking(Run.export)
     query = blocking(Run.query)
     signal = blocking(Run.signal)
+    heartbeat = blocking(Run.heartbeat)
+    update = blocking(Run.update)
     cancel = blocking(Run.cancel)
     resume = blocking(Run.resume)
     restart = blocking(Run.restart)

@@ -142,7 +142,7 @@ function runActions(run) {
 }
 
 function timelineRow(run, item) {
-  const hasEnded = Boolean(run.ended_at), open = hasEnded ? "unfinished" : ["step", "undo", "child", "branch"].includes(item.kind) ? "running" : "waiting";
+  const hasEnded = Boolean(run.ended_at), open = hasEnded ? "unfinished" : ["step", "undo", "child", "branch", "update"].includes(item.kind) ? "running" : "waiting";
   const state = !item.path ? item.status : { started: open, retried: open, delayed: hasEnded ? open : "retrying" }[item.status] ?? item.status;
   const attempts = item.attempts.length > 1 || item.status === "delayed" ? item.attempts : [];
   const name = item.path ? [item.child ? runLink(item.child, item.name) : make("b", {}, item.name || item.kind), element("small", "", ` ${item.kind} ${item.path}`)]
@@ -165,6 +165,7 @@ async function runView(fields, get) {
   return [`Run ${id}`, card([`Run ${id} `, pill(run.status)],
     run.error && warning(run.error, run.status === "paused" ? "warning" : "error"),
     run.status === "running" && !run.workers && warning("No worker runs this workflow, so the run cannot continue."),
+    run.workers > 0 && run.reason && warning(`The run waits: ${run.reason}.`),
     facts([["Workflow", link(workflow, "runs", { workflow })], ["Started", moment(run.started_at)], ["Ended", run.ended_at && moment(run.ended_at)],
       ["Took", took(run)], ["Parent", run.parent && runLink(run.parent, `${run.parent.workflow} ${run.parent.id}`)],
       ["Restarts", run.restart_count], ["Inputs that wait for a worker", run.unread_count]]), runActions(run)),

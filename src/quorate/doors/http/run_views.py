@@ -104,6 +104,7 @@ class OneRun(View):
             "input": show(timeline.arguments),
             "result": show(info.result, FULL_LENGTH) if info.status == "succeeded" else None,
             "parent": info.parent and _link(info.parent[0]),
+            "reason": info.reason,
             "restart_count": info.restart_count,
             "event_count": timeline.event_count,
             "unread_count": timeline.unread_count,

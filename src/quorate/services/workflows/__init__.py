@@ -27,8 +27,10 @@ from quorate.services.workflows.definitions import (
 )
 from quorate.services.workflows.history import AttemptInfo, Event, Failed, Paused, RunInfo, Status, StepInfo, Undo
 from quorate.services.workflows.listing import RunPage
+from quorate.services.workflows.observers import Observer
 from quorate.services.workflows.operations import Operation, is_replaying
 from quorate.services.workflows.pulse import StepCancelled
+from quorate.services.workflows.reactions import is_updating, on_update, wait_until
 from quorate.services.workflows.runs import Run
 from quorate.services.workflows.standard_steps import new_id, now, send_signal
 from quorate.services.workflows.steps import Attempt, current_step
@@ -41,6 +43,7 @@ __all__ = [
     "BoundWorkflow",
     "Event",
     "Failed",
+    "Observer",
     "Operation",
     "Paused",
     "Run",
@@ -60,9 +63,11 @@ __all__ = [
     "current_step",
     "first",
     "is_replaying",
+    "is_updating",
     "logger",
     "new_id",
     "now",
+    "on_update",
     "parallel",
     "patched",
     "send_signal",
@@ -70,5 +75,6 @@ __all__ = [
     "signal",
     "sleep",
     "step",
+    "wait_until",
     "workflow",
 ]

@@ -14,6 +14,7 @@ import contextlib
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
+from operator import methodcaller
 from typing import Any, Final
 
 import msgspec
@@ -27,9 +28,18 @@ from quorate.services.values import decode
 from quorate.services.workflows.definitions import Child
 from quorate.services.workflows.history import INTERRUPTED, NULL, STOPPED, VALUE_BYTES_MAX, Error, Event, RunInfo
 from quorate.services.workflows.live import LiveRun
+from quorate.services.workflows.observers import notify
 from quorate.services.workflows.operations import Call
 from quorate.services.workflows.pulse import Pulse, awaits_thread
-from quorate.services.workflows.records import Deliver, Records, Start, child_address, key_of, timer_of
+from quorate.services.workflows.records import (
+    Deliver,
+    Records,
+    Start,
+    child_address,
+    heartbeat_timer_of,
+    key_of,
+    timer_of,
+)
 from quorate.services.workflows.steps import cancellation, failure, run_attempt
 from quorate.services.workflows.suspects import maybe_admit
 
@@ -102,6 +112,9 @@ class Activation:
         Returns:
             None; or if inputs are left, the seconds after which another `Wake` job must continue the run.
         """
+        observers = self._interpreter.workflow.observers
+        is_first = self._run.saved_count == self._interpreter.history[0].attempt == 1
+        notify(observers, lambda each: each.on_wake(self._info, is_first=is_first))
         try:
             await self._checkpoint(self._transaction())
             former = [call for call in reversed(self._interpreter.running) if call not in self._attempts]
@@ -136,6 +149,7 @@ class Activation:
                 running.contender.leave()
             for release in self._admitted.values():
                 release()
+            notify(observers, lambda each: each.on_leave(self._info))
         return None
 
     def _cancel_attempts(self) -> list[asyncio.Task[Event]]:
@@ -173,6 +187,10 @@ class Activation:
                     return False
                 self._admitted[call] = release
             self._interpreter.apply(event)
+        elif event.kind == "update":
+            self._records.reply(
+                tx, self._info.address, event.key, Event("failed", error=self._interpreter.refusal(event))
+            )
         await self._checkpoint(tx)
         if event.type == "cancelled":
             self._is_cancelled = True
@@ -312,6 +330,8 @@ class Activation:
         self._info = info or self._info
         self._run.saved_count += len(rows)
         self._run.last_row = rows[-1] if rows else self._run.last_row
+        for event in events:
+            notify(self._interpreter.workflow.observers, methodcaller("on_event", self._info, event))
 
     async def _has_room_for(self, event: Event) -> bool:
         tx = self._transaction()
@@ -366,6 +386,9 @@ class Activation:
     async def _save(self, tx: Transaction, events: list[Event]) -> None:
         batch: list[Event] = []
         data_bytes = 0
+        if (names := tuple(sorted(+self._interpreter.child_counts))) != self._run.child_names:
+            self._records.note_children(tx, self._info.address.id, names)
+            self._run.child_names = names
         for event in events:
             if len(batch) == _CHECKPOINT_EVENT_COUNT_MAX or data_bytes + len(event.data) > VALUE_BYTES_MAX:
                 await self._append(tx, batch)
@@ -401,10 +424,17 @@ class Activation:
             task.cancel(INTERRUPT)
 
     def _put_jobs(self, tx: Transaction, event: Event) -> None:
-        """Start or cancel the timer or the child of an event."""
+        """Start or cancel the timers or the child of an event, or store the reply to an update."""
         queue, address = self._records.queue, self._info.address
         operation, key = self._interpreter.pending.get(event.path), key_of(address, event.path)
-        if isinstance(operation, Child):
+        if operation and event.heartbeat_s:
+            self._records.expect_heartbeat(tx, address, event, event.heartbeat_s)
+        elif event.kind == "signal" and self._interpreter.operations[event.path]._heartbeat_s:
+            queue.cancel_in(tx, heartbeat_timer_of(address, event.path))
+        if event.kind == "update":
+            if event.type not in {"signalled", "started"}:
+                self._records.reply(tx, address, event.key, event)
+        elif isinstance(operation, Child):
             child = child_address(address, event)
             info = RunInfo(
                 child,
@@ -421,5 +451,5 @@ class Activation:
             if event.type == "delayed":
                 delay_s *= 1 + _JITTER_SHARE * self._db.executor.rng.random()
             queue.put_in(tx, Deliver(address, timer_of(event)), delay=delay_s, key=key)
-        elif event.type == "abandoned" or (event.kind == "signal" and event.type != "started"):
+        elif event.type == "abandoned" or (event.kind in {"signal", "condition"} and event.type != "started"):
             queue.cancel_in(tx, key)

@@ -31,8 +31,9 @@ from quorate.services.values import Span, check_integer, check_name, check_type,
 from quorate.services.workflows import arguments
 from quorate.services.workflows.history import Event, Paused, to_data
 from quorate.services.workflows.interpreter import Interpreter
+from quorate.services.workflows.observers import Observer, check_observers
 from quorate.services.workflows.operations import Branch, Call, Continued, Operation, Wait, current, is_replaying
-from quorate.services.workflows.records import check_workflow_name
+from quorate.services.workflows.records import HEARTBEAT_S_MAX, check_workflow_name
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -69,7 +70,8 @@ class _Definition:
     @functools.cached_property
     def _types(self) -> dict[str, Any]:
         # Evaluated late, because annotations may name classes that are defined after the function.
-        return typing.get_type_hints(self.function, include_extras=True)
+        function = self.function.func if isinstance(self.function, functools.partial) else self.function
+        return typing.get_type_hints(function, include_extras=True)
 
     @functools.cached_property
     def result_type(self) -> Any:
@@ -85,6 +87,14 @@ class _Definition:
             self._signature.bind(*args, **options)
         except TypeError as cause:
             raise UsageError(f"the arguments do not fit {self.name}{self._signature}: {cause}") from None
+
+    def _decode_call(self, data: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
+        def from_json(value: msgspec.Raw, name: str) -> Any:
+            return decode(value, self._types.get(name, Any), f"the argument {name!r} of {self.name!r}")
+
+        args, kwargs = arguments.unpack(data)
+        self._check_arguments(*args, **kwargs)
+        return arguments.convert(self._signature, args, kwargs, from_json)
 
 
 class StepOptions(TypedDict, total=False):
@@ -173,6 +183,7 @@ class Workflow(_Definition, Generic[T, P]):
         *,
         pause_on: _Errors = _MISTAKES,
         timeout: Span | None = None,
+        observers: Sequence[Observer] = (),
     ) -> None:
         super().__init__(function, name)
         if not inspect.iscoroutinefunction(function):
@@ -183,6 +194,7 @@ class Workflow(_Definition, Generic[T, P]):
         if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
             raise UsageError(f"pause_on must be a class of exceptions or a tuple of them, got {pause_on!r}")
         self.pause_on = kinds
+        self.observers = check_observers(observers)
         self.timeout_s = None if timeout is None else to_seconds(timeout, "timeout", least=0.001)
 
     def __class_getitem__(cls, types: Any) -> Any:
@@ -215,14 +227,6 @@ class Workflow(_Definition, Generic[T, P]):
     def decode_arguments(self, data: msgspec.Raw) -> list[Any]:
         """Return the stored positional arguments as the types of the parameters."""
         return self._decode_call(data)[0]
-
-    def _decode_call(self, data: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
-        def from_json(value: msgspec.Raw, name: str) -> Any:
-            return decode(value, self._types.get(name, Any), f"the argument {name!r} of {self.name!r}")
-
-        args, kwargs = arguments.unpack(data)
-        self._check_arguments(*args, **kwargs)
-        return arguments.convert(self._signature, args, kwargs, from_json)
 
     def replay(self, history: str | bytes) -> None:
         """Check that this code fits a history from `Run.export`. It needs no cluster and runs no step.
@@ -282,7 +286,12 @@ class _WorkflowDecorator(Protocol):
 def workflow(function: Callable[P, Awaitable[T]], /) -> Workflow[T, P]: ...
 @overload
 def workflow(
-    *, name: str | None = None, keep: Span = "7d", pause_on: _Errors = ..., timeout: Span | None = None
+    *,
+    name: str | None = None,
+    keep: Span = "7d",
+    pause_on: _Errors = ...,
+    timeout: Span | None = None,
+    observers: Sequence[Observer] = (),
 ) -> _WorkflowDecorator: ...
 def workflow(
     function: Any = None,
@@ -292,6 +301,7 @@ def workflow(
     keep: Span = "7d",
     pause_on: _Errors = _MISTAKES,
     timeout: Span | None = None,
+    observers: Sequence[Observer] = (),
 ) -> Any:
     """Make an `async def` a workflow. Its code is replayed, so clocks, random numbers and I/O belong in steps.
 
@@ -301,8 +311,9 @@ def workflow(
         keep: How long a run is kept after it has ended. Then its id can be used again.
         pause_on: If the workflow's own code raises one of these, the run is paused for a fix, and nothing is undone.
         timeout: A run that has not ended this long after its start fails with TimeoutError, and is undone.
+        observers: Workers tell them what they do with the runs.
     """
-    declare = functools.partial(Workflow, name=name, keep=keep, pause_on=pause_on, timeout=timeout)
+    declare = functools.partial(Workflow, name=name, keep=keep, pause_on=pause_on, timeout=timeout, observers=observers)
     return declare if function is None else declare(function)
 
 
@@ -312,19 +323,25 @@ def sleep(span: Span, *, name: str = "sleep") -> Operation[None]:
 
 
 @overload
-def signal(name: str, *, within: Span | None = None) -> Operation[Any]: ...
+def signal(name: str, *, within: Span | None = None, heartbeat: Span | None = None) -> Operation[Any]: ...
 @overload
-def signal(name: str, kind: type[T]) -> Operation[T]: ...
+def signal(name: str, kind: type[T], *, heartbeat: Span | None = None) -> Operation[T]: ...
 @overload
-def signal(name: str, kind: type[T], *, within: Span | None) -> Operation[T | None]: ...
-def signal(name: str, kind: Any = Any, *, within: Span | None = None) -> Operation[Any]:
+def signal(name: str, kind: type[T], *, within: Span | None, heartbeat: Span | None = None) -> Operation[T | None]: ...
+def signal(name: str, kind: Any = Any, *, within: Span | None = None, heartbeat: Span | None = None) -> Operation[Any]:
     """Wait for the next value that `Run.signal` sends with this name; None if no value arrives `within` some time.
 
-    `await` raises Failed if the sender passed an exception, or a value that is not of the type `kind`.
+    `await` raises Failed if the sender passed an exception, or a value that is not of the type `kind`. With
+    `heartbeat`, it also raises Failed if `Run.heartbeat` is not called with this name for that long.
     """
     delay_s = None if within is None else to_seconds(within, "within")
     current().require(lambda: check_type(kind, f"the signal {name!r}", is_known_to_sender=False))
-    return current().start(Operation("signal", check_name(name, "the name of a signal"), kind), delay_s=delay_s)
+    wait: Operation[Any] = Operation("signal", check_name(name, "the name of a signal"), kind)
+    heartbeat_s = None if heartbeat is None else to_seconds(heartbeat, "heartbeat", least=0.001)
+    if heartbeat_s and heartbeat_s > HEARTBEAT_S_MAX:
+        raise UsageError(f"heartbeat may be at most 7 days, got {heartbeat!r}")
+    wait._heartbeat_s = heartbeat_s
+    return current().start(wait, delay_s=delay_s, heartbeat_s=heartbeat_s)
 
 
 def patched(name: str) -> bool:
@@ -364,13 +381,26 @@ async def first(*operations: Operation[T]) -> Operation[T]:
 
 
 async def parallel(
-    function: Callable[[Item], Awaitable[T]], items: Iterable[Item], *, concurrency: int = 20
+    function: Callable[[Item], Awaitable[T]],
+    items: Iterable[Item],
+    *,
+    concurrency: int = 20,
+    name: Callable[[Item], str] | None = None,
+    flat: bool = False,
 ) -> list[T]:
     """Call a step, workflow or `async def` for each item; return the results in the order of the items.
 
     The first exception abandons the other calls and is raised.
+
+    Args:
+        function: It gets one item.
+        items: The items.
+        concurrency: At most this many calls run at the same time.
+        name: Returns the name of an item's branch, which the time line shows.
+        flat: Start no branches, which halves the history. The function must start and return one operation.
     """
-    return [await call for call in await settle(function, items, concurrency=concurrency, tolerate=0)]
+    calls = await settle(function, items, concurrency=concurrency, tolerate=0, name=name, flat=flat)
+    return [await call for call in calls]
 
 
 def settle(
@@ -380,15 +410,30 @@ def settle(
     concurrency: int = 20,
     tolerate: int | None = None,
     enough: int | None = None,
+    name: Callable[[Item], str] | None = None,
+    flat: bool = False,
 ) -> Operation[list[Operation[T]]]:
     """Like `parallel`, but return the calls that have ended, with or without an `error`.
 
     It abandons the others as soon as more than `tolerate` calls have failed, or `enough` have succeeded.
     """
     check_integer(concurrency, "concurrency", 1, _COUNT_MAX)
+    if name is not None and (flat or not callable(name)):
+        raise UsageError(f"name must be a function of an item, and needs flat=False, got {name!r}")
+
+    def start(item: Item) -> Operation[T]:
+        if not flat:
+            return branch(function, item, name="branch" if name is None else name(item))
+        started = current()._branch.started
+        count, call = len(started), function(item)
+        if not isinstance(call, Operation) or started[count:] != [call]:
+            if inspect.iscoroutine(call):
+                call.close()
+            raise UsageError(f"with flat=True, the function must start and return one operation, got {call!r}")
+        return call
 
     async def run() -> list[Operation[T]]:
-        unstarted = enumerate(branch(function, item) for item in items)
+        unstarted = enumerate(map(start, items))
         running: dict[Operation[T], int] = {}
         ended: dict[int, Operation[T]] = {}
         failure_count = 0

@@ -10,14 +10,14 @@ from quorate.services.payloads import UNKNOWN, decode_for_display
 from quorate.services.values import encode
 
 Status: TypeAlias = Literal["running", "paused", "succeeded", "failed", "cancelled"]
-Kind: TypeAlias = Literal["workflow", "step", "undo", "sleep", "signal", "child", "branch"]
+Kind: TypeAlias = Literal["workflow", "step", "undo", "sleep", "signal", "child", "branch", "condition", "update"]
 EventType: TypeAlias = Literal[
     "started",
     "succeeded",
     "failed",
     "delayed",  # an attempt of a step failed, and another one follows
     "retried",  # that attempt begins
-    "expired",  # no signal arrived in time
+    "expired",  # no signal or heartbeat arrived in time, or a condition stayed false
     "abandoned",  # the workflow no longer needs the operation
     "patched",
     "signalled",
@@ -89,10 +89,12 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     attempt: int = 1
     # The length of the timer that this event starts.
     delay_s: float | None = None
-    # Of the signals with one key, only the first counts.
+    # Of the signals with one key, only the first counts. The events of an update have the key of its reply.
     key: str = ""
     # When it was stored, in seconds since 1970 by the writer's clock. 0: release 0.2.0 has stored it.
     at: float = 0.0
+    # Of a wait for a signal: the longest time between two heartbeats.
+    heartbeat_s: float | None = None
 
     def __str__(self) -> str:
         text = " ".join(filter(None, (self.kind, self.path, self.name and repr(self.name), self.type)))
@@ -127,6 +129,8 @@ class RunInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     started_at: float | None = None
     ended_at: float | None = None
     restart_count: int = 0
+    # Why a running run cannot continue: it or a child has no worker. Not stored; only `Run.info` sets it.
+    reason: str = ""
 
     @property
     def has_ended(self) -> bool:

@@ -9,7 +9,7 @@ already contains are compared; the others are appended. Every prefix of a histor
 import contextlib
 import itertools
 import traceback
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -28,7 +28,7 @@ from quorate.services.workflows.history import (
     to_data,
 )
 from quorate.services.workflows.isolation import use_of_asyncio, without_event_loop
-from quorate.services.workflows.operations import Branch, Call, Continued, Operation, Wait, _current
+from quorate.services.workflows.operations import Branch, Call, Condition, Continued, Operation, Update, Wait, _current
 
 if TYPE_CHECKING:
     from quorate.services.workflows.definitions import AnyWorkflow, Step
@@ -57,6 +57,9 @@ class Interpreter:
         self._is_silent = is_silent
         self.is_replaying = is_silent or len(history) > 1
         self.queries: dict[str, Callable[..., Any]] = {}
+        # By name, what makes the branch of an update; and those branches that have not ended.
+        self.update_handlers: dict[str, Callable[[Event], Update]] = {}
+        self.updates: dict[Operation[Any], None] = {}
         # The arguments with which the run begins again, and the inputs that arrived too late for this history.
         self._next_arguments: msgspec.Raw | None = None
         self._late_inputs: list[Event] = []
@@ -70,6 +73,8 @@ class Interpreter:
         # Those of them that are steps with a running attempt, and those that wait for a signal, by its name.
         self.running: dict[Call[Any], None] = {}
         self._signal_waits: defaultdict[str, dict[Operation[Any], None]] = defaultdict(dict)
+        self._conditions: dict[Condition, None] = {}
+        self.child_counts: Counter[str] = Counter()
         # Why the code cannot continue this history. Nothing is appended after it is set.
         self.defect: Error | None = None
         # Whether the defect is in code that no worker has run before, so that another worker would not do better.
@@ -82,7 +87,7 @@ class Interpreter:
         self._patches: dict[str, bool] = {}
         self._signals: defaultdict[str, deque[Event]] = defaultdict(deque)
         self._signal_keys: set[str] = set()
-        self._is_cancelled = self._is_closed = False
+        self._is_cancelled = self._is_closed = self._is_checking = False
         # While a failed undo step waits for a person: why, and what `resume` completes.
         self._pause: tuple[Error, Operation[bool]] | None = None
         self._main = Branch("workflow", workflow.name, lambda: self._run_workflow(workflow))
@@ -145,17 +150,27 @@ class Interpreter:
 
     def accepts(self, event: Event) -> bool:
         """Return whether the run can use an input. Timers and messages may arrive late or twice."""
+        if event.type == "signalled" and event.kind == "update":
+            return self._next_arguments is not None if self._main.is_done else event.name in self.update_handlers
         if event.type in {"signalled", "cancelled"}:
             return (not self._main.is_done or self._next_arguments is not None) and event.key not in self._signal_keys
         if event.type == "resumed":
             return self._pause is not None
         operation = self.pending.get(event.path)
+        if isinstance(operation, Condition):
+            return event.type == "expired"
         if isinstance(operation, Call) and not operation.is_running:
             if event.type == "retried":
                 return event.attempt == operation._attempt + 1
             # A restart keeps only the outcome of a later attempt.
             return event.type in {"succeeded", "failed"} and event.attempt > operation._attempt
         return operation is not None and event.type in {"succeeded", "failed", "delayed", "expired"}
+
+    def refusal(self, update: Event) -> Error:
+        """Return why the run does not accept an update. That is not recorded, so that later code may handle it."""
+        if self._main.is_done:
+            return Error("Refused", "the run is ending, and takes no more updates")
+        return Error("Refused", f"the run handles the updates {sorted(self.update_handlers)}, not {update.name!r}")
 
     def apply(self, event: Event) -> None:
         """Record an input, and run the code until it waits again."""
@@ -164,6 +179,9 @@ class Interpreter:
         self._kept_count = len(self.history)
         if event.type in {"signalled", "cancelled"} and self._main.is_done:
             self._late_inputs.append(event)
+        elif event.type == "signalled" and event.kind == "update":
+            self._branch = self._main
+            self.updates[self.start(self.update_handlers[event.name](event))] = None
         elif event.type == "signalled":
             self._on_signal(event)
         elif event.type == "cancelled":
@@ -190,7 +208,7 @@ class Interpreter:
         if event.type in {"delayed", "retried"} and not operation.is_done:  # an abandoned step is not retried
             return
         self._forget(operation)
-        value = None
+        value = False if isinstance(operation, Condition) else None
         if event.type == "succeeded":
             try:
                 value = decode(event.data, operation._result_type, f"the result of {operation.name!r}")
@@ -202,6 +220,10 @@ class Interpreter:
         self.pending.pop(operation.path, None)
         if operation.kind == "signal":
             self._signal_waits[operation.name].pop(operation, None)
+        elif isinstance(operation, Condition):
+            del self._conditions[operation]
+        elif operation.kind == "child":
+            self.child_counts[operation.name] -= 1
 
     def _on_signal(self, event: Event) -> None:
         if event.key:
@@ -253,6 +275,10 @@ class Interpreter:
             self.running[operation] = None
         elif operation.kind == "signal":
             self._signal_waits[operation.name][operation] = None
+        elif isinstance(operation, Condition):
+            self._conditions[operation] = None
+        elif operation.kind == "child":
+            self.child_counts[operation.name] += 1
         if operation.kind == "signal" and self._signals[operation.name]:
             self._receive(operation)
         return operation
@@ -340,10 +366,27 @@ class Interpreter:
     # Branches
 
     def _run_ready(self) -> None:
-        while self._ready and not self.defect:
-            self._branch = self._ready.popleft()
-            if not self._branch.is_done:
-                self._continue(self._branch)
+        while not self.defect and (self._ready or any(map(self._maybe_end_condition, list(self._conditions)))):
+            if self._ready:
+                self._branch = self._ready.popleft()
+                if not self._branch.is_done:
+                    self._continue(self._branch)
+
+    def _maybe_end_condition(self, condition: Condition) -> bool:
+        """Only one ends at a time, because the branch that continues may make the others false again."""
+        error, self._is_checking = None, True
+        try:
+            if not condition.is_true():
+                return False
+        except Exception as cause:  # noqa: BLE001  (raised again where the condition is awaited)
+            error = cause
+        finally:
+            self._is_checking = False
+        stored = None if error is None else Error.from_exception(error)
+        self._record(condition._event("failed" if stored else "succeeded", error=stored))
+        self._forget(condition)
+        self._end(condition, error is None, error)
+        return True
 
     def _continue(self, branch: Branch[Any]) -> None:
         def on_asyncio(use: str) -> None:
@@ -390,6 +433,7 @@ class Interpreter:
 
     def _end(self, operation: Operation[Any], value: object, error: Exception | None) -> None:
         operation._value = value  # also of an abandoned step, for its undo step
+        self.updates.pop(operation, None)
         if not operation.is_done:
             self._end_count += 1
             operation._end_index, operation.error = self._end_count, error

@@ -37,6 +37,8 @@ class LiveRun:
     restart_count: int
     # Of the job that began the replay. The workflow's code has copies of it.
     context: contextvars.Context
+    # What this worker has last stored as the names of the children that have not ended.
+    child_names: tuple[str, ...] = ()
 
     @property
     def size_bytes(self) -> int:

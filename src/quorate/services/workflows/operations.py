@@ -1,13 +1,14 @@
 """What the code of a workflow starts and awaits, and how it finds its interpreter."""
 
 import contextvars
+import inspect
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import msgspec
 
 from quorate.kernel.errors import UsageError
-from quorate.services.workflows.history import Event, EventType, Kind
+from quorate.services.workflows.history import NULL, Event, EventType, Kind
 
 if TYPE_CHECKING:
     from quorate.services.workflows.definitions import Step
@@ -18,10 +19,12 @@ T_co = TypeVar("T_co", covariant=True)
 _current: contextvars.ContextVar["Interpreter | None"] = contextvars.ContextVar("workflow", default=None)
 
 
-def current() -> "Interpreter":
+def current(*, only_reads: bool = False) -> "Interpreter":
     """Return the interpreter that runs the calling code."""
     if (interpreter := _current.get()) is None or interpreter._is_closed:
         raise UsageError("only the code of a @workflow can call this; start a workflow with db.start(…)")
+    if interpreter._is_checking and not only_reads:
+        raise UsageError("the condition of wait_until may only read variables")
     return interpreter
 
 
@@ -54,6 +57,7 @@ class Operation(Generic[T_co]):
         self._waiters: dict[Branch[Any], None] = {}
         # It has lost a race, and no branch has waited for it since. Such a wait takes no signal.
         self._has_lost = False
+        self._heartbeat_s: float | None = None
 
     @property
     def is_done(self) -> bool:
@@ -100,6 +104,37 @@ class Branch(Operation[T_co]):
         self.context = contextvars.copy_context()
         self.started: list[Operation[Any]] = []
         self.awaited: Sequence[Operation[Any]] = ()
+
+
+class Update(Branch[None]):
+    """The branch that answers one `Run.update`. Its events have the key of the request, and the result."""
+
+    def __init__(self, request: Event, handler: Callable[[msgspec.Raw], Awaitable[msgspec.Raw]]) -> None:
+        async def run() -> None:
+            self._result = await handler(request.data)
+
+        super().__init__("update", request.name, run)
+        self._key = request.key
+        self._result = NULL
+
+    def _event(self, event_type: EventType, **fields: Any) -> Event:
+        return super()._event(event_type, key=self._key, data=self._result, **fields)
+
+
+class Condition(Operation[bool]):
+    """A wait until a function of the workflow's variables is true."""
+
+    def __init__(self, name: str, function: Callable[[], object]) -> None:
+        super().__init__("condition", name)
+        self._function = function
+        self._context = contextvars.copy_context()
+
+    def is_true(self) -> bool:
+        """Call the function."""
+        value = self._context.run(self._function)
+        if inspect.isawaitable(value):  # it would always be true
+            raise UsageError(f"a condition cannot await; for an operation, use its `is_done`, got {value!r}")
+        return bool(value)
 
 
 class Call(Operation[T_co]):

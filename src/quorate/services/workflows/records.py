@@ -2,7 +2,8 @@
 
 A run has four keys: its `RunInfo`, its history, an inbox of inputs that are not yet in the history, and the progress
 of its steps. While it runs, only the worker that holds its turn appends to the history. Every write to the inbox puts
-a `Wake` job in the same transaction, so a run that can continue always has a job.
+a `Wake` job in the same transaction, so a run that can continue always has a job. The replies to updates and the
+heartbeats of signals have keys that expire. They are hashes, because release 0.2.0 reads every string here as a run.
 
 Each workflow may be in another Raft group. So a run reaches other runs through jobs in its own queue (`Start`,
 `Deliver`), which are part of its checkpoint and can be repeated.
@@ -30,6 +31,11 @@ _NAME_BYTES_MAX: Final = 100
 # Events and states in one reply. Each may have 512 KiB.
 PAGE_ROW_COUNT: Final = 64
 _DECODED_COUNT: Final = 1_000
+# In the hash of progress, beside the paths of steps: the names of the workflows of the children that have not ended.
+_CHILDREN_FIELD: Final = b"children"
+_REPLY_KEEP_MS: Final = 86_400_000
+# A heartbeat is a key with this lifetime. What is left of it gives its age by the store's clock, not the sender's.
+HEARTBEAT_S_MAX: Final = 7 * 86_400
 
 
 class Wake(msgspec.Struct, tag=True):
@@ -80,6 +86,13 @@ class Records:
     def key(self, run_id: str, part: Literal["run", "history", "inbox", "progress"]) -> bytes:
         """Return one of the keys of a run."""
         return f"{self.prefix}{run_id}:{part}".encode()
+
+    def reply_key(self, run: Address, key: str) -> bytes:
+        """Return the key of the reply to an update. A watch of the run's state also covers it."""
+        return self.key(run.id, "run") + _digest(run, key)
+
+    def _heartbeat_key(self, run: Address, name: str) -> bytes:
+        return self.key(run.id, "progress") + _digest(run, name)
 
     def now(self) -> float:
         """Return the time in seconds since 1970, with whole milliseconds."""
@@ -143,13 +156,49 @@ class Records:
         info = await self.info(address.id, tx)
         if isinstance(message, Deliver):
             if info and info.address == address and not info.has_ended:
-                self.post(tx, address.id, message.event)
+                if message.event.heartbeat_s and (left_s := await self._heartbeat_left_s(address, message.event)) > 0:
+                    self.expect_heartbeat(tx, address, message.event, left_s)
+                else:
+                    self.post(tx, address.id, message.event)
         elif info is None:
             info = msgspec.structs.replace(message.info, started_at=self.now())
             self.save(tx, info, None)
             first = Event("started", name=address.workflow, data=message.arguments, at=info.started_at or 0.0)
             self.append(tx, address.id, first)
             self.begin(tx, info)
+
+    def note_children(self, tx: Transaction, run_id: str, names: Sequence[str]) -> None:
+        """Store the names of the workflows whose runs a run waits for."""
+        if names:
+            tx.execute("HSET", self.key(run_id, "progress"), _CHILDREN_FIELD, msgspec.json.encode(names))
+        else:
+            tx.execute("HDEL", self.key(run_id, "progress"), _CHILDREN_FIELD)
+
+    async def children(self, run_id: str) -> list[str]:
+        """Return what `note_children` has stored."""
+        stored = await self.read(b"HGET", self.key(run_id, "progress"), _CHILDREN_FIELD)
+        return msgspec.json.decode(stored or b"[]", type=list[str])
+
+    def beat(self, tx: Transaction, run: Address, name: str) -> None:
+        """Store a heartbeat for the waits for a signal."""
+        tx.execute("HSET", key := self._heartbeat_key(run, name), "name", name)
+        tx.execute("EXPIRE", key, HEARTBEAT_S_MAX)
+
+    def expect_heartbeat(self, tx: Transaction, run: Address, wait: Event, delay_s: float) -> None:
+        """End a wait for a signal after a delay, unless it has had a heartbeat in time. Then `receive` repeats this."""
+        error = Error("TimeoutError", f"the signal {wait.name!r} had no heartbeat for {wait.heartbeat_s:g} s")
+        end = Event("expired", wait.path, wait.kind, wait.name, error=error, heartbeat_s=wait.heartbeat_s)
+        self.queue.put_in(tx, Deliver(run, end), delay=delay_s, key=heartbeat_timer_of(run, wait.path))
+
+    async def _heartbeat_left_s(self, run: Address, wait: Event) -> float:
+        left_ms: int = await self.read(b"PTTL", self._heartbeat_key(run, wait.name))
+        return (wait.heartbeat_s or 0) - (HEARTBEAT_S_MAX - left_ms / 1000)
+
+    def reply(self, tx: Transaction, run: Address, key: str, outcome: Event | None) -> None:
+        """Store the outcome of an update; None when it is sent."""
+        stored = self.reply_key(run, key)
+        tx.execute("HSET", stored, "outcome", b"" if outcome is None else msgspec.json.encode(outcome))
+        tx.execute("PEXPIRE", stored, _REPLY_KEEP_MS)
 
     def begin(self, tx: Transaction, info: RunInfo) -> None:
         """Wake a run that starts or restarts, and begin its time limit."""
@@ -216,6 +265,15 @@ def key_of(run: Address, path: str) -> str:
     return f"{run.token}-{path}"
 
 
+def heartbeat_timer_of(run: Address, path: str) -> str:
+    """Return the key of the job that checks the heartbeats of a wait."""
+    return f"{key_of(run, path)}-heartbeat"
+
+
+def _digest(run: Address, name: str) -> bytes:
+    return b"-" + hashlib.blake2b(key_of(run, name).encode(), digest_size=16).hexdigest().encode()
+
+
 def child_address(parent: Address, event: Event) -> Address:
     """Return the child that an event is about."""
     key = key_of(parent, event.path)
@@ -226,4 +284,6 @@ def timer_of(event: Event) -> Event:
     """Return the input that ends the delay of an event."""
     if event.type == "delayed":
         return Event("retried", event.path, event.kind, event.name, attempt=event.attempt + 1)
-    return Event("expired" if event.kind == "signal" else "succeeded", event.path, event.kind, event.name)
+    return Event(
+        "expired" if event.kind in {"signal", "condition"} else "succeeded", event.path, event.kind, event.name
+    )

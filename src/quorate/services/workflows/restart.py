@@ -16,6 +16,7 @@ from quorate.services.workflows.history import NULL, Event, RunInfo
 from quorate.services.workflows.records import Deliver, Records, child_address, key_of, timer_of
 
 _WORK: Final = ("step", "child")
+_CODE: Final = ("branch", "update")
 _UNDO: Final = "-undo"
 
 
@@ -71,11 +72,11 @@ class Cut:
             end -= 1  # corrected code is free to differ after the last input
         error = next((event.error for event in history[end:] if _is_end(event)), None)
         for event in reversed(history[:end]):
-            if error and event.type == "failed" and event.kind != "branch" and event.error == error:
+            if error and _is_failure(event) and event.kind not in _CODE and event.error == error:
                 return self._starts[event.path]
         # The code may have turned the error of a step into its own.
         last = history[end - 1]
-        is_cause = end < len(history) and history[end].type != "cancelled" and last.type == "failed"
+        is_cause = end < len(history) and history[end].type != "cancelled" and _is_failure(last)
         return self._starts[last.path] if is_cause else end
 
     def _latest_before(self, cut: int) -> tuple[int, str]:
@@ -114,7 +115,8 @@ class Cut:
         return [
             event
             for event in starts
-            if event.delay_s is not None and (self._ends[event.path] >= self.index or self._is_open(event.path))
+            if (event.delay_s is not None or event.heartbeat_s)
+            and (self._ends[event.path] >= self.index or self._is_open(event.path))
         ]
 
     def dropped(self) -> list[Event]:
@@ -129,6 +131,10 @@ class Cut:
 
 def _is_end(event: Event) -> bool:
     return not event.path and event.type in {"cancelled", "failed", "succeeded"}
+
+
+def _is_failure(event: Event) -> bool:
+    return event.type in {"failed", "expired"} and event.error is not None
 
 
 def _is_final(event: Event) -> bool:
@@ -154,8 +160,11 @@ def restart(records: Records, tx: Transaction, info: RunInfo, cut: Cut, inputs: 
     for event in inputs:
         tx.execute("RPUSH", records.key(address.id, "inbox"), msgspec.json.encode(event))
     for event in cut.timers():  # the key prevents a second timer
-        left_s = max(0.0, (event.at or now) + (event.delay_s or 0) - now)
-        queue.put_in(tx, Deliver(address, timer_of(event)), delay=left_s, key=key_of(address, event.path))
+        if event.heartbeat_s:
+            records.expect_heartbeat(tx, address, event, event.heartbeat_s)
+        if event.delay_s is not None:
+            left_s = max(0.0, (event.at or now) + event.delay_s - now)
+            queue.put_in(tx, Deliver(address, timer_of(event)), delay=left_s, key=key_of(address, event.path))
     for event in cut.dropped():
         if event.kind == "child":
             child = child_address(address, event)

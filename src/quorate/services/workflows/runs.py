@@ -14,12 +14,14 @@ from quorate.kernel.errors import Overloaded, Refused, Stopped, UsageError
 from quorate.services.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
-from quorate.services.values import Span, check_name, decode, to_seconds
+from quorate.services.values import Span, check_name, check_type, decode, encode, to_seconds
+from quorate.services.workflows import replies
 from quorate.services.workflows.definitions import AnyWorkflow, BoundWorkflow, Workflow
 from quorate.services.workflows.history import (
     Address,
     Error,
     Event,
+    Failed,
     Paused,
     RunInfo,
     Status,
@@ -29,6 +31,7 @@ from quorate.services.workflows.history import (
 )
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.live import replay
+from quorate.services.workflows.missing_workers import reason_of
 from quorate.services.workflows.records import Records, Start, to_events
 from quorate.services.workflows.restart import Cut, restart
 
@@ -79,7 +82,7 @@ class Run(Generic[T]):
         while not self._db.is_closed:
             with contextlib.suppress(*OUTAGES):
                 async with self._db.watch(key) as changes:
-                    while (info := await self.info()).status == "running":
+                    while (info := await self._read(None)).status == "running":
                         with self._db.result_wait():
                             await anext(changes)
                 if info.status == "paused":
@@ -92,12 +95,14 @@ class Run(Generic[T]):
         raise Stopped(f"the database was closed; {self} continues")
 
     async def info(self) -> RunInfo:
-        """Return the status of the run, and why it has failed or is paused."""
-        return await self._read(None)
+        """Return the status of the run, why it has failed or is paused, and whether it lacks a worker."""
+        if (info := await self._read(None)).status != "running":
+            return info
+        return msgspec.structs.replace(info, reason=await reason_of(self._records, self.workflow, self.id))
 
     async def status(self) -> Status:
         """Return "running", "paused", "succeeded", "failed" or "cancelled"."""
-        return (await self.info()).status
+        return (await self._read(None)).status
 
     async def steps(self) -> list[StepInfo]:
         """Return the state of every step and other operation, in the order in which they started."""
@@ -105,7 +110,7 @@ class Run(Generic[T]):
 
     async def history(self) -> list[Event]:
         """Return all events of the run with their times, also signals, cancellations and restarts."""
-        await self.info()
+        await self._read(None)
         return await self._records.history(self.id)
 
     async def arguments(self) -> tuple[list[Any], dict[str, Any]]:
@@ -127,7 +132,7 @@ class Run(Generic[T]):
         """
         if self._definition is None:
             raise UsageError("a query needs the code; pass the workflow, not its name, to db.workflow_run")
-        await self.info()
+        await self._read(None)
         history, inbox = await self._snapshot()
         while history:
             interpreter = Interpreter(self._definition, history, is_silent=True, is_deferred=True)
@@ -180,9 +185,7 @@ class Run(Generic[T]):
             error=error,
             key="" if key is None else check_name(key, "key"),
         )
-        inbox = self._records.key(self.id, "inbox")
-        if await self._db.executor.read([b"LLEN", inbox], "linearizable") >= INBOX_COUNT_MAX:
-            raise Overloaded(f"{INBOX_COUNT_MAX:,} signals wait for {self}; start a worker or resume the run")
+        await self._check_inbox()
 
         async def send(tx: Transaction) -> None:
             if start is not None:
@@ -191,6 +194,60 @@ class Run(Generic[T]):
             self._records.post(tx, self.id, event)
 
         await self._db.run(send)
+
+    async def _check_inbox(self) -> None:
+        if await self._records.read(b"LLEN", self._records.key(self.id, "inbox")) >= INBOX_COUNT_MAX:
+            raise Overloaded(f"{INBOX_COUNT_MAX:,} signals wait for {self}; start a worker or resume the run")
+
+    async def heartbeat(self, name: str) -> None:
+        """Report that the work for a `signal(name, heartbeat=…)` continues. Raise Refused if the run has ended."""
+        check_name(name, "the name of a signal")
+
+        async def beat(tx: Transaction) -> None:
+            self._records.beat(tx, (await self._read(tx, "running", "paused")).address, name)
+
+        await self._db.run(beat)
+
+    async def update(
+        self, name: str, *args: object, kind: Any = Any, key: str | None = None, timeout: Span | None = None
+    ) -> Any:
+        """Call the function that the workflow has passed to `on_update`, and return its result.
+
+        Args:
+            name: What the workflow passes to `on_update`.
+            args: Values that JSON can hold. The function gets them as the types of its parameters.
+            kind: The type of the result.
+            key: For a day, another update with this key only waits for the outcome of the first. Use it to retry
+                after an IndefiniteError, a TimeoutError or Paused.
+            timeout: How long to wait for the result.
+
+        Raises:
+            Failed: The function has raised an exception or does not exist, or the workflow has ended before it.
+            Refused: The run is not running.
+            Paused: The run was paused after the update was sent.
+            TimeoutError: The update has not ended within `timeout`, and continues.
+        """
+        what = f"the update {check_name(name, 'the name of an update')!r}"
+        check_type(kind, f"the result of {what}")
+        timeout_s = None if timeout is None else to_seconds(timeout, "timeout")
+        key = f"{self._db.executor.rng.getrandbits(128):032x}" if key is None else check_name(key, "key")
+        values = [msgspec.Raw(encode(value, f"an argument of {what}")) for value in args]
+        request = Event("signalled", "", "update", name, to_data(values, f"the arguments of {what}"), key=key)
+        address = (await self._read(None)).address
+        await self._check_inbox()
+        await replies.send(self._records, address, request)
+        try:
+            async with asyncio.timeout(timeout_s) as limit:
+                outcome = await replies.wait_for_reply(self._records, address, request)
+        except TimeoutError:
+            if limit.expired():
+                raise TimeoutError(f"{what} has not ended within the timeout of {timeout!r}; it continues") from None
+            raise
+        if outcome.type == "abandoned":
+            raise Failed("Cancelled", f"{what} was abandoned, because the workflow ended or continued as new")
+        if outcome.error:
+            raise outcome.error.to_exception()
+        return decode(outcome.data, kind, f"the result of {what}")
 
     async def cancel(self, *, undo: bool = True) -> None:
         """Ask the run to interrupt and undo its steps. It may still succeed first. Raise Refused if it has ended.

@@ -15,7 +15,8 @@ from quorate.services.workflows.activation import Activation
 from quorate.services.workflows.definitions import AnyWorkflow
 from quorate.services.workflows.history import Error, Paused, RunInfo
 from quorate.services.workflows.live import LiveRuns
-from quorate.services.workflows.records import Message, Records, Wake, log
+from quorate.services.workflows.missing_workers import ChildWarnings
+from quorate.services.workflows.records import Message, Records, Start, Wake, log
 from quorate.services.workflows.repair import Sweep, adopt
 from quorate.services.workflows.runs import check_workflow
 
@@ -59,6 +60,7 @@ class _Runner:
         self._workflow = workflow
         self._live = live
         self._sweep_at = 0.0
+        self._warnings = ChildWarnings(db, workflow.name)
         self.worker = self._records.queue.worker(concurrency=concurrency, lease=lease)(self._handle)
 
     async def _handle(self, job: Job[Message]) -> None:
@@ -72,6 +74,8 @@ class _Runner:
             await self._records.receive(job.tx, message)
         else:  # possibly in another group, so not atomic with the acknowledgement
             await db.run(lambda tx: Records(db, name).receive(tx, message))
+            if isinstance(message, Start):
+                self._warnings.on_start(name)
 
     async def _sweep(self) -> None:
         try:
