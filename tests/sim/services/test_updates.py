@@ -97,6 +97,16 @@ def test_an_update_returns_the_result_or_the_error_of_its_function_and_the_run_c
     fleet.run(main)
 
 
+def test_of_the_branches_that_wait_for_one_condition_only_one_continues_at_a_time(fleet):
+    async def main(db):
+        db.workflow_worker(account)
+        run = await db.start(account, 0)
+        totals = await asyncio.gather(*(run.update("deposit", Amount(1), kind=Amount) for _ in range(4)))
+        assert sorted(total.cents for total in totals) == [1, 2, 3, 4]
+
+    fleet.run(main)
+
+
 @pytest.mark.parametrize("seed", search(range(20), quick_count=1))
 def test_each_update_runs_once_while_workers_die_and_the_run_continues_as_new(seed):
     async def work(db):
