@@ -1,20 +1,37 @@
 """The program of each conformance case, written with our API from the case's description. `event` is its input."""
 
 import asyncio
+import base64
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any
+from typing import Annotated, Any
 
-from quorate.services.workflows import Failed, branch, current_step, parallel, settle, signal, sleep, step, workflow
+import pydantic
+
+from quorate.services.workflows import (
+    Failed,
+    Observer,
+    branch,
+    current_step,
+    parallel,
+    settle,
+    signal,
+    sleep,
+    step,
+    workflow,
+)
 
 
 @dataclass
 class Probe:
     """What handlers tell the runner."""
 
-    log: list[str] = field(default_factory=list)
+    log: list[dict[str, Any]] = field(default_factory=list)
     wants_crash: bool = False
+
+    def say(self, message):
+        self.log.append({"message": message})
 
 
 PROBE = Probe()
@@ -31,6 +48,45 @@ class Message:
     timestamp: datetime
 
 
+class Encoded(pydantic.BaseModel):
+    """A value with its own serialiser."""
+
+    text: Annotated[str, pydantic.PlainSerializer(lambda text: base64.b64encode(text.encode()).decode())]
+
+    @pydantic.field_validator("text")
+    @classmethod
+    def read(cls, text, info):
+        return base64.b64decode(text).decode() if info.mode == "json" else text
+
+
+class Plugin(Observer):
+    """Logs our three hooks as their six. The hooks of operations and attempts are about steps."""
+
+    def __init__(self, name, *, is_faulty=False):
+        self.name, self.is_faulty = name, is_faulty
+
+    def report(self, run, *hooks, **fields):
+        PROBE.log += [{"run": run.address.id, "plugin": self.name, "hook": hook, **fields} for hook in hooks]
+        if self.is_faulty:
+            raise TransientError("on purpose")
+
+    def on_wake(self, run, *, is_first):
+        self.report(run, "invocation-start", first=is_first)
+
+    def on_event(self, run, event):
+        hooks = {
+            "started": ["operation-start", "attempt-start"],
+            "retried": ["attempt-start"],
+            "delayed": ["attempt-end"],
+        }.get(event.type, ["attempt-end", "operation-end"])
+        outcome = "FAILED" if event.error else "SUCCEEDED"
+        if event.kind == "step":
+            self.report(run, *hooks, op=event.path, n=event.attempt, status=outcome, outcome=outcome)
+
+    def on_leave(self, run):
+        self.report(run, "invocation-end", status=run.status.upper())
+
+
 async def identity(value):
     return value
 
@@ -41,10 +97,16 @@ async def fail(*_):
 
 @step
 async def greet(name):
-    PROBE.log.append(f"Greeting step started for: {name}")
+    PROBE.say(f"Greeting step started for: {name}")
     greeting = f"Hello, {name}!"
-    PROBE.log.append(f"Greeting step completed with: {greeting}")
+    PROBE.say(f"Greeting step completed with: {greeting}")
     return greeting
+
+
+@step
+async def greet_once(name):
+    PROBE.say(f"Greeting step running for: {name}")
+    return f"Hello, {name}!"
 
 
 echo = step(identity)
@@ -62,7 +124,7 @@ def flaky(failure_count, value=None, **options):
 
 def crashing(line, value, **options):
     async def attempt():
-        PROBE.log.append(line)
+        PROBE.say(line)
         if current_step().number == 1:
             PROBE.wants_crash = True
             await asyncio.Event().wait()
@@ -97,7 +159,7 @@ async def then_sleep(operation, span=1):
 
 
 async def logged(line, operation):
-    PROBE.log.append(line)
+    PROBE.say(line)
     return await operation
 
 
@@ -105,9 +167,9 @@ async def two_sleeps(_):
     return {"completedWaits": len([await sleep(2, name=name) for name in ("wait-1", "wait-2")])}
 
 
-async def callback(name, within=None, meanwhile=None):
+async def callback(name, within=None, meanwhile=None, heartbeat=None):
     """A callback is a signal. Our timeout returns None, theirs raises."""
-    answer = signal(name, within=within)
+    answer = signal(name, within=within, heartbeat=heartbeat)
     if meanwhile:
         await meanwhile()
     if await answer is None and within:
@@ -125,16 +187,16 @@ async def typed_callback(name):
     return {"received": {**vars(message), "timestamp": int(message.timestamp.timestamp())}}
 
 
-def submitted(name, within=None, submit=lambda: echo(None)):
+def submitted(name, within=None, submit=lambda: echo(None), heartbeat=None):
     """Their wait_for_callback is a branch with a signal and a step."""
-    return branch(callback, name, within, submit, name=name)
+    return branch(callback, name, within, submit, heartbeat, name=name)
 
 
-def poll(state, is_done, check=lambda count: count + 1, *, every=1, limit=60, name="check"):
+def poll(state, is_done, check=lambda count: count + 1, *, every=1, limit=60, name="check", kind=Any):
     """Their wait_for_condition is a loop with a step and a sleep."""
 
     @step(name=name, attempts=1)
-    async def attempt(state, number):
+    async def attempt(state, number) -> kind:
         state = check(state)
         return state if is_done(state) or number < limit else await fail()
 
@@ -156,8 +218,13 @@ def advance(state):
     return {"status": "DONE" if state["attempts"] + 1 >= 2 else "PENDING", "attempts": state["attempts"] + 1}
 
 
-def each(function, items):
-    return parallel(function, items, concurrency=1)
+async def append_twice(_):
+    start, is_done = Encoded(text=""), lambda state: len(state.text) >= 2
+    return (await poll(start, is_done, lambda state: Encoded(text=state.text + "x"), kind=Encoded)).text
+
+
+def each(function, items, **options):
+    return parallel(function, items, concurrency=1, **options)
 
 
 async def ok_or_fail(item):
@@ -199,7 +266,7 @@ _HANDLERS: dict[str, Callable[[Any], Any]] = {
     "1-8": lambda _: then_sleep(echo("computed"), 2),
     "1-9": lambda _: step_and_sleep("cached_value"),
     "1-10": lambda _: then_sleep(caught(broken())),
-    "1-11": lambda _: flaky(1, "Operation succeeded", attempts=2),
+    "1-11 10-3": lambda _: flaky(1, "Operation succeeded", attempts=2),
     "1-12": lambda _: step(attempts=4, delays=[1])(fail)(),
     "1-13": lambda _: flaky(2),
     "1-14": lambda _: flaky(2, delays=[2, 6, 18]),
@@ -207,9 +274,9 @@ _HANDLERS: dict[str, Callable[[Any], Any]] = {
     "1-16": lambda _: flaky(1, retry_on=OSError),
     "1-17": lambda event: crashing(event, None, attempts=1, name="at_most_once_flaky_step"),
     "1-18": lambda event: crashing(event, "succeeded on second attempt"),
-    "1-19": broken,
+    "1-19 10-7": broken,
     "1-20": lambda _: then(caught(broken(), "fallback_result"), echo),
-    "2-1": lambda _: sleep(2),
+    "2-1 10-6": lambda _: sleep(2),
     "2-2": lambda _: sleep(2, name="custom_wait_name"),
     "2-3": two_sleeps,
     "2-4": lambda _: sleep("1m"),
@@ -234,6 +301,8 @@ _HANDLERS: dict[str, Callable[[Any], Any]] = {
     "4-1 4-6": signal,
     "4-2": lambda _: signal("approval"),
     "4-3": lambda event: callback(event, 5),
+    "4-4": lambda event: signal(event, heartbeat=5),
+    "4-5": lambda event: signal(event, heartbeat=10),
     "4-7": lambda event: callback(event, None, lambda: echo(None)),
     "4-8": lambda event: callback(event, 5, lambda: echo(None)),
     "4-9 4-10": lambda event: callback(event, None, lambda: sleep(5)),
@@ -267,6 +336,7 @@ _HANDLERS: dict[str, Callable[[Any], Any]] = {
     "6-8": lambda _: caught(count_to(1, check=lambda count: 1 / count)),
     "6-9": lambda _: poll({"status": "PENDING", "attempts": 0}, lambda state: state["status"] == "DONE", advance),
     "6-10": lambda _: poll(0, lambda _: True, lambda _: None),
+    "6-11": append_twice,
     "6-12": lambda event: then(count_to(event), lambda count: echo(10 * count)),
     "6-13": lambda _: then(count_to(2), lambda count: count_to(4, count)),
     "7-1 7-4 7-15": submitted,
@@ -278,9 +348,14 @@ _HANDLERS: dict[str, Callable[[Any], Any]] = {
     "7-9": lambda _: then(submitted("first"), lambda _: submitted("second")),
     "7-10": lambda event: then(sleep(1), echo, lambda _: submitted(event)),
     "7-11": lambda event: returning(submitted(event), lambda answer: answer["status"]),
+    "7-12": lambda event: submitted(event, heartbeat=5),
+    "7-13": lambda event: submitted(event, heartbeat=10),
     "7-14": lambda event: caught(submitted(event, 3), "timed-out-handled"),
     "8-1": lambda _: each(echo, ["task-1", "task-2"]),
     "8-2": lambda _: each(identity, ["alpha", "beta"]),
+    "8-3": lambda _: each(
+        lambda pair: identity(pair[1]), [("first", "one"), ("second", "two")], name=lambda pair: pair[0]
+    ),
     "8-4": lambda _: each(identity, ["hello", 42, {"k": "v"}]),
     "8-5 9-4": lambda _: each(identity, []),
     "8-6 9-5": lambda _: batch("ok fail ok", tolerate=0),
@@ -289,7 +364,7 @@ _HANDLERS: dict[str, Callable[[Any], Any]] = {
     "8-9 9-8": lambda _: batch("ok fail ok", tolerate=1),
     "8-10 9-9": lambda _: batch("fail fail ok", COUNTS, tolerate=1),
     "8-11 9-11": lambda _: parallel(identity, ["r0", "r1", "r2"], concurrency=2),
-    "8-12 9-12": lambda _: each(echo, ["fa", "fb"]),
+    "8-12 9-12": lambda _: each(echo, ["fa", "fb"], flat=True),
     "8-13 9-10": lambda _: batch("fail fail ok ok", COUNTS, tolerate=4 * 25 // 100),
     "8-14": lambda _: each(lambda run: run(), [lambda: echo("b0"), lambda: then_sleep(identity("b1"), 2)]),
     "8-16": lambda _: batch("fail fail fail", tolerate=3),
@@ -302,10 +377,12 @@ _HANDLERS: dict[str, Callable[[Any], Any]] = {
     "9-1": lambda event: each(greet, event),
     "9-2": lambda event: each(lambda item: identity(2 * item), event),
     "9-3": lambda event: each(lambda pair: identity(sum(pair)), enumerate(event)),
+    "9-13": lambda event: each(lambda item: identity(10 * item), event, name=lambda item: f"item-{item}"),
     "9-15": lambda _: each(lambda run: run(), [lambda: echo("r0"), lambda: then(sleep(1), lambda _: echo("r1"))]),
     "9-16": lambda _: batch(" ".join(["x" * 70_000] * 4), "successCount totalCount"),
     "9-17": lambda _: then_sleep(each(lambda item: identity(item.upper()), "ab")),
     "9-18": lambda _: then_sleep(batch("ok fail", tolerate=1)),
+    "10-1 10-2 10-4 10-5": greet_once,
 }
 HANDLERS = {case: handler for cases, handler in _HANDLERS.items() for case in cases.split()}
 
@@ -313,3 +390,15 @@ HANDLERS = {case: handler for cases, handler in _HANDLERS.items() for case in ca
 @workflow
 async def conformance(case, event):
     return await HANDLERS[case](event)
+
+
+_PLUGINS = {
+    "10-1 10-2 10-3 10-6 10-7": [Plugin("CONFPLUGIN")],
+    "10-4": [Plugin("CONFPLUGIN-FAULTY", is_faulty=True)],
+    "10-5": [Plugin("CONFPLUGIN-A"), Plugin("CONFPLUGIN-B")],
+}
+OBSERVED = {
+    case: workflow(name=f"observed-{case}", observers=plugins)(conformance.function)
+    for cases, plugins in _PLUGINS.items()
+    for case in cases.split()
+}

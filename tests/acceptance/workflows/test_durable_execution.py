@@ -1,6 +1,6 @@
 """The 155 cases of AWS's aws-durable-execution-conformance-tests, on a simulated cluster.
 
-Compared: the final status and result; the number of matching log lines; and the history, translated into their events.
+Compared: the final status and result; the number and order of matching log lines; and the history, translated into their events.
 Of each event: its place in the order, type, id, parent, name, input, result, error, attempt, delay and timeout.
 Our history may continue after the last event that a case lists, as in their runner. Results of branches are not
 stored, so they come from a replay of the exported history.
@@ -25,12 +25,12 @@ import yaml
 
 from quorate.lab.campaigns import Fleet
 from quorate.services import Client
-from quorate.services.workflows import Failed, Run
+from quorate.services.workflows import AnyWorkflow, Failed, Run
 from quorate.services.workflows.history import Event
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.sim import World
 from tests.acceptance.suites import check_results, from_index
-from tests.acceptance.workflows.handlers import HANDLERS, PROBE, broken_child, conformance, echo_child
+from tests.acceptance.workflows.handlers import HANDLERS, OBSERVED, PROBE, broken_child, conformance, echo_child
 
 WHEEL = "aws-durable-execution-conformance-tests==1.0.0"
 SHA256 = "59b46cda93c0cbfed6a80f342ab0b93542ad8841196200a15fc716ebaa619c30"
@@ -67,9 +67,9 @@ def load(path: Path) -> dict[str, Any]:
     return json.loads(text)
 
 
-def translate(history: list[Event], result: object) -> list[dict[str, Any]]:
+def translate(history: list[Event], result: object, workflow: AnyWorkflow) -> list[dict[str, Any]]:
     """Return our history as their events."""
-    with contextlib.closing(Interpreter(conformance, history)) as replay:
+    with contextlib.closing(Interpreter(workflow, history)) as replay:
         assert replay.defect is None
         assert replay.history == history
     starts = {event.path: event for event in history if event.type == "started"}
@@ -93,6 +93,7 @@ def translate(history: list[Event], result: object) -> list[dict[str, Any]]:
                 )
             },
             "Duration" if event.kind == "sleep" else "Timeout": span_s,
+            "HeartbeatTimeout": starts[path].heartbeat_s,
             "FunctionName": event.name,
             "RetryDetails": {"CurrentAttempt": event.attempt},
         }
@@ -101,7 +102,9 @@ def translate(history: list[Event], result: object) -> list[dict[str, Any]]:
         if event.error:
             details["Error"] = {"Payload": {"ErrorType": event.error.type, "ErrorMessage": event.error.message}}
         if event.type == "expired":
-            details["Error"] = {"Payload": {"ErrorType": "Callback.Timeout"}}
+            details["Error"] = {
+                "Payload": {"ErrorType": "Callback.Heartbeat" if event.heartbeat_s else "Callback.Timeout"}
+            }
         name = KINDS[event.kind] + TYPES[event.type]
         ids = {"Id": parent} if parent in polls else {"Id": path, "ParentId": parent}
         events.append({"EventType": name, "Name": event.name, **ids, f"{name}Details": details})
@@ -131,23 +134,50 @@ def differences(expected: Any, found: Any, place: str, bound: dict[str, Any]) ->
 
 async def answer_callbacks(run: Run[Any], actions: list[dict[str, Any]]) -> None:
     """Answer the signals in the order in which the run asks for them, as their runner does."""
-    for index in range(len(actions)):
+    index = 0
+    while actions:
         while len(names := [each.name for each in await run.steps() if each.kind == "signal"]) <= index:
             await asyncio.sleep(0.1)
         action = next(action for action in actions if action["CallbackName"] in ("*", names[index]))
         actions.remove(action)
         await asyncio.sleep(action.get("Delay", 0))
+        if action["Operation"] == "heartbeat":
+            await run.heartbeat(names[index])
+            continue
         value = action.get("Payload")
         if action["Operation"] == "failure":
             value = Failed(value["ErrorType"], value["ErrorMessage"])
         await run.signal(names[index], value)
+        index += 1
+
+
+def log_differences(
+    name: str, log: list[dict[str, Any]], rules: list[dict[str, Any]], bound: dict[str, Any]
+) -> Iterator[str]:
+    """Compare the log with rules: `count` lines fit `match`, and they follow all lines that fit a pattern of `after`."""
+
+    def fits(line: dict[str, Any], key: str, wanted: Any) -> bool:
+        if key == "message":
+            return bool(re.search(wanted.strip("/"), line.get(key, "")))
+        return line.get("run") == name and line.get(key) == bound.get(wanted, wanted)
+
+    def places(pattern: dict[str, Any]) -> list[int]:
+        return [index for index, line in enumerate(log) if all(fits(line, *each) for each in pattern.items())]
+
+    for rule in rules:
+        assert rule.keys() <= {"match", "count", "after"}
+        found = places(rule["match"])
+        yield from differences(rule["count"], len(found), f"log lines with {rule['match']}", {})
+        for pattern in rule.get("after", []):
+            if not found or not places(pattern) or places(pattern)[-1] > found[0]:
+                yield f"log lines with {rule['match']} do not follow those with {pattern}"
 
 
 async def judge(db: Client, name: str, case: dict[str, Any]) -> list[str]:
     """Run a case, and return what differs from its expectations."""
     if name not in HANDLERS:
         return ["no handler"]
-    run = await db.start(conformance, name, case.get("Input"), id=name)
+    run = await db.start(OBSERVED.get(name, conformance), name, case.get("Input"), id=name)
     outcome, result = case.get("ExpectedResult", {}), None
     with contextlib.suppress(Failed, TimeoutError):
         async with asyncio.timeout(60 if outcome else 2):  # some cases only start a long sleep
@@ -157,15 +187,14 @@ async def judge(db: Client, name: str, case: dict[str, Any]) -> list[str]:
     problems = [
         f"{key}: expected {value!r}, got {found[key]!r}" for key, value in outcome.items() if found[key] != value
     ]
-    for rule in case.get("ExpectedLogs", []):
-        count = sum(bool(re.search(rule["match"]["message"].strip("/"), line)) for line in PROBE.log)
-        problems += differences(rule["count"], count, "log lines", {})
-    events = iter(translate(msgspec.json.decode(await run.export(), type=list[Event]), result))
+    history = msgspec.json.decode(await run.export(), type=list[Event])
+    log = PROBE.log.copy()  # the replay for the translation adds lines
+    events = iter(translate(history, result, OBSERVED.get(name, conformance)))
     bound: dict[str, Any] = {}
     for expected in case["ExpectedExecutionHistory"]:
         if expected["EventType"] != "InvocationCompleted":
             problems += differences(expected, next(events, None), f"event {expected['EventId']}", bound)
-    return problems
+    return [*problems, *log_differences(name, log, case.get("ExpectedLogs", []), bound)]
 
 
 @pytest.mark.slow
@@ -175,7 +204,7 @@ def test_only_the_known_cases_fail() -> None:
     assert len(cases) == 155
 
     async def work(db: Client) -> None:
-        db.workflow_worker(conformance, echo_child, broken_child, lease=3)
+        db.workflow_worker(conformance, echo_child, broken_child, *OBSERVED.values(), lease=3)
 
     async def main(db: Client) -> dict[str, list[str]]:
         async def crash_on_request() -> None:
@@ -196,4 +225,4 @@ def test_only_the_known_cases_fail() -> None:
         problems = fleet.run(main)
     print("\n".join(f"{name}: {found[0]}" for name, found in problems.items() if found))
     results = {name: not found for name, found in problems.items()}
-    check_results(results, Path(__file__).with_name("durable_execution.txt"), passed_count_min=127)
+    check_results(results, Path(__file__).with_name("durable_execution.txt"), passed_count_min=143)
