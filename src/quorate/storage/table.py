@@ -40,12 +40,12 @@ class Table:
         self._fresh[key] = value
         self._fresh_bytes += len(key) + len(value or b"")
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[Pair]:
-        """Yield the pairs of a span in order. The table must not change meanwhile."""
-        pairs = self.base.scan(start, end)
+    def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
+        """Yield the pairs of a span in order, or in reverse. The table must not change meanwhile."""
+        pairs = self.base.scan(start, end, reverse=reverse)
         for layer in (self._frozen, self._fresh):
             if layer:
-                pairs = _overlay(pairs, _changes(layer, start, end))
+                pairs = _overlay(pairs, _changes(layer, start, end, reverse=reverse), reverse=reverse)
         return pairs
 
     def view(self, start: bytes, end: bytes) -> Iterator[Pair]:
@@ -79,17 +79,19 @@ class Table:
 
 
 def _changes(
-    layer: "SortedDict[bytes, bytes | None]", start: bytes, end: bytes
+    layer: "SortedDict[bytes, bytes | None]", start: bytes, end: bytes, *, reverse: bool = False
 ) -> Iterator[tuple[bytes, bytes | None]]:
-    return ((key, layer[key]) for key in layer.irange(start, end, inclusive=(True, False)))
+    return ((key, layer[key]) for key in layer.irange(start, end, inclusive=(True, False), reverse=reverse))
 
 
-def _overlay(pairs: Iterator[Pair], changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[Pair]:
+def _overlay(
+    pairs: Iterator[Pair], changes: Iterable[tuple[bytes, bytes | None]], *, reverse: bool = False
+) -> Iterator[Pair]:
     """Yield sorted pairs with sorted changes applied."""
     pair = next(pairs, None)
     for key, value in changes:
-        while pair is not None and pair[0] <= key:
-            if pair[0] < key:
+        while pair is not None and (pair[0] >= key if reverse else pair[0] <= key):
+            if pair[0] != key:
                 yield pair
             pair = next(pairs, None)
         if value is not None:

@@ -24,6 +24,7 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
     get_many = blocking(RangeTransaction.get_many)
     find = blocking(RangeTransaction.find)
     scan = iterated(RangeTransaction.scan)
+    reverse_page = blocking(RangeTransaction.reverse_page)
 
     def page(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the first rows of a `scan` together, without a switch of threads for each."""

@@ -109,6 +109,8 @@ class Scan(Tagged):
     where: tuple[str, bytes] | None = None
     # An older client would take the head of a large collection for its value, and save it without its pages.
     knows_pages: bool = False
+    # Begin with the last key. Older nodes ignore this, so the client must check `Rows.is_reverse`.
+    is_reverse: bool = False
 
 
 class Check(Tagged):
@@ -270,8 +272,10 @@ class Rows(Tagged):
 
     at: int
     rows: list[Row]
-    # `start` and `resume_after` of the next page of a scan.
+    # `start` and `resume_after` of the next page of a scan; in reverse, its `end`.
     resume: tuple[bytes, int] = (END, 0)
+    # The range has scanned in reverse. An older gateway drops this field, as it drops that of the request.
+    is_reverse: bool = False
 
 
 class RangeInfo(msgspec.Struct, frozen=True):

@@ -35,8 +35,8 @@ class Table(Protocol):
     def put(self, key: bytes, value: bytes | None) -> None:
         """Set a key, or remove it."""
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[Pair]:
-        """Yield the pairs of a span in order."""
+    def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
+        """Yield the pairs of a span in order, or in reverse."""
 
     def view(self, start: bytes, end: bytes) -> Iterator[Pair]:
         """Like `scan`, but later changes are allowed and not seen."""
@@ -97,9 +97,9 @@ class Versions:
             yield _row(newest[0], data)
         yield newest
 
-    def _rows(self, start: bytes, end: bytes) -> Iterator[Row]:
-        skip = len(self._newest)
-        return (_row(name[skip:], data) for name, data in self.table.scan(self._newest + start, self._newest + end))
+    def _rows(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
+        skip, pairs = len(self._newest), self.table.scan(self._newest + start, self._newest + end, reverse=reverse)
+        return (_row(name[skip:], data) for name, data in pairs)
 
     def _candidates(self, scan: Scan) -> Iterator[Row]:
         """Return the newest versions of the keys that a scan may select."""
@@ -121,6 +121,8 @@ class Versions:
 
     def page(self, scan: Scan) -> Rows:
         """Return the first rows of a scan."""
+        if scan.is_reverse:
+            return self._reverse_page(scan)
         rows: list[Row] = []
         size_bytes, is_plain = 0, scan.since is None and scan.where is None
         for count, newest in enumerate(self._candidates(scan)):
@@ -134,6 +136,17 @@ class Versions:
                 if len(rows) == scan.limit or size_bytes > _PAGE_BYTES:
                     return Rows(scan.at, rows, (row[0] + b"\0", 0) if scan.since is None else row[:2])
         return Rows(scan.at, rows, (scan.end, 0))
+
+    def _reverse_page(self, scan: Scan) -> Rows:
+        rows: list[Row] = []
+        size_bytes = 0
+        for count, newest in enumerate(self._rows(scan.start, scan.end, reverse=True), 1):
+            for row in self._selected(newest, scan):
+                rows.append(row)
+                size_bytes += len(row[0]) + len(row[2] or b"")
+            if len(rows) == scan.limit or count == _PAGE_KEY_COUNT or size_bytes > _PAGE_BYTES:
+                return Rows(scan.at, rows, (newest[0], 0), is_reverse=True)
+        return Rows(scan.at, rows, (scan.start, 0), is_reverse=True)
 
     def _selected(self, newest: Row, scan: Scan) -> Iterable[Row]:
         if scan.since is None:

@@ -323,6 +323,8 @@ def _validate(request: Request, row_bytes_max: int) -> int:
         case Get():
             keys, time = Keys(request.keys), request.at
         case Scan():
+            if request.is_reverse and request.since is not None:
+                raise Refused("changes cannot be read in reverse")
             keys, time = Keys(spans=[(request.start, request.end)]), request.at
         case Check(keys, time):
             pass

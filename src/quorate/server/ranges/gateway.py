@@ -12,6 +12,7 @@ from quorate.kernel.errors import Conflict, DiskFull, HistoryCollected, Refused,
 from quorate.protocols.transactions import (
     DONE,
     END,
+    KEY_BYTES_MAX,
     READ_BYTES_MAX,
     SECOND_US,
     Change,
@@ -181,9 +182,12 @@ class Gateway:
         return time if time > max(0, now - staleness_us) else now
 
     async def scan(self, scan: Scan) -> Rows:
-        """Read one page, from the range of the first key."""
+        """Read one page, from the range of the first key; in reverse, from that of the last key."""
         at = scan.at or self.clock.now()
-        pages = await self._read(Keys([scan.start]), lambda to: replace(scan, end=min(scan.end, to.end), at=at))
+        key = max(scan.start, _key_before(scan.end)) if scan.is_reverse else scan.start
+        pages = await self._read(
+            Keys([key]), lambda to: replace(scan, start=max(scan.start, to.start), end=min(scan.end, to.end), at=at)
+        )
         if self.clock.error_us:  # a page does not show the times of deletions
             await self._outlast(at)
         return pages[0]
@@ -323,3 +327,10 @@ class Gateway:
         for start, ids in settled.items():
             if report := self._shared.directory.find(start):
                 self.tell(report, Forget(ids))
+
+
+def _key_before(end: bytes) -> bytes:
+    """Return the greatest possible key below a bound that is not empty."""
+    if len(end) > KEY_BYTES_MAX or end[-1] == 0:
+        return end[:-1]
+    return (end[:-1] + bytes([end[-1] - 1])).ljust(KEY_BYTES_MAX, b"\xff")
