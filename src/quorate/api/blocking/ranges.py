@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from concurrent.futures import Executor
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, NoReturn, Self, TypeVar
 
 from quorate.api.blocking.batch import K, Mapper, V, arrow_reader, map_span, reduce_pairs
 from quorate.api.blocking.bridge import Twin, blocking, finished, iterated, wrapped
@@ -25,6 +25,7 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
     find = blocking(RangeTransaction.find)
     scan = iterated(RangeTransaction.scan)
     reverse_page = blocking(RangeTransaction.reverse_page)
+    check_reads = blocking(RangeTransaction.check_reads)
 
     def page(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the first rows of a `scan` together, without a switch of threads for each."""
@@ -41,6 +42,23 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
     def delete(self, key: bytes | str) -> None:
         """Remove a key when the transaction commits."""
         self._inner.delete(key)
+
+    def forget_read(self, key: bytes) -> None:
+        """Leave a key out of the comparison at the commit, because its value was only a hint."""
+        self._inner.forget_read(key)
+
+    def inherit_reads(self, earlier: "SyncRangeTransaction", *, ignored: tuple[bytes, bytes]) -> None:
+        """Take over the reads of an earlier transaction; see `RangeTransaction.inherit_reads`."""
+        self._loop.run(self._inner.inherit_reads(earlier._inner, ignored=ignored))
+
+    def raise_conflict(self, key: bytes | None) -> NoReturn:
+        """Raise a Conflict on a key, after which `run` makes another attempt."""
+        self._inner.raise_conflict(key)
+
+    @property
+    def conflict_key(self) -> bytes | None:
+        """The key of the conflict that ended it, if that is known."""
+        return self._inner.conflict_key
 
     @property
     def commit_time(self) -> int:

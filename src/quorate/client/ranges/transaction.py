@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Final, Literal, NoReturn, Self, TypeAlias, get_args
 
 from quorate.client.keyspace import Key
-from quorate.client.ranges.channel import Channel, page_size, to_key, to_keys, to_span, to_value
+from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
 from quorate.client.ranges.indexes import Catalog, Term, entry_of, entry_span, to_terms
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Refused, TimedOut, TooLarge, UsageError
@@ -41,6 +41,7 @@ Page: TypeAlias = list[tuple[bytes, bytes]]
 
 _LOCK_WAIT: Final = seconds(10)
 _RENEW_S: Final = 0.5
+_CHECKED_SPAN_COUNT: Final = SCANNED_COUNT_MAX // PAGE_ROW_COUNT
 
 
 class RangeTransaction:
@@ -59,6 +60,7 @@ class RangeTransaction:
         self.read_time = self.commit_time = 0
         # The conflict that ended it, after which another attempt may succeed.
         self.conflict: Conflict | None = None
+        self.conflict_key: bytes | None = None
         self.attempt: int = previous.attempt + 1 if previous else 1
         self._channel = channel
         self._stage: Literal["new", "open", "ended"] = "new"
@@ -93,7 +95,7 @@ class RangeTransaction:
 
     def maybe_end_locally(self) -> bool:
         """End if there is nothing to write, check or release; return whether it did."""
-        if self._writes or self._claimed or self.isolation == "strict-serializable":
+        if self._stage != "ended" and (self._writes or self._claimed or self.isolation == "strict-serializable"):
             return False
         self._stage = "ended"
         return True
@@ -110,6 +112,8 @@ class RangeTransaction:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if self._stage == "ended":
+            return
         self._stage = "ended"
         if self._renewal is not None:
             self._renewal.cancel()
@@ -311,6 +315,59 @@ class RangeTransaction:
                 await asyncio.sleep(_RENEW_S)
                 await self._channel.ask(Claim(self._owner, sorted(self._claimed)))
 
+    # -- for commits that take several transactions --------
+
+    def forget_read(self, key: bytes) -> None:
+        """Leave a key out of the comparison at the commit, because its value was only a hint."""
+        self._reads.discard(key)
+
+    async def check_reads(self, *, ignored: Span = (b"", b"")) -> None:
+        """Raise Conflict if a key that was read has changed. This works after the end, and for any number of keys.
+
+        A node limits the rows in the spans of one request, so long spans must have been read with one call per page.
+        """
+        points, spans = self._reads_outside(ignored)
+        parts = [Keys(points[at : at + KEY_COUNT_MAX]) for at in range(0, len(points), KEY_COUNT_MAX)]
+        places = range(0, len(spans), _CHECKED_SPAN_COUNT)
+        for part in parts + [Keys(spans=_joined(spans[at : at + _CHECKED_SPAN_COUNT])) for at in places]:
+            self._raise_for(await self._channel.ask(Check(part, self.read_time)))
+
+    async def inherit_reads(self, earlier: "RangeTransaction", *, ignored: Span) -> None:
+        """Take over the reads of an earlier transaction. Raise its Conflict if they have changed since."""
+        self._require_open()
+        earlier._require_small(earlier._compared())
+        at, (points, spans) = await self._fix_time(), earlier._reads_outside(ignored)
+        # `Check` would miss a commit in progress that gets a time before `at`. A read at that time waits for it.
+        if changed := await self._changed(points, earlier.read_time):
+            earlier.raise_conflict(changed[0])
+        for span in _joined(spans):
+            async for page in self._channel.pages(Scan(*span, at, 1, earlier.read_time)):
+                if page.rows:
+                    earlier.raise_conflict(page.rows[0][0])
+        self._reads.update(points)
+        self._spans += spans
+        self._scanned_count += earlier._scanned_count
+
+    def _reads_outside(self, ignored: Span) -> tuple[list[bytes], list[Span]]:
+        first, last = ignored
+        points = [key for key in self._reads if not first <= key < last]
+        spans = {(start, end) for start, end in self._spans if start < end and not first <= start < end <= last}
+        return sorted(points), sorted(spans)
+
+    async def _changed(self, keys: list[bytes], since: int) -> list[bytes]:
+        try:
+            rows = (await self._channel.ask(Get(keys, self.read_time))).rows if keys else []
+        except TooLarge:
+            return await self._changed(keys[::2], since) + await self._changed(keys[1::2], since)
+        return [key for key, time, _value in rows if time > since]
+
+    def raise_conflict(self, key: bytes | None) -> NoReturn:
+        """Raise a Conflict on a key, after which `run` makes another attempt."""
+        what = "one of its keys" if key is None else repr(key)
+        self.conflict = Conflict(f"the transaction did not commit, because another one changed or locked {what}")
+        self.conflict_key = key
+        raise self.conflict
+
     # -- the commit --------
 
     def _compared(self) -> Keys:
@@ -324,12 +381,7 @@ class RangeTransaction:
         needs_check = self.isolation == "strict-serializable" and not self._channel.has_commit_wait
         if not self._writes and not (compared and needs_check):
             return
-        key_count = max(len(compared), len(self._writes))
-        if key_count > KEY_COUNT_MAX or (compared.spans and self._scanned_count > SCANNED_COUNT_MAX):
-            raise TooLarge(
-                f"a transaction may read and write {KEY_COUNT_MAX:,} keys and scan {SCANNED_COUNT_MAX:,}, got "
-                f"{key_count:,} and {self._scanned_count:,}; nothing was written. Split it, or read from a snapshot"
-            )
+        self._require_small(compared)
         if not self._writes:
             self._raise_for(await self._channel.ask(Check(compared, self.read_time)))
             return
@@ -341,14 +393,18 @@ class RangeTransaction:
         self.commit_time = vote.time
         self._claimed.difference_update(compared.points, self._writes)  # the ranges have released them
 
+    def _require_small(self, compared: Keys) -> None:
+        key_count = max(len(compared), len(self._writes))
+        if key_count > KEY_COUNT_MAX or (compared.spans and self._scanned_count > SCANNED_COUNT_MAX):
+            raise TooLarge(
+                f"a transaction may read and write {KEY_COUNT_MAX:,} keys and scan {SCANNED_COUNT_MAX:,}, got "
+                f"{key_count:,} and {self._scanned_count:,}; nothing was written. Split it, or read from a snapshot"
+            )
+
     def _raise_for(self, vote: Vote) -> None:
         match vote.kind:
             case "conflict":
-                what = "one of its keys" if vote.key is None else repr(vote.key)
-                self.conflict = Conflict(
-                    f"the transaction did not commit, because another one changed or locked {what}"
-                )
-                raise self.conflict
+                self.raise_conflict(vote.key)
             case "collected":
                 raise HistoryCollected("the transaction did not commit, because it took longer than history_s")
             case "forgotten":
