@@ -142,7 +142,7 @@ def test_refused_statements_name_the_reason_and_change_nothing(shop, auto):
         "one statement": "DELETE FROM t; DROP TABLE t",
         "NOT NULL": "UPDATE t SET n = nullif(id, 3)",
         "cannot store": "UPDATE OR IGNORE t SET n = 'x'",
-        "480 bytes": "UPDATE t SET mail = hex(zeroblob(id * 100))",
+        "too long": f"CREATE INDEX {'i' * 480} ON t (n)",
     }.items():
         with pytest.raises(sql.DatabaseError, match=reason):
             auto.execute(text)

@@ -12,8 +12,9 @@ import apsw
 from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.kernel.errors import Conflict, IndefiniteError, OperationError, TooLarge
 from quorate.sql import errors, migration
+from quorate.sql.commits import commit_work
 from quorate.sql.engine import Engine, Result
-from quorate.sql.schema import SCHEMA_KEY, Row
+from quorate.sql.schema import Row
 from quorate.sql.text import quoted, words_of
 from quorate.sql.work import Work
 
@@ -105,8 +106,7 @@ class Connection:
         with self._calling():
             work, self._work = self._work, None
             if work is not None:
-                work.flush()
-                work.tx.__exit__(None, None, None)
+                commit_work(self._keyspace, work)
 
     def rollback(self) -> None:
         """Discard the open transaction, if there is one. It holds nothing on the nodes."""
@@ -172,7 +172,7 @@ class Connection:
     def _alone(self, body: Callable[[Work], T]) -> T:
         def attempt(tx: SyncRangeTransaction) -> T:
             result = body(work := Work(tx))
-            work.flush()
+            commit_work(self._keyspace, work)
             return result
 
         return self._keyspace.run(attempt, isolation=self._isolation)
@@ -196,12 +196,11 @@ class Connection:
             raise errors.CommitUnknown(f"the change of {name} has begun; run REINDEX to finish it ({cause})") from cause
 
     def _run(self, work: Work, verb: str, text: str, parameters: Parameters) -> Result:
-        mark, schema = work.mark(), work.get_cached(SCHEMA_KEY)
+        mark, schema = work.mark(), work.schema()
         try:
             if verb in _SCHEMA_VERBS:
                 for name, is_built in migration.change_schema(work, verb, text):
-                    while migration.maybe_step(work, name, migration.STEP_ROW_COUNT, is_built=is_built):
-                        pass
+                    migration.run_all_steps(work, name, is_built=is_built)
                 return Result()
             if schema != self._engine.schema:
                 outdated, self._engine = self._engine, Engine(schema)

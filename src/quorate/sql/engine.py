@@ -1,25 +1,21 @@
-"""Runs statements on virtual tables. SQLite checks every condition again, so a scan may return too many rows."""
+"""Runs statements on virtual tables."""
 # ruff: noqa: N802  (apsw chooses the names of the callbacks)
 
+import re
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 import apsw
 
-from quorate.protocols.transactions import KEY_BYTES_MAX, encode_ordered
 from quorate.sql.errors import IntegrityError, unsupported
-from quorate.sql.schema import AFTER, Index, Row, Schema, Table, tables_of
-from quorate.sql.text import quoted
+from quorate.sql.plans import NUMERIC_AFFINITIES, Plan, choose_plan, read_rows
+from quorate.sql.schema import Row, Schema, Table, tables_of
+from quorate.sql.text import quoted, words_of
 from quorate.sql.work import Work
 
-_OPERATORS: Final = {
-    apsw.SQLITE_INDEX_CONSTRAINT_EQ: "=",
-    apsw.SQLITE_INDEX_CONSTRAINT_GT: ">",
-    apsw.SQLITE_INDEX_CONSTRAINT_GE: ">=",
-    apsw.SQLITE_INDEX_CONSTRAINT_LT: "<",
-    apsw.SQLITE_INDEX_CONSTRAINT_LE: "<=",
-}
-_ASSUMED_ROW_COUNT: Final = 1_000_000
+# The cast has numeric affinity, so the comparison converts the text, but only if all of it is a number.
+_TO_NUMBER: Final = "SELECT iif(CAST(?1 AS NUMERIC) = ?1, CAST(?1 AS NUMERIC), ?1)"
 
 
 class Result(NamedTuple):
@@ -30,9 +26,17 @@ class Result(NamedTuple):
     changed_count: int = -1
 
 
+class _UnusableCondition(Exception):
+    """The keys of this table cannot serve a condition that the plan relies on."""
+
+
 class _Statement:
-    def __init__(self, work: Work) -> None:
-        self.work = work
+    def __init__(self, work: Work, text: str, scanned: set[str]) -> None:
+        self.work, self.text = work, text
+        # The tables whose plans use no conditions.
+        self.scanned = scanned
+        # The calls for UPDATE: table, key of the old row, new row, and whether a failed constraint is ignored.
+        self.updates: list[tuple[_VirtualTable, bytes, Row, Row, bool]] = []
         self.changed_count = self.cursor_count = 0
         # SQLite names rows by integers. It asks for all of them before it changes any row.
         self.ids: dict[bytes, int] = {}
@@ -48,7 +52,9 @@ class Engine:
         self.schema = schema
         self.sqlite = apsw.Connection(":memory:")
         decoded = Schema.from_stored(schema)
-        for number, table in enumerate(tables_of(decoded.to_model(), decoded.pending)):
+        self._model = decoded.to_model()
+        self._tables = tables_of(self._model, decoded.pending)
+        for number, table in enumerate(self._tables):
             module: Any = _VirtualTable(self, table)
             self.sqlite.create_module(f"quorate{number}", module, use_bestindex_object=True)
             self.sqlite.execute(f"CREATE VIRTUAL TABLE {quoted(table.name)} USING quorate{number}")
@@ -56,16 +62,37 @@ class Engine:
 
     def run(self, work: Work, text: str, parameters: Any) -> Result:
         """Run a statement to its end. After an error, the caller must undo its writes."""
+        mark = work.mark()
+        scanned: set[str] = set()
+        while True:
+            try:
+                return self._attempt(_Statement(work, text, scanned), parameters)
+            except (_UnusableCondition, UnicodeDecodeError) as cause:
+                # apsw cannot pass a text that is not UTF-8 to a plan, and does not say to which one.
+                more = {table.name for table in self._tables} if isinstance(cause, UnicodeError) else set(cause.args)
+                if more <= scanned:
+                    raise
+                scanned |= more
+                work.undo(mark)
+
+    def to_number(self, text: str) -> Any:
+        """Return what a numeric column would store for a text."""
+        return text if text[:1] > "9" else self._model.execute(_TO_NUMBER, (text,)).get
+
+    def _attempt(self, statement: _Statement, parameters: Any) -> Result:
         names: list[str] = []
 
         def describe(cursor: apsw.Cursor, *_: Any) -> bool:
             names.extend(name for name, _type in cursor.get_description())
             return True
 
-        self.statement, cursor = _Statement(work), self.sqlite.cursor()
+        self.statement, cursor = statement, self.sqlite.cursor()
         cursor.exec_trace = describe
-        rows = tuple(cursor.execute(text, parameters))
-        return Result(tuple(names), rows, -1 if names else self.statement.changed_count)
+        rows = tuple(cursor.execute(statement.text, parameters, can_cache=not statement.scanned))
+        # Whether `SET n = n - 1` violates UNIQUE depends on the order of the rows, so no index may change that order.
+        for table, _key, old, new, is_ignoring in sorted(statement.updates, key=lambda update: update[1]):
+            table.update(old, new, is_ignoring=is_ignoring)
+        return Result(tuple(names), rows, -1 if names else statement.changed_count)
 
 
 def _refuse_rowid(action: int, table: str | None, column: str | None, *_: Any) -> int:
@@ -79,62 +106,54 @@ def _refuse_rowid(action: int, table: str | None, column: str | None, *_: Any) -
 class _VirtualTable:
     def __init__(self, engine: Engine, table: Table) -> None:
         self._engine, self._table = engine, table
+        # SQLite names a plan by its place in this list. There is one for each combination of conditions and order.
+        self._plans: list[Plan] = []
 
     def Create(self, *_: Any) -> tuple[str, "_VirtualTable"]:
-        columns = map("{} {}".format, map(quoted, self._table.names), self._table.affinities)
+        table = self._table
+        columns = [
+            f"{quoted(name)} {affinity}{' NOT NULL' * is_required}"  # without NOT NULL, min() asks for no order
+            for name, affinity, is_required in zip(table.names, table.affinities, table.are_required, strict=True)
+        ]
         return f"CREATE TABLE x({', '.join(columns)})", self
 
     Connect = Create
 
     def BestIndexObject(self, info: apsw.IndexInfo) -> bool:
-        usable = {
-            (info.get_aConstraint_iColumn(at), _OPERATORS.get(info.get_aConstraint_op(at))): at
-            for at in range(info.nConstraint)
-            if info.get_aConstraint_usable(at) and info.get_aConstraint_collation(at) == "BINARY"
-        }
-        order = [None if info.get_aOrderBy_desc(at) else info.get_aOrderBy_iColumn(at) for at in range(info.nOrderBy)]
-        plans = []
-        for number, index in enumerate(self._table.indexes):
-            if index.name in self._table.incomplete:
-                continue
-            used: list[tuple[int, str]] = []
-            row_count = _ASSUMED_ROW_COUNT
-            for column in index.columns:
-                if (column, "=") not in usable:
-                    bounds = [(column, operator) for operator in _OPERATORS.values() if (column, operator) in usable]
-                    used, row_count = used + bounds, row_count // 8 ** len(bounds)
-                    break
-                used.append((column, "="))
-                row_count = 0 if index.is_unique and len(used) == len(index.columns) else 1 + row_count // 1_000
-            is_sorted = order == index.columns[: len(order)]
-            cost = (1 + row_count) * (2 if number else 1) * (1 if is_sorted else 3)
-            plans.append((cost, number, 1 + row_count, is_sorted, used))
-        cost, info.idxNum, info.estimatedRows, info.orderByConsumed, used = min(plans)
-        info.estimatedCost = float(cost)
-        info.idxStr = f"{self._table.indexes[info.idxNum].name}:{' '.join(operator for _, operator in used)}"
-        for place, constraint in enumerate(used, 1):
-            info.set_aConstraintUsage_argvIndex(usable[constraint], place)
+        plan = choose_plan(self._table, info, uses_conditions=self._table.name not in self._engine.statement.scanned)
+        if plan not in self._plans:
+            self._plans.append(plan)
+        info.idxNum = self._plans.index(plan)
         return True
 
     def Open(self) -> "_Cursor":
         self._engine.statement.cursor_count += 1
-        return _Cursor(self._engine.statement, self._table)
+        return _Cursor(self._engine, self._table, self._plans)
 
     def UpdateInsertRow(self, rowid: int | None, fields: Row) -> int:
         if rowid is not None:
             raise unsupported("ROWID")
-        table, is_replacing = self._table, self._engine.sqlite.vtab_on_conflict() == apsw.SQLITE_REPLACE
-        self._change(lambda work: table.add(work, table.checked(fields), table.indexes, is_replacing=is_replacing))
+        table, mode = self._table, self._engine.sqlite.vtab_on_conflict()
+        self._change(
+            lambda work: table.add(
+                work, table.checked(fields), table.indexes, is_replacing=mode == apsw.SQLITE_REPLACE
+            ),
+            is_ignoring=mode == apsw.SQLITE_IGNORE,
+        )
         return 0
 
     def UpdateChangeRow(self, rowid: int, _new_rowid: int, fields: Row) -> None:
         if old := self._engine.statement.rows.pop(rowid, None):  # UPDATE FROM can name a row twice
-            self._change(lambda work: self._table.update(work, old, self._table.checked(fields)))
+            key, mode = self._table.key(self._table.primary, old), self._engine.sqlite.vtab_on_conflict()
+            self._engine.statement.updates.append((self, key, old, fields, mode == apsw.SQLITE_IGNORE))
+
+    def update(self, old: Row, new: Row, *, is_ignoring: bool) -> None:
+        self._change(lambda work: self._table.update(work, old, self._table.checked(new)), is_ignoring=is_ignoring)
 
     def UpdateDeleteRow(self, rowid: int) -> None:
         self._change(lambda work: self._table.remove(work, self._engine.statement.rows[rowid], self._table.indexes))
 
-    def _change(self, write: Callable[[Work], None]) -> None:
+    def _change(self, write: Callable[[Work], None], *, is_ignoring: bool = False) -> None:
         statement = self._engine.statement
         mark = statement.work.mark()
         try:
@@ -142,52 +161,53 @@ class _VirtualTable:
             statement.changed_count += 1
         except (IntegrityError, apsw.ConstraintError) as cause:
             is_wrong_type = getattr(cause, "extendedresult", 0) == apsw.SQLITE_CONSTRAINT_DATATYPE
-            if is_wrong_type or self._engine.sqlite.vtab_on_conflict() != apsw.SQLITE_IGNORE:
+            if is_wrong_type or not is_ignoring:
                 raise
             statement.work.undo(mark)
 
 
+@lru_cache(maxsize=16)
+def _hidden_in(text: str) -> tuple[bool, bool]:
+    """Return whether a statement may have `(a, b) IN`, and whether IN may have a collation that SQLite does not report.
+
+    SQLite passes the parts of `(a, b) IN` as plain `=`, and checks the rows without the affinity of the right side. For
+    any IN it reports only the collation of the left side, and it makes an IN of `a = x OR a = y`.
+    """
+    if "IN" not in text.upper() and "COLLATE" not in text.upper():
+        return False, False
+    bare = " ".join(word if word[0].isalpha() or word in "()" else "?" for word in words_of(text))
+    has_right_side = re.search(r" OR | IN (?!\( (?!SELECT|WITH|VALUES|\())", bare) is not None
+    return ") IN " in bare, has_right_side and " COLLATE " in bare
+
+
 class _Cursor:
-    def __init__(self, statement: _Statement, table: Table) -> None:
-        self._statement, self._table = statement, table
+    def __init__(self, engine: Engine, table: Table, plans: list[Plan]) -> None:
+        self._statement, self._table, self._plans = engine.statement, table, plans
+        self._to_number = engine.to_number
+        self._has_row_in, self._has_collation = _hidden_in(self._statement.text)
         self._rows: Iterator[Row] = iter(())
         self._row: Row = ()
 
-    def Filter(self, number: int, plan: str, values: Row) -> None:
-        operators = plan.rpartition(":")[2].split()
-        self._rows = iter(()) if None in values else self._read(self._table.indexes[number], operators, values)
+    def Filter(self, number: int, _description: str, values: Row) -> None:
+        plan, statement = self._plans[number], self._statement
+        if self._has_row_in or self._has_collation:
+            self._require_usable(plan, values)
+        self._rows = read_rows(plan, statement.work, values, self._to_number, is_alone=statement.cursor_count == 1)
         self.Next()
 
-    def _read(self, index: Index, operators: list[str], values: Row) -> Iterator[Row]:
-        equal: list[Any] = []
-        start, end = b"", AFTER
-        for operator, value in zip(operators, values, strict=True):
-            affinity = self._table.affinities[index.columns[len(equal)]]
-            if self._may_convert(affinity, operator, value) or len(index.key([*equal, value])) >= KEY_BYTES_MAX:
-                break
-            bound = encode_ordered([*equal, value])
-            if operator in ("=", ">=", ">"):
-                start = max(start, bound + AFTER if operator == ">" else bound)
-            if operator in ("=", "<=", "<"):
-                end = min(end, bound if operator == "<" else bound + AFTER)
-            if operator == "=":
-                equal.append(value)
-        if index.is_unique and len(equal) == len(index.columns):
-            return iter(self._table.find(self._statement.work, index, index.key(equal)))
-        return self._table.scan(self._statement.work, index, start, end)
-
-    def _may_convert(self, affinity: str, operator: str, value: Any) -> bool:
-        """Whether SQLite may convert between text and numbers in a comparison, so that the key order does not apply."""
-        if not isinstance(value, str):
-            return affinity != "NUMERIC" and not isinstance(value, bytes)
-        if affinity != "NUMERIC":
-            # If the text comes from a numeric column, then '9' is compared as a number, which is below every text.
-            return operator[0] == "<" and value[:1] <= "9" and self._statement.cursor_count > 1
-        try:
-            float(value.partition("\0")[0])
-        except ValueError:
-            return False
-        return True
+    def _require_usable(self, plan: Plan, values: Row) -> None:
+        for (column, operator), value in zip(plan.conditions, values, strict=True):
+            if operator == "IN":
+                is_unusable = self._has_collation and any(isinstance(one, str) for one in value)
+            elif isinstance(value, str):
+                is_unusable = operator == "=" and self._has_row_in and self._has_collation
+            else:
+                is_converted = (
+                    isinstance(value, int | float) and self._table.affinities[column] not in NUMERIC_AFFINITIES
+                )
+                is_unusable = operator == "=" and self._has_row_in and is_converted
+            if is_unusable:
+                raise _UnusableCondition(self._table.name)
 
     def Next(self) -> None:
         self._row = next(self._rows, ())

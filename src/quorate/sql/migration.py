@@ -6,9 +6,9 @@ is complete.
 
 from typing import Final
 
-from quorate.sql.errors import OperationalError
-from quorate.sql.schema import AFTER, SCHEMA_KEY, Index, Schema, Table, tables_of
-from quorate.sql.work import Work
+from quorate.sql.errors import DataError, OperationalError
+from quorate.sql.schema import AFTER, ORDERED_BYTES_MAX, Index, Schema, Table, tables_of
+from quorate.sql.work import SCHEMA_KEY, Work
 
 STEP_ROW_COUNT: Final = 1_000
 _CURSOR: Final = b"sql:cursor:"
@@ -16,7 +16,7 @@ _CURSOR: Final = b"sql:cursor:"
 
 def change_schema(work: Work, verb: str, statement: str) -> list[tuple[str, bool]]:
     """Run CREATE, DROP or REINDEX. Return the items of `Schema.pending` that `maybe_step` must finish for it."""
-    schema = Schema.from_stored(work.get_cached(SCHEMA_KEY))
+    schema = Schema.from_stored(work.schema())
     model = schema.to_model()
     old = _by_index(tables_of(model))
     model.execute(statement)
@@ -24,6 +24,8 @@ def change_schema(work: Work, verb: str, statement: str) -> list[tuple[str, bool
     for name in new:
         if name not in old and name in schema.pending:
             raise OperationalError(f"the DROP of {name} has not finished; if it was interrupted, run REINDEX")
+        if name not in old and len(new[name][1].key()) > ORDERED_BYTES_MAX:
+            raise DataError(f"the name of a table or index is too long for its keys: {name}")
     if old.keys() == new.keys():
         return list(schema.pending.items()) if verb == "REINDEX" else []
     started = {name: False for name in old if name not in new}
@@ -37,7 +39,7 @@ def change_schema(work: Work, verb: str, statement: str) -> list[tuple[str, bool
 
 def maybe_step(work: Work, name: str, row_count: int, *, is_built: bool) -> bool:
     """Fill or empty a part of an index; return whether more steps are needed."""
-    schema, cursor_key = Schema.from_stored(work.get_cached(SCHEMA_KEY)), _CURSOR + name.encode()
+    schema, cursor_key = Schema.from_stored(work.schema()), _CURSOR + name.encode()
     indexes = _by_index(tables_of(schema.to_model()))
     if is_built and name not in indexes:
         raise OperationalError(f"another connection dropped the index {name} before it was complete")
@@ -57,6 +59,14 @@ def maybe_step(work: Work, name: str, row_count: int, *, is_built: bool) -> bool
         del schema.pending[name]
         work.put(SCHEMA_KEY, schema.to_stored())
     return not is_done
+
+
+def run_all_steps(work: Work, name: str, *, is_built: bool) -> None:
+    """Fill or empty an index within one transaction, which holds all of its entries in memory."""
+    done_count = 0
+    while maybe_step(work, name, STEP_ROW_COUNT, is_built=is_built):
+        done_count += STEP_ROW_COUNT
+        work.require_row_count(done_count)
 
 
 def _by_index(tables: list[Table]) -> dict[str, tuple[Table, Index]]:

@@ -1,30 +1,39 @@
 """Tables and indexes as keys.
 
     sql:schema                          see `Schema`
+    sql:notice, sql:journal: number     see `commits`
     sql:cursor: index                   the key at which its build or removal continues
     sql: table, primary key             the row, as MessagePack
     sql: index, values [, primary key]  the key of the row; the primary key is left out if the values must be unique
 
+The key of an index entry that would be too long is cut, and ends with a digest. Entries that agree in their first
+`ORDERED_BYTES_MAX` bytes are therefore adjacent, but in no order; readers sort them.
+
 Each client has an empty SQLite database with the same schema. It describes the tables, and converts and checks rows.
 """
 
+import hashlib
 from collections.abc import Container, Iterable, Iterator
-from itertools import chain
+from functools import partial
+from itertools import groupby
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import apsw
 from msgspec import msgpack
 
-from quorate.protocols.transactions import encode_ordered
+from quorate.protocols.transactions import KEY_BYTES_MAX, Span, encode_ordered
 from quorate.sql.errors import IntegrityError, InternalError, unsupported
 from quorate.sql.text import quoted
 from quorate.sql.work import Work
 
 Row: TypeAlias = tuple[Any, ...]
 
-SCHEMA_KEY: Final = b"sql:schema"
 AFTER: Final = b"\xff"
 """Sorts after every encoded value."""
+_DIGEST_BYTES: Final = 16
+_CUT: Final = AFTER * 2
+"""Follows a digest. No encoded value ends like this, so a key that was cut equals no complete one."""
+ORDERED_BYTES_MAX: Final = KEY_BYTES_MAX - 1 - _DIGEST_BYTES - len(_CUT)
 _ROWS: Final = msgpack.Decoder(tuple[Any, ...])
 
 
@@ -45,14 +54,15 @@ class Table:
 
     def __init__(self, model: apsw.Connection, name: str, incomplete: Container[str]) -> None:
         self.name, self._model, self.incomplete = name, model, incomplete
-        columns: list[Row] = list(model.execute("SELECT name, type, pk, hidden FROM pragma_table_xinfo(?)", (name,)))
-        self.names, declared, ranks, hidden = zip(*columns, strict=True)
+        query = 'SELECT name, type, pk, hidden, "notnull" OR pk FROM pragma_table_xinfo(?)'
+        columns: list[Row] = list(model.execute(query, (name,)))
+        self.names, declared, ranks, hidden, self.are_required = zip(*columns, strict=True)
         if any(hidden):
             raise unsupported("a generated column")
         if not any(ranks):
             raise unsupported("a table without PRIMARY KEY")
         is_strict = model.execute("SELECT strict FROM pragma_table_list(?)", (name,)).get
-        self.affinities = [_affinity("" if is_strict and kind == "ANY" else kind.upper()) for kind in declared]
+        self.affinities = [_affinity("" if is_strict and kind == "ANY" else kind) for kind in declared]
         self.primary = Index(name, [ranks.index(rank + 1) for rank in range(max(ranks))], is_unique=True)
         self.indexes = [self.primary]
         query = "SELECT name, \"unique\", partial FROM pragma_index_list(?) WHERE origin != 'pk'"
@@ -72,6 +82,12 @@ class Table:
 
     def key(self, index: Index, row: Row) -> bytes:
         """Return the key of a row in an index."""
+        key = self._whole_key(index, row)
+        if len(key) < KEY_BYTES_MAX or index is self.primary:
+            return key
+        return _shortened(key)
+
+    def _whole_key(self, index: Index, row: Row) -> bytes:
         values = [row[place] for place in index.columns]
         if not index.is_unique or None in values:
             values += [row[place] for place in self.primary.columns]
@@ -84,24 +100,39 @@ class Table:
             raise InternalError(f"the index {index.name} refers to a row that does not exist")
         return list(map(_ROWS.decode, stored))
 
-    def scan(self, work: Work, index: Index, start: bytes = b"", end: bytes = AFTER) -> Iterator[Row]:
-        """Yield the rows between two encoded values of an index."""
-        pages = work.pages(index.key() + start, index.key() + end)
-        return chain.from_iterable(self.rows(work, index, page) for page in pages)
+    def scan(self, work: Work, index: Index, spans: list[Span], *, is_reverse: bool = False) -> Iterator[Row]:
+        """Yield at least the rows whose keys in an index, before they were cut, are in some spans. Each comes once."""
+        spans = _widened(spans)
+        pages = (
+            page for span in spans[:: -1 if is_reverse else 1] for page in work.pages(*span, is_reverse=is_reverse)
+        )
+        if index is self.primary:
+            for page in pages:
+                yield from map(_ROWS.decode, page.values())
+            return
+        pairs = (pair for page in pages for pair in zip(page, self.rows(work, index, [*page.values()]), strict=True))
+        for start, run in groupby(pairs, lambda pair: pair[0][:ORDERED_BYTES_MAX]):
+            rows = (row for _key, row in run)
+            if len(start) < ORDERED_BYTES_MAX:
+                yield next(rows)
+            else:
+                yield from sorted(rows, key=partial(self._whole_key, index), reverse=is_reverse)
 
-    def find(self, work: Work, index: Index, key: bytes) -> list[Row]:
-        """Return the row with a key of a unique index, if there is one."""
-        return self.rows(work, index, [value for value in work.get([key]) if value])
+    def find(self, work: Work, index: Index, keys: list[bytes]) -> list[Row]:
+        """Return the rows that have these keys in a unique index."""
+        keys = [key if len(key) < KEY_BYTES_MAX else _shortened(key) for key in keys]
+        return self.rows(work, index, [value for value in work.get(keys) if value])
 
     def add(self, work: Work, row: Row, indexes: list[Index], *, is_replacing: bool = False) -> None:
         """Write a row to indexes, and enforce that they stay unique."""
         for index in indexes:
             key = self.key(index, row)
-            for other in self.find(work, index, key) if index.is_unique else ():
+            for other in self.find(work, index, [key]) if index.is_unique else ():
                 if not is_replacing:
                     raise self._duplicate(index)
                 self.remove(work, other, self.indexes)
-            work.put(key, msgpack.encode(row) if index is self.primary else self.key(self.primary, row))
+            is_row = index is self.primary
+            work.put(key, msgpack.encode(row) if is_row else self.key(self.primary, row), is_row=is_row)
 
     def fill(self, work: Work, index: Index, stored: dict[bytes, bytes]) -> None:
         """Write stored rows to a new index, which may already have some of them."""
@@ -122,7 +153,7 @@ class Table:
             key = self.key(index, row)
             # In an incomplete unique index, the entry may belong to a duplicate.
             if index.name not in self.incomplete or work.get([key]) == [self.key(self.primary, row)]:
-                work.put(key, None)
+                work.put(key, None, is_row=index is self.primary)
 
     def update(self, work: Work, old: Row, new: Row) -> None:
         """Replace a row, and those index entries that change."""
@@ -132,13 +163,34 @@ class Table:
         self.add(work, new, indexes)
 
 
+def _shortened(key: bytes) -> bytes:
+    return key[:ORDERED_BYTES_MAX] + hashlib.blake2b(key, digest_size=_DIGEST_BYTES).digest() + _CUT
+
+
+def _widened(spans: list[Span]) -> list[Span]:
+    """Return sorted spans that do not overlap, and that include the keys of these spans even if they were cut."""
+    joined: list[Span] = []
+    for start, end in sorted(span for span in spans if span[0] < span[1]):
+        first = start[:ORDERED_BYTES_MAX]
+        last = end if len(end) <= ORDERED_BYTES_MAX else end[:ORDERED_BYTES_MAX].ljust(KEY_BYTES_MAX, AFTER)
+        if joined and first <= joined[-1][1]:
+            joined[-1] = (joined[-1][0], max(joined[-1][1], last))
+        else:
+            joined.append((first, last))
+    return joined
+
+
 def _affinity(declared: str) -> str:
     """Return how a column converts the values that it is compared with; see sqlite.org/datatype3.html."""
-    if "INT" in declared:
-        return "NUMERIC"
-    if any(word in declared for word in ("CHAR", "CLOB", "TEXT")):
-        return "TEXT"
-    return "BLOB" if "BLOB" in declared or not declared else "NUMERIC"
+    for affinity, words in (
+        ("INTEGER", [b"INT"]),
+        ("TEXT", [b"CHAR", b"CLOB", b"TEXT"]),
+        ("BLOB", [b"BLOB"]),
+        ("REAL", [b"REAL", b"FLOA", b"DOUB"]),
+    ):
+        if any(word in declared.encode().upper() for word in words):  # SQLite knows the case only of ASCII
+            return affinity
+    return "NUMERIC" if declared else "BLOB"
 
 
 class Schema(NamedTuple):
