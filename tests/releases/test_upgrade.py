@@ -84,6 +84,13 @@ class Cluster:
         ]
         assert all(script.startswith(replies[0][0][0]) and mark == version for (script, _), (_, mark) in replies)
 
+    async def require_no_wrong_order(self):
+        """An old gateway or range ignores the direction of a scan. The client must notice that."""
+        for node in (1, 2, 3):
+            async with quorate.connect(f"quorate://{self.redis[node]}") as db, db.ranges("shop").transaction() as tx:
+                rows = [row async for row in tx.scan("r")]
+                assert await tx.reverse_page("r", "s", 9) in (None, rows[::-1])
+
 
 async def until(is_so):
     async with asyncio.timeout(120):
@@ -101,6 +108,7 @@ async def roll(cluster, rollout, db, tree, *nodes):
         assert status.get("format_max", 1) == (FORMAT if tree == ROOT else cluster.old_format)
     await cluster.serve()
     await cluster.require_equal_replicas(db)
+    await cluster.require_no_wrong_order()
 
 
 async def require_refusal_to_finalize(cluster, db):
