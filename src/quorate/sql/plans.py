@@ -10,8 +10,9 @@ like numbers are affected, so a plan reads those as well whenever SQLite may con
 
 import math
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from itertools import chain
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import apsw
 
@@ -39,7 +40,8 @@ _NUMBER_TEXTS_END: Final = encode_ordered([":"])
 _INFINITY_TEXT_END: Final = encode_ordered(["Inf"]) + AFTER
 
 
-class Plan(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Plan:
     """How to read a table."""
 
     table: Table
