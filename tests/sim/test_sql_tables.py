@@ -18,7 +18,6 @@ from quorate.protocols.transactions import END, Scan, versions
 from quorate.server import Keyspace, Placement
 from quorate.sim import World
 from quorate.sql import commits
-from tests.searches import search, sized
 from tests.sim.test_ranges import simulated
 
 pytestmark = pytest.mark.slow
@@ -121,13 +120,14 @@ def simulate(patched_once, monkeypatch):
     return run
 
 
-@pytest.mark.parametrize("seed", search(range(30), quick_count=1))
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(30))
 def test_large_commits_are_atomic_while_clients_and_nodes_fail(simulate, seed):
     async def test(world, cluster, counters):
         clients = [world.host(f"client-{number}") for number in range(3)]
         for client in clients:
             client.launch_sync(counters.work)
-        for _ in range(sized(quick=3, soak=10)):
+        for _ in range(10):
             await asyncio.sleep(counters.rng.random())
             host = counters.rng.choice(clients * 3 + cluster.hosts)
             host.power_cut()

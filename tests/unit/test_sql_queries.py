@@ -158,7 +158,7 @@ class Pair:
             self.ours.execute("DROP TABLE IF EXISTS u")
 
 
-@pytest.mark.parametrize("seed", search(range(400), quick_count=5))
+@pytest.mark.parametrize("seed", search(range(400), quick_count=2))
 def test_generated_statements_agree_with_sqlite(shop, seed, monkeypatch):
     """The rounds are: without indexes, with indexes that are not yet committed, and with stored and new entries."""
     monkeypatch.setattr(work, "_FIRST_PAGE_COUNT", 7)
@@ -170,3 +170,31 @@ def test_generated_statements_agree_with_sqlite(shop, seed, monkeypatch):
                 pair.compare(*pair.statement())
         pair.ours.commit()
     assert not list(shop.scan())
+
+
+@pytest.mark.parametrize("kind", ["TEXT", "", "REAL"])
+def test_conversions_that_generated_statements_rarely_reach(shop, kind):
+    rows = [("02134", 1), ("2134", 3), (2134, 2), ("9", 0), ("a", 0), (float("inf"), 0), (2**53 + 1, 0)]
+    ours, plain = sql.connect(shop), apsw.Connection(":memory:")
+    plain.execute("PRAGMA automatic_index = OFF")
+    for connection, key in ((ours, ", PRIMARY KEY (a, b)"), (plain, "")):
+        connection.execute(f"CREATE TABLE t (a {kind}, b INT{key})")
+        connection.execute(f"CREATE TABLE u (a INT, b INT{key})")
+        connection.executemany("INSERT INTO t VALUES (?, ?)", rows)
+        connection.execute("INSERT INTO u VALUES (2134, 1), ('2024-01', 2)")
+    for rest in [
+        "WHERE a IN (SELECT a FROM u)",
+        "WHERE a IN (SELECT 9007199254740993)",
+        "WHERE (a, b) IN (SELECT a, b FROM u)",
+        "WHERE a IN (SELECT 'A' COLLATE NOCASE)",
+        "WHERE a = CAST(2134 AS INT) ORDER BY b DESC",
+        "WHERE a = '2134'",
+        "WHERE a = 9e999",
+        "WHERE a < CAST(10 AS INT)",
+        "WHERE a < (SELECT a FROM u WHERE b = 2)",
+        "WHERE a GLOB 'I*'",
+        "JOIN (SELECT a FROM t UNION ALL SELECT 1 LIMIT 99) WHERE b = 1",
+    ]:
+        arrange = list if "ORDER" in rest else lambda found: sorted(map(repr, found))
+        text = f"SELECT * FROM t {rest}"
+        assert arrange(ours.execute(text)) == arrange(plain.execute(text)), rest
