@@ -226,6 +226,16 @@ def test_a_large_commit_fails_only_the_transactions_that_read_its_rows(shop, aut
     assert list(auto.execute("SELECT * FROM notes")) == [(1,)] * (not is_conflict)
 
 
+@pytest.mark.parametrize(("where", "is_conflict"), [("id = 4", False), ("id = 3", True), ("id < 4", True)])
+def test_a_writer_that_paused_for_a_notice_checks_its_reads(shop, auto, monkeypatch, where, is_conflict):
+    monkeypatch.setattr(commits, "_NOTICE_S", 0)
+    shop.put(work.NOTICE_KEY, "1")
+    other = sql.connect(shop)
+    other.execute(f"INSERT INTO notes SELECT sum(n) FROM t WHERE {where}")
+    auto.execute("UPDATE t SET n = 0 WHERE id = 3")
+    assert is_committed(other) != is_conflict
+
+
 class Interrupted(SyncRangeKeyspace):
     """Calls a function before each transaction after the first few."""
 
