@@ -155,6 +155,25 @@ def test_dead_letters_are_listed_in_pages_retried_and_deleted(secured):
         await db.close()
 
 
+def test_a_running_job_is_cancelled_only_if_the_operator_has_seen_it_run(secured):
+    @secured(ports={"http": 80})
+    async def _(site):
+        async def hang(job):
+            await asyncio.Event().wait()
+
+        await site.user(ORDERS)
+        db = site.client()
+        queue = db.queue("mail")
+        body = {"queue": "mail", "id": await queue.put(None)}
+        queue.worker()(hang)
+        await asyncio.sleep(1)
+        assert await ask(site, "job/cancel", body=body) == 409
+        assert "cancelled" in await ask(site, "job/cancel", body=body | {"running": True})
+        await asyncio.sleep(1)
+        assert await queue.job(1) is None
+        await db.close()
+
+
 def test_a_hundred_queues_do_not_hide_the_runs_from_metrics(secured):
     @secured(ports={"http": 80})
     async def _(site):

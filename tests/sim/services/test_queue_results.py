@@ -122,6 +122,50 @@ def test_every_end_of_a_job_reaches_those_who_wait(fleet):
     fleet.run(main)
 
 
+@pytest.mark.parametrize("is_caught", [False, True])
+def test_a_running_job_is_cancelled_only_on_request_and_leaves_nothing(fleet, is_caught):
+    async def main(db):
+        queue, seen = db.queue("q", keep_results="1h"), []
+
+        @queue.worker(concurrency=1)
+        async def handle(job: Job[int]) -> int:
+            job.tx.put(f"effect {job.payload}", 1)
+            with contextlib.suppress(asyncio.CancelledError if is_caught else ()):
+                try:
+                    await asyncio.sleep(job.payload)
+                finally:
+                    seen.append(job.is_cancelled)
+            return job.payload
+
+        long, short = await queue.put_many([600, 0])
+        await asyncio.sleep(1)
+        assert [await queue.cancel(long), await queue.cancel(long, running=True)] == [False, True]
+        with pytest.raises(Refused, match="cancelled"):
+            await queue.result(long, timeout=1)
+        assert (await queue.result(short), await db.execute("KEYS", "effect*")) == (0, [b"effect 0"])
+        assert (seen, sum(await queue.counts())) == ([True, False], 2)  # one that is done, and the worker
+        with pytest.raises(UsageError, match="cancel the run"):
+            await db.queue("workflow.checkout").cancel(1, running=True)
+
+    fleet.run(main)
+
+
+def test_a_limit_outlives_its_worker_until_one_removes_it(fleet, caplog):
+    async def main(db):
+        async def handle(job):
+            await asyncio.sleep(600)
+
+        await db.queue("q").put_many(range(5))
+        for limit, running_count in ((Limit(concurrency=2), 2), (None, 2), (Limit.NONE, 5)):
+            worker = db.queue("q", limit=limit).worker()(handle)
+            await asyncio.sleep(1)
+            assert (await db.queue("q").counts()).running == running_count
+            await worker.stop(grace=0)
+
+    fleet.run(main)
+    assert caplog.text.count("obeys limits that it does not declare") == 1
+
+
 def test_jobs_are_listed_in_pages_and_leave_nothing_unless_results_are_kept(fleet):
     async def main(db):
         queue = db.queue("q")

@@ -8,7 +8,18 @@ import pytest
 from quorate.server.raft_recovery import open_state
 from quorate.store import Command, MemoryBase, ReplyError
 from quorate.store.queues import index
-from quorate.store.queues.messages import Found, Limit, Limits, NewJob, Outcome, Page, Policy, Step, Taken
+from quorate.store.queues.messages import (
+    Declared,
+    Found,
+    Limit,
+    Limits,
+    NewJob,
+    Outcome,
+    Page,
+    Policy,
+    Step,
+    TakenWithNotes,
+)
 from tests.searches import search
 from tests.unit.store.test_queues import QUEUE, Cluster, Worker, put_args
 
@@ -24,7 +35,7 @@ class LimitedWorker(Worker):
         self.number += 1
         step = Step(self.name, self.epoch, self.number, self.answered, self.cluster.policy, list(outcomes), count)
         reply = self.cluster.run(b"QUORATE.QLIMITSTEP", QUEUE, encode(step), encode(self.limits))
-        self.answered, self.taken = self.number, msgspec.msgpack.decode(reply, type=Taken)
+        self.answered, self.taken = self.number, msgspec.msgpack.decode(reply, type=TakenWithNotes)
         self.steps |= {job.id: self.number for job in self.taken.deliveries}
         return [job.id for job in self.taken.deliveries]
 
@@ -80,7 +91,38 @@ def test_one_worker_has_the_timer_of_a_rate_and_a_new_limit_applies_at_once(scop
     cluster.wall_ms += 1
     assert first.take() == [3, 4]
     assert LimitedWorker(cluster, Limits(**{scope: Limit(rate=3, per_ms=60_000)})).take() == [5]
-    assert Worker(cluster).take() == [6, 7]
+    assert Worker(cluster).take() == []
+    assert LimitedWorker(cluster, Declared(**{scope: Limit()})).take() == [6, 7]
+
+
+def test_a_worker_changes_only_the_limits_that_it_declares_and_is_told_of_the_others():
+    cluster, limits = Cluster(), Limits(Limit(concurrency=3), Limit(concurrency=1))
+    put(cluster, b"g", 2)
+    cluster.put(5)
+    full, partial = LimitedWorker(cluster, limits), LimitedWorker(cluster, Declared(Limit(concurrency=4)))
+    assert (full.take(1), full.taken.undeclared, Worker(cluster).take()) == ([1], None, [3, 4])
+    assert (partial.take(), partial.taken.undeclared) == ([5], Limits(Limit(concurrency=4), limits.group))
+
+
+@pytest.mark.parametrize("end", ["done", "failed", "dropped", "conflict", "crash", "lost reply"])
+def test_a_cancelled_job_keeps_its_places_until_its_delivery_ends_and_never_returns(end):
+    cluster, limits = Cluster(), Limits(Limit(concurrency=1), Limit(concurrency=1))
+    worker, other = LimitedWorker(cluster, limits), LimitedWorker(cluster, limits)
+    put(cluster, b"g", key=b"k", turn=b"t")
+    assert (worker.take(0), worker.take(1), cluster.change(b"CANCEL", 1)) == ([], [1], 0)
+    assert (cluster.run(b"QUORATE.QABORT", QUEUE, b"KEY", b"k"), cluster.woken) == (1, [worker.name])
+    assert cluster.run(b"QUORATE.QACK", QUEUE, worker.name, b"1", b"2") == "FENCED"
+    assert put(cluster, b"g", key=b"k", turn=b"t") == [2]
+    assert (worker.take(0), worker.taken.cancelled, other.take()) == ([], [1], [])
+    if end == "crash":
+        worker.crash()
+    elif end == "lost reply":
+        worker.answered = 1
+        worker.take(0)
+    else:
+        worker.end(1, verdict=end, count=0)
+    assert (other.take(), cluster.counts(), cluster.change(b"ABORT", 1)) == ([2], {"running": 1}, 0)
+    assert cluster.put(key=b"k") == [2]
 
 
 def test_a_lower_limit_applies_to_a_job_that_is_already_offered():
@@ -117,6 +159,7 @@ def test_format_2_refuses_the_new_commands_and_keeps_its_records():
         [b"QUORATE.QGROUPPUT", *put_args(NewJob(b"0"))[1:], b"g"],
         [b"QUORATE.QLIMITSTEP", QUEUE, b"", b""],
         [b"QUORATE.QRUNNOW", QUEUE, b"1"],
+        [b"QUORATE.QABORT", QUEUE, b"ID", b"1"],
         [b"QUORATE.QJOB", QUEUE, b"1"],
         [b"QUORATE.QJOBS", QUEUE, b"ready", b"", b"1"],
         [b"MGET", QUEUE, b"quorate:queue:{q}:job:1"],

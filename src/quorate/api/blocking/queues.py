@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class SyncJob(Twin[Job[T]], Generic[T]):
-    """See `Job`. A thread cannot be cancelled, so a long handler should look at `remaining` and `held.remaining`."""
+    """See `Job`. A thread cannot be cancelled, so it should look at `remaining`, `held.remaining` and `is_cancelled`."""
 
     def __init__(self, loop: Loop, inner: Job[T]) -> None:
         super().__init__(loop, inner)
@@ -30,6 +30,11 @@ class SyncJob(Twin[Job[T]], Generic[T]):
     def remaining(self) -> float:
         """Seconds until the `timeout` of the worker ends this attempt; infinite without one."""
         return self._inner.remaining
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the job was cancelled, so that the handler should end."""
+        return self._inner.is_cancelled
 
     @property
     def tx(self) -> SyncTransaction:

@@ -185,12 +185,14 @@ async function queuesView(fields, get) {
 }
 
 function jobActions(queue, { id, state }, then) {
-  const offer = (label, path, text, isDestructive) => action(label, `job/${path}`, () => ({ queue, id }),
+  const offer = (label, path, text, isDestructive, more) => action(label, `job/${path}`, () => ({ queue, id, ...more }),
     { title: `${label.split(" ")[0]} job ${id} of ${queue}?`, text, isDestructive, then });
   if (state === "failed") return [offer("Retry", "retry", "It goes to the end of the queue with all its attempts."),
     offer("Delete", "discard", "The dead letter and its payload are deleted. This cannot be undone.", true)];
+  if (state === "running") return [offer("Cancel job", "cancel",
+    "Its handler is cancelled, its transaction is not applied, and it is not repeated. Its other effects remain.", true, { running: true })];
   return [state === "delayed" && offer("Run now", "run-now", "Its delay ends now."),
-    !["running", "done"].includes(state) && offer("Cancel job", "cancel", "The job is removed and does not run. This cannot be undone.", true)];
+    state !== "done" && offer("Cancel job", "cancel", "The job is removed and does not run. This cannot be undone.", true)];
 }
 
 async function jobsView(fields, get) {

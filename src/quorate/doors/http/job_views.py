@@ -105,9 +105,12 @@ class Discard(_JobAction):
 class Cancel(_JobAction):
     """See `Queue.cancel`."""
 
+    running: bool = False
+
     async def answer(self, visitor: Visitor) -> str:
-        """Remove the waiting job."""
-        return self.report(await Queue(visitor.db, self.queue).cancel(self.id), "waiting", "was cancelled")
+        """Cancel the job."""
+        was_found = await Queue(visitor.db, self.queue).cancel(self.id, running=self.running)
+        return self.report(was_found, "waiting or running" if self.running else "waiting", "was cancelled")
 
 
 class RunNow(_JobAction):

@@ -3,7 +3,7 @@
 import hashlib
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, TypeVar, overload
+from typing import Any, ClassVar, Final, NamedTuple, TypeVar, overload
 
 import msgspec
 
@@ -19,11 +19,15 @@ T = TypeVar("T")
 
 ATTEMPT_COUNT_MAX: Final = 1_000_000
 _LIMIT_MAX: Final = 1_000_000_000
+# A running job of these queues is what continues a run or a schedule.
+_SERVICE_PREFIXES: Final = ("workflow.", "schedule.")
 
 
 @dataclass(frozen=True, kw_only=True)
 class Limit:
     """A limit over all workers of a queue. Every attempt counts.
+
+    The queue keeps it until a worker declares another limit, or `Limit.NONE`.
 
     Args:
         concurrency: At most this many jobs run at the same time.
@@ -34,13 +38,19 @@ class Limit:
     concurrency: int | None = None
     rate: int | None = None
     per: Span = 1
+    NONE: ClassVar["Limit"]
 
 
-def _to_limit(limit: Limit | None, what: str) -> messages.Limit:
+Limit.NONE = Limit()
+
+
+def _to_limit(limit: Limit | None, what: str) -> messages.Limit | None:
     if limit is None:
+        return None
+    if limit is Limit.NONE:
         return messages.Limit()
     if not isinstance(limit, Limit) or (limit.concurrency is None and limit.rate is None):
-        raise UsageError(f'{what} must be like Limit(concurrency=5) or Limit(rate=100, per="1m"), got {limit!r}')
+        raise UsageError(f"{what} must be Limit.NONE, or like Limit(concurrency=5) or Limit(rate=100), got {limit!r}")
     concurrency, rate = (
         0 if count is None else check_integer(count, f"the {name} of {what}", 1, _LIMIT_MAX)
         for name, count in (("concurrency", limit.concurrency), ("rate", limit.rate))
@@ -99,8 +109,8 @@ class Queue:
             producers apply; workers apply the others.
         keep_results: How long `result` returns what a handler has returned; None stores nothing. Dead letters are kept
             at least as long.
-        limit: A limit for all jobs together.
-        group_limit: A limit for the jobs of each `group`.
+        limit: A limit for all jobs together. None keeps the one that another worker has declared.
+        group_limit: A limit for the jobs of each `group`, with the same meaning of None.
     """
 
     def __init__(
@@ -126,7 +136,7 @@ class Queue:
         self.name = name
         self.key = messages.HEADER_PREFIX + b"{%b}" % name.encode()
         self.keep_results_ms = 0 if keep_results is None else _to_ms(keep_results, "keep_results", 1)
-        limits = messages.Limits(_to_limit(limit, "limit"), _to_limit(group_limit, "group_limit"))
+        limits = messages.Declared(_to_limit(limit, "limit"), _to_limit(group_limit, "group_limit"))
         self.limits = limits if limit or group_limit else None
         self.policy = messages.Policy(
             0 if attempts is None else check_integer(attempts, "attempts", 1, ATTEMPT_COUNT_MAX),
@@ -238,17 +248,24 @@ class Queue:
         """End the delay of a job, or its wait for a retry. Return whether it was delayed."""
         return bool(await self.db.execute("QUORATE.QRUNNOW", self.key, job_id))
 
-    async def cancel(self, job: int | str) -> bool:
-        """Remove a waiting job by its id or key, and free its key. Return False if it is running or has finished."""
-        return bool(await self.db.execute(*self._cancel(job)))
+    async def cancel(self, job: int | str, *, running: bool = False) -> bool:
+        """Remove a waiting job by its id or key, and free its key. Return whether a job was cancelled.
 
-    def cancel_in(self, tx: Transaction, job: int | str) -> None:
+        Args:
+            job: Its id or key.
+            running: Also cancel it if it runs. Its handler is cancelled, `job.tx` is refused, and it is not repeated.
+        """
+        return bool(await self.db.execute(*self._cancel(job, running=running)))
+
+    def cancel_in(self, tx: Transaction, job: int | str, *, running: bool = False) -> None:
         """Like `cancel`, when a transaction is applied."""
-        tx.execute(*self._cancel(job))
+        tx.execute(*self._cancel(job, running=running))
 
-    def _cancel(self, job: int | str) -> list[bytes]:
+    def _cancel(self, job: int | str, *, running: bool) -> list[bytes]:
+        if running and self.name.startswith(_SERVICE_PREFIXES):
+            raise UsageError(f"a running job of {self.name!r} cannot be cancelled; cancel the run or end the schedule")
         which = [b"ID", b"%d" % job] if isinstance(job, int) else [b"KEY", _digest(job, "key")]
-        return [b"QUORATE.QCANCEL", self.key, *which]
+        return [b"QUORATE.QABORT" if running else b"QUORATE.QCANCEL", self.key, *which]
 
     async def counts(self) -> Counts:
         """Return the numbers of jobs by state."""

@@ -38,7 +38,7 @@ Handler: TypeAlias = "Callable[[Job[Any]], Awaitable[object]]"
 
 # An idle worker still asks this often, to remove old dead letters and to notice a clock that was set back.
 _IDLE_S_MAX: Final = 30.0
-_TAKEN: Final = msgspec.msgpack.Decoder(messages.Taken)
+_TAKEN: Final = msgspec.msgpack.Decoder(messages.TakenWithNotes)
 
 running_job: Final[contextvars.ContextVar[asyncio.Task[Any] | None]] = contextvars.ContextVar("job", default=None)
 """In a handler and all that it starts: the task of its job."""
@@ -65,6 +65,8 @@ class Job(Generic[T]):
     # Called at the end of the grace time, in place of cancelling the handler.
     _interrupt: Callable[[], object] | None = field(default=None, repr=False)
     _remaining: Callable[[], float] = field(default=lambda: math.inf, repr=False)
+    # Whether `cancel(running=True)` has reached this worker.
+    is_cancelled: bool = field(default=False, init=False)
 
     @property
     def remaining(self) -> float:
@@ -197,6 +199,7 @@ class _Shift:
         # Outcomes are sent with every step until one is answered.
         self._outcomes: list[messages.Outcome] = []
         self._number = self._answered = 0
+        self._undeclared: messages.Limits | None = None
         self._is_interrupted = self._is_over = self._is_resting = False
         self.due_ms: int | None = None
 
@@ -250,6 +253,7 @@ class _Shift:
         worker.wake.clear()
         answered = self._answered
         taken = await self._step(max(0, worker.concurrency - len(self._tasks)))
+        self._follow_notes(taken)
         if taken.deliveries and not worker.concurrency:
             self._answered = answered  # the next step gives them back, as if this reply was lost
             return
@@ -266,7 +270,17 @@ class _Shift:
                     await worker.wake.wait()
             self._is_resting = False
 
-    async def _step(self, free_count: int, *, is_last: bool = False) -> messages.Taken:
+    def _follow_notes(self, taken: messages.TakenWithNotes) -> None:
+        for delivered, job in self._jobs.items() if taken.cancelled else ():
+            if job.id in taken.cancelled and not job.is_cancelled:
+                job.is_cancelled = True
+                self._tasks[delivered].cancel()
+        if taken.undeclared and taken.undeclared != self._undeclared:
+            notice = "%s obeys limits that it does not declare: %s; to remove one, declare it as Limit.NONE"
+            log.warning(notice, self._worker.title, taken.undeclared)
+        self._undeclared = taken.undeclared
+
+    async def _step(self, free_count: int, *, is_last: bool = False) -> messages.TakenWithNotes:
         self._number += 1
         epoch, policy, outcomes = self._held.fencing_token, self._queue.policy, self._outcomes[:]
         step = messages.Step(self._name, epoch, self._number, self._answered, policy, outcomes, free_count, is_last)
@@ -298,6 +312,8 @@ class _Shift:
                     job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
                     self._jobs[delivery.id, step] = job
                     result = await self._call_handler(job)
+                    if job.is_cancelled:  # the handler has caught the cancellation
+                        break
                     if self._queue.keep_results_ms and not job.tx.replies:
                         self._keep_result(job.tx, job.id, self._encode_result(result))
                     if job._tx is None or job.tx.replies or await self._maybe_commit(job.tx, outcome, contender):
@@ -305,8 +321,8 @@ class _Shift:
         except (Exception, asyncio.CancelledError) as error:
             if self._is_over:
                 return
-            if self._is_interrupted:
-                outcome.verdict = "conflict"  # returns the job without using an attempt
+            if self._is_interrupted or ((last := self._jobs.get((delivery.id, step))) and last.is_cancelled):
+                outcome.verdict = "conflict"  # uses no attempt; the queue returns the job, or removes a cancelled one
             else:
                 outcome.verdict = "dropped" if isinstance(error, Drop) else "failed"
                 outcome.error = f"{type(error).__name__}: {error}".encode(errors="replace")[: messages.ERROR_BYTES_MAX]

@@ -19,7 +19,7 @@ from quorate.store.queues.messages import (
     BATCH_COUNT_MAX,
     GROUP_BYTES_MAX,
     HEADER_PREFIX,
-    Limits,
+    Declared,
     Outcome,
     Put,
     Step,
@@ -33,7 +33,7 @@ from quorate.store.state.space import Space
 _REPORTED_COUNT_MAX: Final = 100
 _PUTS: Final = BodyCodec(Put)
 _STEPS: Final = BodyCodec(Step)
-_LIMITS: Final = BodyCodec(Limits)
+_LIMITS: Final = BodyCodec(Declared)
 
 
 def _checked_put(queue: Jobs, args: list[bytes]) -> Put:
@@ -47,8 +47,10 @@ def _checked_put(queue: Jobs, args: list[bytes]) -> Put:
 
 def _checked_ack(queue: Dispatch, args: list[bytes]) -> Outcome:
     outcome = Outcome(integer(args[3]), integer(args[4]), "done")
-    if queue.delivered(args[2], outcome) is None:
+    if (job := queue.delivered(args[2], outcome)) is None:
         raise CommandError("FENCED", f"this delivery of job {outcome.id} has already ended; nothing was done")
+    if queue.is_cancelled(job):
+        raise CommandError("FENCED", f"job {outcome.id} was cancelled; nothing was done")
     return outcome
 
 
@@ -96,6 +98,7 @@ def _leave(space: Space, args: list[bytes]) -> Reply:
 
 
 @command("QUORATE.QCANCEL queue ID id | KEY digest: removes a waiting job", 4, "write", ONE, action="cancel")
+@command("QUORATE.QABORT queue ID id | KEY digest: ends an unfinished job", 4, "write", ONE, action="abort", since=3)
 @command("QUORATE.QDISCARD queue ID id: removes a failed job", 4, "write", ONE, action="discard")
 @command("QUORATE.QRETRY queue ID id: gives a failed job all its attempts again", 4, "write", ONE, action="retry")
 def _change(space: Space, args: list[bytes], *, action: str) -> Reply:
@@ -103,7 +106,11 @@ def _change(space: Space, args: list[bytes], *, action: str) -> Reply:
     if by not in (b"ID", b"KEY"):
         raise syntax_error()
     job = queue.find(integer(args[3]) if by == b"ID" else queue.id_of(args[3]))
-    if job is None or job.state == "running" or (job.state == "failed") == (action == "cancel"):
+    if job is not None and job.state == "running" and action == "abort":
+        queue.cancel_delivery(job)
+        queue.save()
+        return 1
+    if job is None or job.state == "running" or (job.state == "failed") == (action in ("cancel", "abort")):
         return 0
     queue.advance(0)
     queue.detach(job)

@@ -1,6 +1,7 @@
 """Deliveries: which worker runs which job, and which worker is woken.
 
 Invariants  A running job is in the set of exactly one worker. A worker runs at most one suspect.
+            A cancelled job keeps its turn and its place in the limits until its delivery ends. Then it is removed.
             While jobs are delayed or held back by a rate, and workers wait, one of them has a timer for the first job
             or has been woken.
 """
@@ -9,16 +10,21 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
+from msgspec.structs import astuple
+
 from quorate.store.commands.tenures import fenced, is_held
 from quorate.store.queues.jobs import FREE_LOSS_COUNT, Jobs, Record, Seat
 from quorate.store.queues.messages import (
     BATCH_BYTES_MAX,
     BATCH_COUNT_MAX,
+    Declared,
     Delivery,
+    Limit,
     Limits,
     Outcome,
     Step,
     Taken,
+    TakenWithNotes,
     worker_tenure,
 )
 from quorate.store.reply import CommandError
@@ -26,18 +32,21 @@ from quorate.store.state.space import Change
 
 WORKER_COUNT_MAX: Final = 1_000
 _CONFLICT_DELAY_MS: Final = 50
+# The value of a cancelled job in the set of its worker. From format 3.
+_CANCELLED: Final = b"cancelled"
 
 
 class Dispatch(Jobs):
     """A queue with its workers."""
 
-    def step(self, step: Step, limits: Limits | None = None) -> Taken:
+    def step(self, step: Step, declared: Declared | None = None) -> Taken:
         """Apply the outcomes that a worker reports, and give it jobs."""
         header, seat = self.header, self._seat_for(step)
         header.policy = step.policy
         self.advance(BATCH_COUNT_MAX)
-        if limits or header.limiting:
-            self.groups.set_limits(limits or Limits())
+        if declared:
+            self.groups.set_limits(declared)
+        if header.limiting:
             self.groups.advance(header.now_ms)
         if header.seats.pop(step.worker, None) is None:
             # A restored backup has workers, but no tenures whose end would return their jobs.
@@ -47,8 +56,8 @@ class Dispatch(Jobs):
         header.seats[step.worker] = seat
         if seat.step > step.answered:
             for job in self._running(step.worker):
-                if job.step > step.answered:
-                    self.admit(self._take_back(job))
+                if job.step > step.answered and self._maybe_take_back(job):
+                    self.admit(job)
         for outcome in step.outcomes:
             self.settle(step.worker, outcome)
         deliveries = self._deliver(step, seat)
@@ -57,7 +66,17 @@ class Dispatch(Jobs):
         if seat.free_count and (due_ms := self._unattended_due_ms()):
             seat.alarm_ms = due_ms
         wait_ms = max(0, seat.alarm_ms - header.now_ms) if seat.alarm_ms else None
-        return Taken(deliveries, wait_ms, self.space.store.stamp_ms)
+        return self._with_notes(Taken(deliveries, wait_ms, self.space.store.stamp_ms), step.worker, declared)
+
+    def _with_notes(self, taken: Taken, worker: bytes, declared: Declared | None) -> Taken:
+        if self.space.store.format < 3:
+            return taken
+        cancelled = [int.from_bytes(item) for item, mark in self.running.read(worker).items() if mark == _CANCELLED]
+        undeclared = None
+        if limiting := self.header.limiting:
+            own = Limits(declared.queue or Limit(), declared.group or Limit()) if declared else Limits()
+            undeclared = None if own == limiting.limits else limiting.limits
+        return TakenWithNotes(*astuple(taken), cancelled, undeclared) if cancelled or undeclared else taken
 
     def _seat_for(self, step: Step) -> Seat:
         """Return the seat of a worker, or a new one. Raise CommandError if the step must not be applied."""
@@ -136,9 +155,8 @@ class Dispatch(Jobs):
     def settle(self, worker: bytes, outcome: Outcome) -> None:
         """End a delivery, unless it has already ended."""
         job = self.delivered(worker, outcome)
-        if job is None:
+        if job is None or not self._maybe_take_back(job):
             return
-        self._take_back(job)
         if outcome.verdict == "done":
             self.header.done_count += 1
             self.remove(job, self.header.policy.keep_keys_ms)
@@ -150,7 +168,8 @@ class Dispatch(Jobs):
     def leave(self, worker: bytes) -> None:
         """Remove a worker and return its jobs to the queue."""
         for job in self._running(worker):
-            self._take_back(job)
+            if not self._maybe_take_back(job):
+                continue
             if self.header.seats[worker].is_leaving:
                 self.admit(job)
             elif job.loss_count < FREE_LOSS_COUNT:
@@ -160,15 +179,33 @@ class Dispatch(Jobs):
                 self.fail(job, b"the worker crashed or lost its lease")
         del self.header.seats[worker]
 
+    def cancel_delivery(self, job: Record) -> None:
+        """Cancel a running job, free its key, and wake its worker."""
+        self.running[job.worker][job.id.to_bytes(8)] = _CANCELLED
+        if job.given.key:
+            self.space.delete(self.prefix + b"key:" + job.given.key)
+        job.given.key, job.error = b"", b"Cancelled: the job is removed when its handler has ended"
+        self._write(job)
+        self._wake(job.worker)
+
+    def is_cancelled(self, job: Record) -> bool:
+        """Return whether a running job was cancelled."""
+        return self.running.read(job.worker).get(job.id.to_bytes(8)) == _CANCELLED and self.space.store.format >= 3
+
     def _running(self, worker: bytes) -> list[Record]:
         return [self.at(item) for item in self.running.read(worker)]
 
-    def _take_back(self, job: Record) -> Record:
+    def _maybe_take_back(self, job: Record) -> bool:
+        """Detach a running job. If it was cancelled, remove it and return False."""
+        is_cancelled = self.is_cancelled(job)
         self.running[job.worker].pop(job.id.to_bytes(8), None)
         seat = self.header.seats[job.worker]
         if seat.suspect == job.id:
             seat.suspect = 0
-        return self.detach(job)
+        self.detach(job)
+        if is_cancelled:
+            self.remove(job)
+        return not is_cancelled
 
     def _unattended_due_ms(self) -> int | None:
         """Return when the first delayed job is due or a rate lets one start, unless a worker has a timer for it."""
@@ -180,7 +217,7 @@ class Dispatch(Jobs):
 
     def save(self) -> None:
         """Wake as many workers as the jobs need, and store the header."""
-        store, counts = self.space.store, self.header.counts
+        counts = self.header.counts
         ready_count, suspect_count = counts["ready"], counts["suspect"]
         if self.header.limiting:
             self.groups.refresh(self.header.now_ms)
@@ -191,6 +228,10 @@ class Dispatch(Jobs):
                 ready_count -= seat.free_count
                 suspect_count -= not seat.suspect
                 seat.free_count = seat.alarm_ms = 0
-                if store.on_change is not None:
-                    store.on_change(Change(store.revision + 1, self.space.db, worker_tenure(self.key, worker), "put"))
+                self._wake(worker)
         super().save()
+
+    def _wake(self, worker: bytes) -> None:
+        store = self.space.store
+        if store.on_change is not None:
+            store.on_change(Change(store.revision + 1, self.space.db, worker_tenure(self.key, worker), "put"))

@@ -272,6 +272,9 @@ class Jobs:
             self.groups.add(job.group, job.item, state)
         elif state in self.indexes:
             self.indexes[state].add(job.item)
+        self._write(job)
+
+    def _write(self, job: Record) -> None:
         self.space.put(b"%bjob:%d" % (self.prefix, job.id), self._encode(job))
 
     def put(self, given: NewJob, group: bytes = b"") -> int:

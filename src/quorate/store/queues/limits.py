@@ -17,7 +17,7 @@ import msgspec
 from quorate.kernel import Malformed
 from quorate.store.bodies import BodyCodec
 from quorate.store.queues.index import Edits, Index
-from quorate.store.queues.messages import BATCH_COUNT_MAX, Limit, Limits
+from quorate.store.queues.messages import BATCH_COUNT_MAX, Declared, Limit, Limits
 from quorate.store.reply import CommandError
 from quorate.store.state.space import Space
 from quorate.store.state.values import List
@@ -159,9 +159,11 @@ class Groups:
         """Count a job that no longer runs."""
         self._edit(_name(group)).running_count -= 1
 
-    def set_limits(self, limits: Limits) -> None:
-        """Apply the limits of a worker from now on."""
-        if limits.group != self.limiting.limits.group:
+    def set_limits(self, declared: Declared) -> None:
+        """Apply the limits of a worker from now on, and keep those that it does not declare."""
+        before = self.limiting.limits
+        limits = Limits(declared.queue or before.queue, declared.group or before.group)
+        if limits.group != before.group:
             self.limiting.outdated = b""
         self.limiting.limits = limits
 

@@ -134,6 +134,22 @@ class Limits(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     group: Limit = Limit()
 
 
+class Declared(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The limits that a worker sets. None leaves a limit as it is."""
+
+    queue: Limit | None = None
+    group: Limit | None = None
+
+
+class TakenWithNotes(Taken):
+    """The reply to a step if there is more to tell. From format 3; older workers ignore the additional fields."""
+
+    # The running jobs of the worker that were cancelled.
+    cancelled: list[int] = []
+    # The limits of the queue, if the worker has not declared all of them.
+    undeclared: Limits | None = None
+
+
 class Found(Struct, array_like=True):
     """A job that was looked up."""
 
