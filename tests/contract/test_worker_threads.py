@@ -6,12 +6,15 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import quorate.sync
 from quorate.api.blocking import database
 from quorate.kernel.errors import QuorateError
+from quorate.runtime import new_loop
+from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.workflows import Failed, step, workflow
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -171,3 +174,119 @@ def test_a_cancelled_step_is_not_undone_while_it_waits_for_a_thread():
         with pytest.raises(Failed, match="Cancelled"):
             run.result()
     assert events == ["ended", "undone"]
+
+
+class Blocker:
+    """A function that runs until the test ends it."""
+
+    def __init__(self):
+        self.events, self.has_begun, self.may_end = [], asyncio.Event(), threading.Event()
+        self._loop = asyncio.get_running_loop()
+
+    def __call__(self):
+        self._loop.call_soon_threadsafe(self.has_begun.set)
+        self.may_end.wait(60)
+        self.events.append("thread ended")
+
+    async def end_later(self):
+        await self.has_begun.wait()
+        await asyncio.sleep(0.15)  # time for the mistake to happen
+        self.may_end.set()
+
+
+@pytest.mark.parametrize("how", ["timeout", "caught timeout", "own timeout", "stop", "cancel"])
+def test_a_job_keeps_its_turn_while_a_thread_of_its_async_handler_runs(how):
+    async def main():
+        async with quorate.open(":memory:") as db:
+            queue, block = db.queue("q", attempts=1, keep_results="1h"), Blocker()
+
+            async def handle(job):
+                if job.payload == "second" or block.has_begun.is_set():
+                    block.events.append("handed on")
+                    return
+                try:
+                    await asyncio.wait_for(asyncio.to_thread(block), 0.05 if how == "own timeout" else None)
+                except asyncio.CancelledError:
+                    if how != "caught timeout":
+                        raise
+
+            first, second = await queue.put_many(["first", "second"], turn="account")
+            old = queue.worker(timeout=0.05 if how in ("timeout", "caught timeout") else None)(handle)
+            await block.has_begun.wait()
+            if how == "stop":
+                await old.stop(grace=0)
+                queue.worker()(handle)
+            elif how == "cancel":
+                await queue.cancel(first, running=True)
+            await block.end_later()
+            await queue.result(second, timeout=60)
+            assert block.events[:2] == ["thread ended", "handed on"]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("loop_factory", [asyncio.new_event_loop, new_loop])
+def test_a_step_is_undone_only_after_the_threads_of_its_own_executor(loop_factory):
+    async def main(pool):
+        block = Blocker()
+
+        @step(attempts=1, timeout=0.05, undo=lambda: block.events.append("undone"))
+        async def charge() -> None:
+            run = asyncio.get_running_loop().run_in_executor
+            await asyncio.gather(run(pool, block), run(pool, block.events.append, "queued"))
+
+        @workflow
+        async def buy() -> None:
+            await charge()
+
+        async with quorate.open(":memory:") as db:
+            db.workflow_worker(buy)
+            run = await db.start(buy)
+            await block.end_later()
+            with pytest.raises(Failed, match="TimeoutError"):
+                await run
+        assert block.events == ["thread ended", "undone"]
+
+    with ThreadPoolExecutor(1) as pool, asyncio.Runner(loop_factory=loop_factory) as runner:
+        runner.run(main(pool))
+
+
+def test_an_event_is_not_handed_on_while_a_thread_of_its_async_handler_runs():
+    async def main():
+        async with quorate.open(":memory:") as db:
+            stream, block, is_done = db.stream("s", partitions=1), Blocker(), asyncio.Event()
+            await stream.append(None)
+
+            @stream.consumer("g")
+            async def old(_event):
+                await asyncio.to_thread(block)
+
+            await block.has_begun.wait()
+            await old.stop(grace=0)
+
+            @stream.consumer("g")
+            async def new(_event):
+                block.events.append("handed on")
+                is_done.set()
+
+            await block.end_later()
+            await is_done.wait()
+        assert block.events == ["thread ended", "handed on"]
+
+    asyncio.run(main())
+
+
+def test_an_attempt_that_succeeds_gets_results_and_errors_and_may_leave_a_thread():
+    async def main():
+        block = Blocker()
+        async with ExecutorCalls():
+            assert await asyncio.to_thread(int, "7") == 7
+            with pytest.raises(ValueError, match="seven"):
+                await asyncio.to_thread(int, "seven")
+            left = asyncio.get_running_loop().run_in_executor(None, block)
+        assert block.events == []
+        block.may_end.set()
+        await left
+        assert block.events == ["thread ended"]
+
+    asyncio.run(main())

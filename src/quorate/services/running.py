@@ -39,7 +39,9 @@ async def run_function(function: Callable[..., Any], /, *args: object, **options
     context = contextvars.copy_context()
     context.run(_waiting_loop.set, asyncio.get_running_loop())
     enter = functools.partial(set_enclosing_blocks, enclosing_blocks())
-    running = asyncio.get_running_loop().run_in_executor(_threads(os.getpid()), context.run, _call, enter, call)
+    # In an empty context, so that `ExecutorCalls` does not count the thread a second time.
+    run = asyncio.get_running_loop().run_in_executor
+    running = contextvars.Context().run(run, _threads(os.getpid()), context.run, _call, enter, call)
     threads = worker_threads.get()
     result = await (running if threads is None else threads.outlast(running))
     return await result if inspect.isawaitable(result) else result

@@ -35,10 +35,14 @@ class Threads:
     def __len__(self) -> int:
         return len(self._running)
 
-    async def outlast(self, call: asyncio.Future[T]) -> T:
-        """Return the result of a call in a thread. A cancellation takes effect only when the call has ended."""
+    def add(self, call: asyncio.Future[Any]) -> None:
+        """Count a call until it has ended."""
         self._running[call] = None
         call.add_done_callback(self._running.pop)
+
+    async def outlast(self, call: asyncio.Future[T]) -> T:
+        """Return the result of a call in a thread. A cancellation takes effect only when the call has ended."""
+        self.add(call)
         cancellation = None
         while not call.done():
             try:
@@ -104,8 +108,11 @@ class Stoppable(ABC):
 
     async def _end(self, tasks: list[asyncio.Task[None]]) -> None:
         try:
-            await self.threads.join()
-            await asyncio.wait(tasks, timeout=LEAVE_S_MAX)
+            while True:
+                await self.threads.join()
+                await asyncio.wait(tasks, timeout=LEAVE_S_MAX)
+                if not self.threads:  # cancelled work may start one while it cleans up
+                    break
         finally:
             for task in tasks:
                 task.cancel()

@@ -21,6 +21,7 @@ from quorate.kernel.errors import (
     QuorateError,
     UsageError,
 )
+from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.queues.lookup import NOT_RETURNED
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
@@ -337,9 +338,10 @@ class _Shift:
         self._worker.wake.set()
 
     async def _call_handler(self, job: Job[Any]) -> object:
-        """Run the handler within its time limit. `Threads.outlast` delays the end until its thread has ended."""
+        """Run the handler within its time limit. The end is delayed until its threads have ended."""
         if (timeout_s := self._worker.timeout_s) is None:
-            return await self._worker.handler(job)
+            async with ExecutorCalls():
+                return await self._worker.handler(job)
         now = self._db.executor.env.clock.now
         ends_at = now() / SECOND + timeout_s
         job._remaining = lambda: max(0.0, ends_at - now() / SECOND)
@@ -347,7 +349,7 @@ class _Shift:
         warning = asyncio.get_running_loop().call_later(timeout_s + 1, log.warning, notice, job.id, self._queue.name)
         too_late = TimeoutError(f"the job took longer than its timeout of {timeout_s:g} s")
         try:
-            async with asyncio.timeout(timeout_s) as limit:
+            async with asyncio.timeout(timeout_s) as limit, ExecutorCalls():
                 result = await self._worker.handler(job)
         except TimeoutError as cause:
             if limit.expired():

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from quorate.client import Contender, Held, Transaction
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
+from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.queues.worker import Drop, check_handler, payload_type
 from quorate.services.running import RETRY_S
 from quorate.services.stopping import Stoppable, worker_threads
@@ -189,6 +190,10 @@ class _Reader:
             await asyncio.sleep(min(2 ** (attempt - 1), _BACKOFF_S_MAX))
             self._is_busy = True
 
+    async def _handle(self, event: Event[Any]) -> None:
+        async with ExecutorCalls():
+            await self._consumer.handler(event)
+
     async def _attempt(self, record: Record, held: Held, attempt: int, contender: Contender) -> BaseException | None:
         """Run the handler and apply its transaction, again after each conflict. Return the error of a failure."""
         consumer = self._consumer
@@ -201,7 +206,7 @@ class _Reader:
                         **fields, attempt=attempt, held=held, _begin=lambda: self._advance(held, record.position)
                     )
                     # In a task of its own, so that `cancelling` counts only cancellations of this reader.
-                    await asyncio.ensure_future(consumer.handler(event))
+                    await asyncio.ensure_future(self._handle(event))
             except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the caller logs it
                 failure = error
             if self.task.cancelling():  # even if the handler has caught it

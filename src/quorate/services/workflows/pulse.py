@@ -77,7 +77,7 @@ class Pulse:
 
 
 def awaits_thread(task: asyncio.Task[Any]) -> bool:
-    """Return whether a task waits in `asyncio.to_thread`. Cancelling it would leave the thread running."""
+    """Return whether a task waits in `asyncio.to_thread`. Cancelling it would lose the result of the thread."""
     waiting: Any = task.get_coro()
     while hasattr(waiting, "cr_code"):
         if waiting.cr_code is getattr(asyncio.to_thread, "__code__", None):

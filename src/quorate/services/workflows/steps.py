@@ -9,6 +9,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
+from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.running import run_function
 from quorate.services.telemetry import observe
 from quorate.services.values import decode
@@ -118,7 +119,7 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pul
     args, options = copy.deepcopy(call.arguments)  # a replay would not repeat the step's changes to them
     try:
         with observe(f"workflow.{call.kind}", step.name):
-            async with pulse.limit(step):
+            async with pulse.limit(step), ExecutorCalls():
                 try:
                     result = await run_function(step.function, *args, **options)
                 except Exception:
