@@ -74,8 +74,8 @@ def test_a_worker_that_stops_ends_its_steps_and_starts_no_others(fleet, how):
     assert sorted(LOG) == ["a0", "a1", "a2", "b0", "b1", "b2"]
 
 
-@pytest.mark.parametrize(("long_step", "expected"), [(work_twice, ["long"] * 5), (work_once, ["long", "undo long"])])
-def test_the_end_of_the_grace_time_uses_no_attempt_unless_a_step_may_run_only_once(fleet, long_step, expected):
+@pytest.mark.parametrize("long_step", [work_twice, work_once])
+def test_the_end_of_the_grace_time_uses_no_attempt(fleet, long_step):
     @workflow
     async def report() -> None:
         await long_step("long", 60)
@@ -87,10 +87,10 @@ def test_the_end_of_the_grace_time_uses_no_attempt_unless_a_step_may_run_only_on
             await asyncio.sleep(5)
             await worker.stop(grace=1)
         db.workflow_worker(report)
-        await asyncio.gather(run.result(), return_exceptions=True)
+        await run
 
     fleet.run(main, timeout_s=200)
-    assert expected == LOG
+    assert LOG == ["long"] * 5
 
 
 def test_jobs_that_arrive_while_a_worker_stops_are_not_started(fleet):

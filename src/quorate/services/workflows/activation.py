@@ -147,9 +147,8 @@ class Activation:
     def interrupt(self) -> None:
         """Cancel the running steps, because the grace time of a worker that stops has ended."""
         self._is_interrupted = True
-        for call, running in self._attempts.items():
-            if call.step.attempts > 1:  # otherwise a thread may still succeed
-                running.pulse.stop(INTERRUPT)
+        for running in self._attempts.values():
+            running.pulse.stop(INTERRUPT)
             running.task.cancel(INTERRUPT)
 
     def _transaction(self) -> Transaction:
@@ -287,8 +286,7 @@ class Activation:
             return cancellation(call, running.pulse.stop_reason or "")
         else:
             event = failure(call, INTERRUPTED.to_exception())
-        # With one attempt, a step asks to run at most once.
-        if self._is_interrupted and event.type != "succeeded" and (call.step.attempts > 1 or not running.has_begun):
+        if self._is_interrupted and event.type != "succeeded":
             return call._event("delayed", error=STOPPED, delay_s=0.0)
         return event
 

@@ -152,7 +152,7 @@ def step(function: Any = None, /, **options: Any) -> Any:
 
     Options:
         name: Its name in histories; by default the name of the function.
-        attempts: The step fails after this many attempts (5). One whose worker dies counts; a conflict does not.
+        attempts: The step fails after this many attempts (5). A crash uses one; a conflict or a stop does not.
         delays: The time after the first failed attempt, after the second, and so on; the last one repeats.
         retry_on: The exceptions after which another attempt follows; by default all except `Undo`.
         timeout: An attempt fails after this time (1 hour).
