@@ -12,6 +12,7 @@ import quorate.sync
 from quorate.api import WorkerOptions, run_workers
 from quorate.api.apps.worker_process import _ImportFailed, _prepare
 from quorate.kernel.errors import UsageError
+from quorate.services.workflows import workflow
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -123,3 +124,65 @@ def test_a_mistake_is_named(options, text, tmp_path, monkeypatch):
 def test_a_file_name_is_not_a_module():
     with pytest.raises(UsageError, match="module:attribute"):
         run_workers(WorkerOptions("shop.py:app", 1, 0))
+
+
+CHECKOUTS = """
+import asyncio
+import quorate
+from quorate.services.workflows import current_step, step, workflow
+
+app = quorate.App()
+
+async def refund(name: str) -> None:
+    current_step().tx.execute("HINCRBY", "contended-effects", f"undo {name}", 1)
+
+@step(attempts=20, delays=[0.1], undo=refund)
+async def take(name: str) -> None:
+    tx = current_step().tx
+    taken = int(await tx.get("contended-stock") or 0)
+    await asyncio.sleep(0.02)
+    tx.put("contended-stock", taken + 1)
+    tx.execute("HINCRBY", "contended-effects", name, 1)
+    print("took", flush=True)
+
+@workflow
+async def contended(order: int) -> int:
+    await take(f"reserve {order}")
+    await take(f"charge {order}")
+    return order
+
+app.workflows(contended, concurrency=8, lease=2)
+"""
+
+
+@workflow
+async def contended(order: int) -> int:
+    """Starts the runs; the workers have the real code."""
+    return -order
+
+
+@pytest.mark.soak
+def test_contending_runs_survive_sigterm_and_sigkill(tmp_path, shared_cluster):
+    (tmp_path / "shop.py").write_text(CHECKOUTS)
+    with contextlib.ExitStack() as stack:
+        db = stack.enter_context(quorate.sync.connect(shared_cluster.url))
+        runs = []
+
+        def deploy():
+            command = Command(tmp_path, "shop:app", "--grace", "0", "--url", shared_cluster.url)
+            stack.callback(command.close)
+            process_id = int(command.until("runs contended").split()[-3])
+            runs.extend([db.start(contended, len(runs) + number) for number in range(15)])
+            for _ in range(10):
+                command.until("took")
+            return command, process_id
+
+        old, _ = deploy()
+        old.process.terminate()
+        new, process_id = deploy()
+        os.kill(process_id, signal.SIGKILL)
+        new.until("was ended by signal 9")
+        assert [run.result(timeout=300) for run in runs] == list(range(30))
+        new.process.terminate()
+        assert (old.process.wait(), new.process.wait()) == (0, 0)
+        assert (db.get("contended-stock"), db.execute("HVALS", "contended-effects")) == (b"60", [b"1"] * 60)

@@ -18,7 +18,8 @@ museum = typer.Typer(help="Known bugs of other systems: plant one and find it.",
 _ON_HELP = "local, local:N, dask://HOST:PORT, ray://HOST:PORT, dask://local, ray://local."
 _RESULTS_HELP = "Save results in this file; the same command resumes from it."
 _LEVEL_HELP = (
-    "loop: whole servers; core: the protocol alone; leaderless: its machines alone; ranges; both (the first two); all."
+    "loop: whole servers; core: the protocol alone; leaderless: its machines alone; ranges; "
+    "workers: deployments of jobs and workflows; both (the first two); all."
 )
 
 
@@ -32,14 +33,16 @@ def _levels(name: str) -> "tuple[Level, ...]":
             return ("core",)
         case "ranges":
             return ("ranges",)
+        case "workers":
+            return ("workers",)
         case "leaderless":
             return ("leaderless",)
         case "both":
             return ("loop", "core")
         case "all":
-            return ("loop", "core", "leaderless", "ranges")
+            return ("loop", "core", "leaderless", "ranges", "workers")
         case _:
-            raise UsageError(f"--level must be loop, core, leaderless, ranges, both or all, got {name!r}")
+            raise UsageError(f"--level must be loop, core, leaderless, ranges, workers, both or all, got {name!r}")
 
 
 def sim(

@@ -187,6 +187,10 @@ def _runner_of(level: Level, design: str) -> Callable[..., Outcome]:
             from quorate.lab.campaigns.ranges import run_ranges
 
             return run_ranges
+        case "workers":
+            from quorate.lab.campaigns.workers_run import run_workers
+
+            return run_workers
         case "leaderless":
             from quorate.lab.campaigns.leaderless import run_leaderless
 

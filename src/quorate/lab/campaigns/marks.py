@@ -79,11 +79,18 @@ _RANGES: Final = (
     "ranges: thawed",
 )
 
+_WORKERS: Final = (
+    "workers: a running job was cancelled",
+    "workers: a typo paused a run",
+    "workers: the limit of a queue was reached",
+)
+
 MARKS: Final[dict[Level, tuple[str, ...]]] = {
     "loop": _LOOP,
     "core": _CORE,
     "leaderless": _LEADERLESS,
     "ranges": _RANGES,
+    "workers": _WORKERS,
 }
 """Level → the marks that its campaigns must reach."""
 

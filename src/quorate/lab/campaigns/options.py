@@ -8,9 +8,9 @@ import msgspec
 from quorate.kernel import Duration, seconds
 from quorate.sim import FaultSchedule
 
-Level = Literal["loop", "core", "leaderless", "ranges"]
-LEVELS: tuple[Level, ...] = ("loop", "core", "leaderless", "ranges")
-"""Whole servers; Raft machines alone; machines of a leaderless keyspace alone; whole servers with ranges."""
+Level = Literal["loop", "core", "leaderless", "ranges", "workers"]
+LEVELS: tuple[Level, ...] = ("loop", "core", "leaderless", "ranges", "workers")
+"""Whole servers; Raft machines alone; machines of a leaderless keyspace alone; servers with ranges; with workers."""
 
 # The kind of failure; "" if the run passed.
 Kind = Literal[
@@ -39,6 +39,7 @@ SPANS: dict[Level, Duration] = {
     "core": seconds(12),
     "leaderless": seconds(15),
     "ranges": seconds(6),
+    "workers": seconds(9),
 }
 """Default simulated time under faults."""
 
@@ -49,7 +50,8 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
     Fields:
         seed: the source of every choice.
         level: loop runs the whole shipped server on its own event loop, core runs only Raft's machines, leaderless only
-            those of a leaderless keyspace, ranges the whole server with transactions over ranges.
+            those of a leaderless keyspace, ranges the whole server with transactions over ranges, workers the whole
+            server with processes that run jobs and workflows.
         design: the protocol at loop and core level, such as `multipaxos:write=2`.
         node_count: 0: drawn.
         liar_count: Byzantine nodes, at core level.
