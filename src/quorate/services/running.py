@@ -40,8 +40,8 @@ async def run_function(function: Callable[..., Any], /, *args: object, **options
     context.run(_waiting_loop.set, asyncio.get_running_loop())
     enter = functools.partial(set_enclosing_blocks, enclosing_blocks())
     # In an empty context, so that `ExecutorCalls` does not count the thread a second time.
-    run = asyncio.get_running_loop().run_in_executor
-    running = contextvars.Context().run(run, _threads(os.getpid()), context.run, _call, enter, call)
+    loop, pool = asyncio.get_running_loop(), _threads(os.getpid())
+    running = contextvars.Context().run(lambda: loop.run_in_executor(pool, context.run, _call, enter, call))
     threads = worker_threads.get()
     result = await (running if threads is None else threads.outlast(running))
     return await result if inspect.isawaitable(result) else result

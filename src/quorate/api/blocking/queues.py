@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class SyncJob(Twin[Job[T]], Generic[T]):
-    """See `Job`. A thread cannot be cancelled, so it should look at `remaining`, `held.remaining` and `is_cancelled`."""
+    """See `Job`. A thread cannot be cancelled, so it should read `remaining`, `held.remaining` and `is_cancelled`."""
 
     def __init__(self, loop: Loop, inner: Job[T]) -> None:
         super().__init__(loop, inner)

@@ -10,8 +10,6 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from msgspec.structs import astuple
-
 from quorate.store.commands.tenures import fenced, is_held
 from quorate.store.queues.jobs import FREE_LOSS_COUNT, Jobs, Record, Seat
 from quorate.store.queues.messages import (
@@ -76,7 +74,9 @@ class Dispatch(Jobs):
         if limiting := self.header.limiting:
             own = Limits(declared.queue or Limit(), declared.group or Limit()) if declared else Limits()
             undeclared = None if own == limiting.limits else limiting.limits
-        return TakenWithNotes(*astuple(taken), cancelled, undeclared) if cancelled or undeclared else taken
+        if not cancelled and not undeclared:
+            return taken
+        return TakenWithNotes(taken.deliveries, taken.wait_ms, taken.wall_ms, cancelled, undeclared)
 
     def _seat_for(self, step: Step) -> Seat:
         """Return the seat of a worker, or a new one. Raise CommandError if the step must not be applied."""
