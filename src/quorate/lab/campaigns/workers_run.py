@@ -172,7 +172,7 @@ class WorkersRun(LoopRun):
             result = None
         except JobFailed as error:
             raise Failed("invariant", f"the healthy job {effect!r} has failed with {error}") from error
-        if result not in {True: [effect.upper()], False: [None], None: [effect.upper(), None]}[must_happen]:
+        if result not in (effect.upper(), None) or must_happen not in (None, result is not None):
             raise Failed("invariant", f"the job {effect!r} has the result {result!r}; cancelled: {not must_happen}")
         self._expected[effect] = result is not None
         self.recorder.outcomes["ok"] += 1
