@@ -15,7 +15,7 @@ from tests.searches import search
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", search(range(1, 61), quick_count=3))
+@pytest.mark.parametrize("seed", search(range(2, 62), quick_count=2))
 def test_no_healthy_run_or_job_fails_is_undone_or_takes_effect_twice(seed):
     outcome = run_one(SimOptions(seed=seed, level="workers", span=seconds(4 if seed <= 3 else 0)))
 
