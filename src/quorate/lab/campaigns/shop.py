@@ -12,8 +12,7 @@ from typing import Final, Literal, TypeAlias
 from quorate.client import Transaction
 from quorate.kernel import marks
 from quorate.lab.campaigns.options import Failed
-from quorate.services import Client, Job, Limit, Queue
-from quorate.services.workflows import AnyWorkflow, Undo, current_step, parallel, patched, signal, sleep, step, workflow
+from quorate.services import AnyWorkflow, Client, Job, Limit, Queue, Undo, step, workflow, workflows
 
 Release: TypeAlias = Literal["old", "typo", "new"]
 
@@ -55,23 +54,23 @@ class Shop:
         @workflow(keep="30d")
         async def shipment(order: int) -> int:
             await act("pack", order)
-            await sleep(0.3)
+            await workflows.sleep(0.3)
             await act("ship", order)
             return order
 
         @workflow(keep="30d")
         async def checkout(order: int) -> int:
-            await parallel(lambda item: act(f"reserve-{item}", order), range(2))
-            address = await signal("address", int)
+            await workflows.parallel(lambda item: act(f"reserve-{item}", order), range(2))
+            address = await workflows.signal("address", int)
             await act("charge", order)
             if order % DECLINED_EVERY == 0:
                 raise Undo("declined")
-            if release != "old" and patched("gift"):
+            if release != "old" and workflows.patched("gift"):
                 wrapping = act("wrap", order)
                 if release == "typo":
                     raise NameError("name 'wraping' is not defined")
                 await wrapping
-            await sleep(0.5)
+            await workflows.sleep(0.5)
             result: int = await shipment(address)
             return result
 
@@ -102,7 +101,7 @@ class Shop:
         tx.execute("HINCRBY", EFFECTS, effect, 1)
 
     async def _act(self, name: str, order: int) -> None:
-        attempt = current_step()
+        attempt = workflows.current_step()
         await self._count(attempt.tx, f"{name} {order}")
         if name == "ship":
             assert isinstance(attempt._db, Client), "a worker runs this step"
@@ -111,7 +110,7 @@ class Shop:
     async def _undo(self, name: str, order: int) -> None:
         if order % DECLINED_EVERY:
             self.broken = self.broken or Failed("invariant", f"the step {name} of the healthy order {order} was undone")
-        await self._count(current_step().tx, f"undo {name} {order}")
+        await self._count(workflows.current_step().tx, f"undo {name} {order}")
 
     async def _send(self, job: Job[str]) -> str:
         self._jobs[token := object()] = job
