@@ -1,4 +1,4 @@
-"""Wraps the functions that SQLite calls, so that their errors and results have the effects that they have in `sqlite3`."""
+"""Wraps the functions that SQLite calls, so that their errors and results are treated as in `sqlite3`."""
 
 import sqlite3
 from collections.abc import Callable

@@ -143,7 +143,7 @@ class Cursor(sqlite3.Cursor):
                 if not statement.is_readonly:
                     self._finish_write(rows)
             self.lastrowid = connection.engine.last_insert_rowid()
-        except BaseException as error:
+        except BaseException as error:  # noqa: BLE001
             self._columns = ()
             self._fail(error, parameters)
         finally:
@@ -152,7 +152,7 @@ class Cursor(sqlite3.Cursor):
         return self
 
     def _run_first_time(self, rows: apsw.Cursor, statement: Statement, parameters: Any) -> None:
-        """Learn about the statement between its compilation and its first step. A syntax error begins no transaction."""
+        """Record the columns between compilation and the first step. A syntax error begins no transaction."""
         connection, tracer = self.connection, rows.exec_trace
 
         def learn(cursor: apsw.Cursor, text: str, values: Any) -> bool:
@@ -233,7 +233,7 @@ class Cursor(sqlite3.Cursor):
                 values = ()
             self._columns = None
             self.rowcount = count if statement.changes_rows else -1
-        except BaseException as error:
+        except BaseException as error:  # noqa: BLE001
             self._fail(error, values)
         finally:
             self._ready = connection
@@ -265,7 +265,7 @@ class Cursor(sqlite3.Cursor):
             following = self._next_row = next(self._rows, None)
             if following is None:
                 self._finish()
-        except BaseException as error:
+        except BaseException as error:  # noqa: BLE001
             self._fail(error)
         finally:
             self._ready = connection
@@ -287,7 +287,7 @@ class Cursor(sqlite3.Cursor):
             rows = [self._next_row, *self._rows]
             self._next_row = None
             self._finish()
-        except BaseException as error:
+        except BaseException as error:  # noqa: BLE001
             self._fail(error)
         finally:
             self._ready = connection
@@ -311,7 +311,7 @@ class Cursor(sqlite3.Cursor):
             self._next_row = rows.pop() if len(rows) > size else None
             if self._next_row is None:
                 self._finish()
-        except BaseException as error:
+        except BaseException as error:  # noqa: BLE001
             self._fail(error)
         finally:
             self._ready = connection
