@@ -38,7 +38,8 @@ def translated(error: Exception) -> Exception:
     if isinstance(error, apsw.ConnectionClosedError | apsw.CursorClosedError):
         return sqlite3.ProgrammingError(CLOSED)
     if isinstance(error, apsw.BindingsError):
-        return sqlite3.ProgrammingError(str(error).partition("  Current offset")[0].replace(".  ", ". "))
+        text = str(error).partition("  Current offset")[0]
+        return sqlite3.ProgrammingError(text.replace(".  ", ". ").replace(" and there", ", and there"))
     if isinstance(error, apsw.ThreadingViolationError):
         return sqlite3.ProgrammingError(str(error))
     code = getattr(error, "extendedresult", apsw.SQLITE_ERROR)
