@@ -57,4 +57,4 @@ class CommitUnknown(OperationalError):
 
 def unsupported(what: str) -> NotSupportedError:
     """Return the error for a feature."""
-    return NotSupportedError(f"{what} is not supported; docs/sql.md lists what is")
+    return NotSupportedError(f"{what} is not supported; docs/sql-tables.md lists what is")
