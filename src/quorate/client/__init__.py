@@ -9,6 +9,7 @@ from quorate.client.keyspace import Keyspace, KeyspaceSession, Level, Siblings
 from quorate.client.local import LocalExecutor
 from quorate.client.lock_cycles import enclosing_blocks, set_enclosing_blocks
 from quorate.client.locks import Held, Lock
+from quorate.client.participants import SqlConnection, add_command
 from quorate.client.ranges.indexes import Catalog, Indexer, entry_of, entry_span
 from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, to_time, transactional
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
@@ -47,10 +48,12 @@ __all__ = [
     "Rollout",
     "SessionForgotten",
     "Siblings",
+    "SqlConnection",
     "Transaction",
     "Versioned",
     "Watch",
     "abandon",
+    "add_command",
     "back_off",
     "enclosing_blocks",
     "entry_of",

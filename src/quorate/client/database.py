@@ -12,6 +12,7 @@ from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, Turns
 from quorate.client.executor import Consistency, Executor
 from quorate.client.keyspace import Keyspace, to_bytes, to_ttl_ms
 from quorate.client.locks import Held, Keeper, Lock
+from quorate.client.participants import Participant
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.watch import Watch
 from quorate.kernel.errors import (
@@ -88,6 +89,8 @@ class Database:
         # Entered while a caller is blocked on the result of a job or a run. A store for tests skips time then.
         self.result_wait: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext
         self._turns: Turns = {}
+        # State that higher layers keep for each client, such as the cache of SQL databases.
+        self.extensions: dict[str, Any] = {}
 
     @property
     def is_closed(self) -> bool:
@@ -215,7 +218,7 @@ class Database:
     def ranges(self, name: str) -> RangeKeyspace:
         """Return a keyspace with `placement.by = "range"`, which has transactions over any keys."""
         if name not in self._ranges:
-            self._ranges[name] = RangeKeyspace(self.executor, name)
+            self._ranges[name] = RangeKeyspace(self.executor, name, self)
         return self._ranges[name]
 
     def lock(self, name: Key, *, lease: float = 15.0, wait: bool = True) -> Lock:
@@ -240,7 +243,7 @@ class Database:
         """
         if while_held is not None:
             _check_held(while_held)
-        return Transaction(self.executor, while_held)
+        return Transaction(self.executor, while_held, self)
 
     def _contender(self) -> Contender:
         """Return an object that paces the repetitions of one transaction after conflicts. For services."""
@@ -335,14 +338,16 @@ class Transaction:
     above 1.
     """
 
-    def __init__(self, executor: Executor, while_held: Held | None = None) -> None:
+    def __init__(self, executor: Executor, while_held: Held | None = None, db: Database | None = None) -> None:
         self.replies: list[Any] = []
+        self.db = db
+        self.participants: dict[object, Participant] = {}
         self._executor = executor
         self._watches: dict[bytes, int] = {}
         self._values: dict[bytes, bytes | None] = {}
         self._commands: list[Command] = []
         self._holds = [while_held.hold] if while_held is not None else []
-        self._has_ended = False
+        self._has_ended = self._is_applied = False
         # Whether a commit was refused, because a key had changed.
         self.has_conflict = False
 
@@ -388,10 +393,21 @@ class Transaction:
         """Apply the transaction only if a key of any type has this version; otherwise it raises Conflict."""
         self._watches[to_bytes(key)] = version
 
+    def enlist(self, name: object, participant: Participant) -> None:
+        """Add a participant, which adds its commands at the commit."""
+        if self._has_ended:
+            raise UsageError("the transaction has ended; write to it inside its block or handler")
+        self.participants[name] = participant
+
+    def leave(self) -> None:
+        """Release what the participants hold. The owner of a transaction calls it when it will send no more commits."""
+        for participant in self.participants.values():
+            participant.finish(is_applied=self._is_applied)
+
     @property
     def is_empty(self) -> bool:
         """Whether it has neither read nor written a key."""
-        return not (self._commands or self._watches)
+        return not (self._commands or self._watches or self.participants)
 
     async def changed_key(self) -> bytes | None:
         """Return the first key that has changed since the transaction read it, or None."""
@@ -402,8 +418,22 @@ class Transaction:
 
     async def commit(self) -> list[Any]:
         """Apply the transaction and return the replies. Raise Conflict if a key that it read has changed."""
-        watches = [(0, key, version) for key, version in self._watches.items()]
-        command = transaction(0, watches, self._commands, self._holds, is_atomic=True)
+        if not self.participants:
+            return await self._commit([])
+        try:
+            replies = await self._commit([await one.prepare() for one in self.participants.values()])
+        except Conflict:
+            self.has_conflict = True
+            self.leave()
+            raise
+        self._is_applied = True
+        self.leave()
+        return replies
+
+    async def _commit(self, parts: list["Transaction"]) -> list[Any]:
+        watches = [(0, key, version) for one in (*parts, self) for key, version in one._watches.items()]
+        added = [command for part in parts for command in part._commands]
+        command = transaction(0, watches, [*added, *self._commands], self._holds, is_atomic=True)
         if len(command.args[1]) > TRANSACTION_BYTES_MAX:
             raise TooLarge(
                 f"a transaction may have at most {TRANSACTION_BYTES_MAX:,} bytes, got {len(command.args[1]):,}; "
@@ -413,7 +443,7 @@ class Transaction:
         if replies is None or isinstance(replies, NilArray):
             self.has_conflict = True
             raise Conflict("a key that was read has changed; nothing was applied")
-        self.replies, self._has_ended = list(replies), True
+        self.replies, self._has_ended = list(replies[len(added) :]), True
         return self.replies
 
     async def __aenter__(self) -> Self:
@@ -423,5 +453,8 @@ class Transaction:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         had_ended, self._has_ended = self._has_ended, True
-        if kind is None and not had_ended and not self.is_empty:
-            await self.commit()
+        try:
+            if kind is None and not had_ended and not self.is_empty:
+                await self.commit()
+        finally:
+            self.leave()

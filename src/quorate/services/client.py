@@ -6,7 +6,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, overload
 
-from quorate.client import Database, Lock, Transaction
+from quorate.client import Database, Lock, SqlConnection, Transaction
 from quorate.kernel.errors import UsageError
 from quorate.services.actors.actor import Actor
 from quorate.services.actors.caller import Caller
@@ -88,7 +88,7 @@ class Client(Database):
 
     async def start_in(
         self,
-        tx: Transaction,
+        tx: Transaction | SqlConnection,
         workflow: Startable[T, *Args],
         *args: *Args,
         id: str | None = None,  # noqa: A002

@@ -123,10 +123,13 @@ class Claim:
     async def _work(self, *, is_in_doubt: bool) -> tuple[Transaction, bytes]:
         attempt, outer = Attempt(self.db, is_in_doubt, self.db.transaction()), _attempt.get()
         _attempt.set(attempt)
+        tx, kept = attempt.tx, None
         try:
-            result = await self.work(attempt)
-            return attempt.tx or self.db.transaction(), result
+            result, kept = await self.work(attempt), attempt.tx
+            return kept or self.db.transaction(), result
         finally:
+            if tx is not None and kept is None:
+                tx.leave()
             attempt.tx = None
             _attempt.set(outer)
 
@@ -141,7 +144,10 @@ class Claim:
         record = msgspec.msgpack.encode(_Record(self.fingerprint, result))
         tx.require(held)
         tx.execute("SET", self.key, record, "PX", round(self.keep_s * 1000))
-        await tx.commit()
+        try:
+            await tx.commit()
+        finally:
+            tx.leave()
 
 
 def check_resolve(resolve: object) -> None:

@@ -1,4 +1,4 @@
-"""SQL on a keyspace in ranges, through PEP 249 (DB-API). SQLite runs the statements on virtual tables."""
+"""SQL through PEP 249 (DB-API): `open` for whole SQLite databases, `connect` for tables in a keyspace in ranges."""
 
 from importlib.util import find_spec
 
@@ -8,6 +8,7 @@ if find_spec("apsw") is None:
     raise UsageError("SQL needs the package apsw: pip install 'quorate-db[sql]'")
 
 from quorate.sql.connection import Connection, Cursor
+from quorate.sql.databases import Database, drop, names, open, parse_url, shared_client  # noqa: A004
 from quorate.sql.errors import (
     CommitUnknown,
     DatabaseError,
@@ -35,6 +36,7 @@ __all__ = [
     "Connection",
     "Cursor",
     "DataError",
+    "Database",
     "DatabaseError",
     "Error",
     "IntegrityError",
@@ -48,7 +50,12 @@ __all__ = [
     "Warning",
     "apilevel",
     "connect",
+    "drop",
+    "names",
+    "open",
     "paramstyle",
+    "parse_url",
+    "shared_client",
     "split_statements",
     "threadsafety",
 ]

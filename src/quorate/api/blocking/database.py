@@ -6,7 +6,7 @@ import inspect
 import ssl
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from types import TracebackType
+from types import SimpleNamespace, TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 
 from quorate.api.asynchronous import connect, join, open_
@@ -20,7 +20,7 @@ from quorate.api.blocking.store import SyncKeyspace, SyncLeadership, SyncLock, S
 from quorate.api.blocking.streams import SyncStream
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
 from quorate.api.process_client import ProcessClient
-from quorate.client import CLOSE_GRACE_S, CONFLICT_COUNT_MAX
+from quorate.client import CLOSE_GRACE_S, CONFLICT_COUNT_MAX, SqlConnection
 from quorate.kernel.errors import Conflict, UsageError
 from quorate.services import Actor, AnyWorkflow, Client, Span, Startable, Workflow, WorkflowWorker, stop_on_sigterm
 
@@ -95,13 +95,19 @@ class SyncDatabase(SyncStateServices):
 
     def start_in(
         self,
-        tx: SyncTransaction,
+        tx: SyncTransaction | SqlConnection,
         workflow: Startable[T, *Args],
         *args: *Args,
         id: str | None = None,  # noqa: A002
         **kwargs: object,
     ) -> SyncRun[T]:
         """Like `start`, when a transaction is applied. The run does not exist before that."""
+        if hasattr(tx, "_join"):  # its connection cannot be used from the event loop
+            steps: list[Any] = []
+            later: Any = SimpleNamespace(_join=steps.append)
+            run = self._loop.run(self._inner.start_in(later, workflow, *args, id=id, **kwargs))
+            tx._join(*steps)
+            return SyncRun(self._loop, run)
         return SyncRun(self._loop, tx._loop.run(self._inner.start_in(tx._inner, workflow, *args, id=id, **kwargs)))
 
     def signal_with_start(

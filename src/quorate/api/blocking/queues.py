@@ -7,6 +7,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
 from quorate.api.blocking.store import SyncTransaction
+from quorate.client import SqlConnection
 from quorate.kernel.errors import UsageError
 from quorate.services import Consumer, Job, Queue, Span, Worker, run_function, stop_on_sigterm
 
@@ -88,12 +89,12 @@ def threaded(
 
 def in_transaction(
     method: Callable[Concatenate[Any, Any, P], None],
-) -> Callable[Concatenate[Any, SyncTransaction, P], None]:
+) -> Callable[Concatenate[Any, SyncTransaction | SqlConnection, P], None]:
     """Return the synchronous version of a method that adds commands to a transaction."""
 
     @functools.wraps(method)
-    def add(self: Any, tx: SyncTransaction, /, *args: P.args, **options: P.kwargs) -> None:
-        method(self._inner, tx._inner, *args, **options)
+    def add(self: Any, tx: SyncTransaction | SqlConnection, /, *args: P.args, **options: P.kwargs) -> None:
+        method(self._inner, getattr(tx, "_inner", tx), *args, **options)
 
     return add
 

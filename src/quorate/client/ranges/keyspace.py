@@ -5,7 +5,7 @@ import functools
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from datetime import UTC, datetime, timedelta
-from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
 
 from quorate.client.executor import Executor
 from quorate.client.keyspace import Key
@@ -27,6 +27,9 @@ from quorate.protocols.transactions import (
     Span,
 )
 from quorate.store import range_calls
+
+if TYPE_CHECKING:
+    from quorate.client.database import Database
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -76,8 +79,9 @@ class RangeKeyspace:
     if that is unknown. Reads before the last `history_s` seconds raise HistoryCollected.
     """
 
-    def __init__(self, executor: Executor, name: str) -> None:
+    def __init__(self, executor: Executor, name: str, db: "Database | None" = None) -> None:
         self.name = name
+        self.db = db
         self._channel = Channel(executor, name)
 
     async def get(self, key: Key, *, as_of: Moment | None = None, staleness: float = 0.0) -> bytes | None:

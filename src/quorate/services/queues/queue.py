@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple, TypeVar, overload
 
 import msgspec
 
-from quorate.client import Database, Transaction
+from quorate.client import Database, SqlConnection, Transaction, add_command
 from quorate.kernel.errors import TooLarge, UsageError
 from quorate.services.queues.lookup import JobInfo, JobPage, find_job, list_jobs, wait_for_result
 from quorate.services.queues.worker import Handler, Worker
@@ -177,7 +177,7 @@ class Queue:
 
     def put_in(
         self,
-        tx: Transaction,
+        tx: Transaction | SqlConnection,
         payload: object,
         *,
         delay: Span = 0,
@@ -187,7 +187,7 @@ class Queue:
         group: str | None = None,
     ) -> None:
         """Add a job when a transaction is applied. If the queue is full, none of the transaction is applied."""
-        tx.execute(*self._put([payload], delay, key, turn, priority, group))
+        add_command(tx, *self._put([payload], delay, key, turn, priority, group))
 
     def _put(
         self,
@@ -242,9 +242,9 @@ class Queue:
         """Remove a waiting job by its id or key, and free its key. Return False if it is running or has finished."""
         return bool(await self.db.execute(*self._cancel(job)))
 
-    def cancel_in(self, tx: Transaction, job: int | str) -> None:
+    def cancel_in(self, tx: Transaction | SqlConnection, job: int | str) -> None:
         """Like `cancel`, when a transaction is applied."""
-        tx.execute(*self._cancel(job))
+        add_command(tx, *self._cancel(job))
 
     def _cancel(self, job: int | str) -> list[bytes]:
         which = [b"ID", b"%d" % job] if isinstance(job, int) else [b"KEY", _digest(job, "key")]

@@ -80,6 +80,8 @@ class Job(Generic[T]):
 
     def rollback(self) -> None:
         """Forget all reads and writes of `tx`."""
+        if self._tx is not None:
+            self._tx.leave()
         self._tx = None
 
 
@@ -313,8 +315,10 @@ class _Shift:
                 log.warning(
                     "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=True
                 )
+        finally:
+            if (last := self._jobs.pop((delivery.id, step), None)) and last._tx:
+                last._tx.leave()
         del self._tasks[delivery.id, step]
-        self._jobs.pop((delivery.id, step), None)
         # Leaving returns jobs without the delay of a conflict. But the worker cannot leave while a thread runs.
         if outcome.verdict != "conflict" or not self._is_interrupted or self._worker.threads:
             self._outcomes.append(outcome)

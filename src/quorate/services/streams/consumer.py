@@ -6,6 +6,7 @@ change of the group's position requires.
 """
 
 import asyncio
+import contextlib
 import itertools
 import logging
 from collections.abc import Awaitable, Callable
@@ -106,6 +107,8 @@ class _Reader:
         self._position = self._saved = 0
         # Whether cancelling it now would repeat an event.
         self._is_busy = False
+        # Ends the transactions of the current attempt.
+        self._transactions = contextlib.ExitStack()
         self.task = self._db.spawn(self._run(), f"read partition {partition} for {consumer.title}")
 
     def retire(self) -> None:
@@ -166,6 +169,12 @@ class _Reader:
         tx.execute("HINCRBY", self._consumer.key, counter, position - self._saved)
         return tx
 
+    def _begin(self, held: Held, position: int) -> Transaction:
+        """Return the transaction of a handler."""
+        tx = self._advance(held, position)
+        self._transactions.callback(tx.leave)
+        return tx
+
     async def _save(self, held: Held, counter: str = "handled") -> None:
         if self._saved != self._position:
             await self._advance(held, self._position, counter).commit()
@@ -174,7 +183,7 @@ class _Reader:
     async def _deliver(self, record: Record, held: Held) -> None:
         """Run the handler until it succeeds or drops the event, or the partition goes to another consumer."""
         for attempt in itertools.count(1):
-            with self._db._contender() as contender:
+            with self._db._contender() as contender, contextlib.ExitStack() as self._transactions:
                 error = await self._attempt(record, held, attempt, contender)
             if error is not None:
                 where = (record.position, self.partition, self._consumer.title)
@@ -198,7 +207,7 @@ class _Reader:
                 with observe("stream.process", consumer.stream.name, link=record.traceparent.decode()):
                     fields = vars(record.decode(consumer.payload_type))
                     event: Event[Any] = Event(
-                        **fields, attempt=attempt, held=held, _begin=lambda: self._advance(held, record.position)
+                        **fields, attempt=attempt, held=held, _begin=lambda: self._begin(held, record.position)
                     )
                     # In a task of its own, so that `cancelling` counts only cancellations of this reader.
                     await asyncio.ensure_future(consumer.handler(event))

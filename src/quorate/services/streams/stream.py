@@ -5,7 +5,7 @@
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-from quorate.client import Database, Transaction
+from quorate.client import Database, SqlConnection, Transaction, add_command
 from quorate.kernel.errors import TooLarge, UsageError
 from quorate.services.streams.consumer import Consumer, Handler
 from quorate.services.streams.events import StoredEvent, read_page
@@ -87,9 +87,11 @@ class Stream:
             position: int = await self.db.execute(*command)
             return position
 
-    def append_in(self, tx: Transaction, payload: object, *, key: str | None = None, id: str | None = None) -> None:
+    def append_in(
+        self, tx: Transaction | SqlConnection, payload: object, *, key: str | None = None, id: str | None = None
+    ) -> None:
         """Append an event if and when a transaction is applied."""
-        tx.execute(*self._command([payload], key, id, None))
+        add_command(tx, *self._command([payload], key, id, None))
 
     def _command(
         self, payloads: Iterable[object], key: str | None, id: str | None, expected: int | None

@@ -133,6 +133,7 @@ class Activation:
         finally:
             self._cancel_attempts()
             for running in self._attempts.values():
+                running.tx.leave()
                 running.contender.leave()
             for release in self._admitted.values():
                 release()
@@ -260,6 +261,7 @@ class Activation:
                     self._launch(call, running)
                     return
         del self._attempts[call]
+        running.tx.leave()
         running.contender.leave()
         if is_stopping and not is_stored:
             await self._store(self._with_progress(call, running, event), event, is_deferred=True)

@@ -3,13 +3,14 @@
 import asyncio
 import contextlib
 import copy
+import functools
 from collections import deque
 from collections.abc import Generator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-from quorate.client import Database, Transaction
+from quorate.client import Database, SqlConnection, Transaction
 from quorate.kernel.errors import Overloaded, Refused, Stopped, UsageError
 from quorate.services.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
@@ -311,11 +312,17 @@ def _prepare(db: Database, call: BoundWorkflow[Any], run_id: str | None) -> tupl
 
 
 async def start_run(
-    db: Database, call: BoundWorkflow[Any], run_id: str | None, tx: Transaction | None = None
+    db: Database, call: BoundWorkflow[Any], run_id: str | None, tx: Transaction | SqlConnection | None = None
 ) -> Run[Any]:
     """See `Client.start` and `Client.start_in`."""
     run, message = _prepare(db, call, run_id)
-    await (db.run(lambda own: run._records.receive(own, message)) if tx is None else run._records.receive(tx, message))
+    start = functools.partial(run._records.receive, message=message)
+    if tx is None:
+        await db.run(start)
+    elif hasattr(tx, "_join"):
+        tx._join(start)
+    else:
+        await start(tx)
     return run
 
 

@@ -21,7 +21,7 @@ _REPORTS: Final = "client|list config|get lastsave latency|history latency|lates
 # A member is a subcommand, a command with all its subcommands, or a file in `store/commands`.
 _MEMBERS: Final = {
     "keyspace": "keys.py scan.py expire.py flush.py",
-    "string": "strings.py counters.py quorate.get quorate.put",
+    "string": "strings.py counters.py quorate.expect quorate.get quorate.put",
     "list": "lists.py sort.py blmove blmpop blpop brpop brpoplpush",
     "set": "sets.py sort.py",
     "sortedset": "sorted_sets.py sorted_ranges.py sorted_algebra.py sort.py bzmpop bzpopmax bzpopmin",

@@ -20,7 +20,7 @@ from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.commands.strings import check_put
 from quorate.store.commands.tenures import fenced, is_held
 from quorate.store.limits import CAPACITY_CODES, ORDERED
-from quorate.store.reply import NIL_ARRAY, CommandError, Reply, ReplyError
+from quorate.store.reply import NIL_ARRAY, OK, CommandError, Reply, ReplyError
 from quorate.store.state.space import Space
 from quorate.store.state.undo import Undo
 
@@ -204,6 +204,21 @@ def _versions(space: Space, args: list[bytes]) -> Reply:
 def _get(space: Space, args: list[bytes]) -> Reply:
     entry = space.find_as(args[1], bytes)
     return [None, 0] if entry is None else [entry.value, entry.version]
+
+
+@command(
+    "QUORATE.EXPECT key start: fails with CONFLICT unless a string begins with these bytes; empty: unless it is absent",
+    3,
+    "readonly fast",
+    ONE,
+    since=3,
+)
+def _expect(space: Space, args: list[bytes]) -> Reply:
+    """Compare a value. Unlike a version, a random value does not occur again after a restore."""
+    entry = space.find_as(args[1], bytes)
+    if not (entry is not None and entry.value.startswith(args[2]) if args[2] else entry is None):
+        raise CommandError("CONFLICT", "a key does not have the expected value")
+    return OK
 
 
 def _check_version(space: Space, key: bytes, version: int | None) -> None:

@@ -1,0 +1,36 @@
+"""How SQL databases and transactions of the store commit together. Either one can be the outer transaction."""
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from quorate.client.database import Transaction
+
+
+class Participant(Protocol):
+    """A part of a transaction whose commands are known only at the commit."""
+
+    async def prepare(self) -> "Transaction":
+        """Return the commands and reads to add; the same ones at each call. Raise Conflict if it cannot commit."""
+
+    def finish(self, *, is_applied: bool) -> None:
+        """Release what it holds. Any thread may call this, several times."""
+
+
+class SqlConnection(Protocol):
+    """A connection whose open transaction services can join."""
+
+    def _join(self, step: "Callable[[Transaction], Awaitable[None]]") -> None:
+        """Call a function at the commit, with the transaction of the store that makes it."""
+
+
+def add_command(tx: "Transaction | SqlConnection", *args: str | bytes | int) -> None:
+    """Run a command when a transaction is applied."""
+
+    async def add(own: "Transaction") -> None:
+        own.execute(*args)
+
+    if hasattr(tx, "_join"):
+        tx._join(add)
+    else:
+        tx.execute(*args)

@@ -1,0 +1,8 @@
+"""Databases: SQLite runs in the client, on immutable pages in the cluster. See docs/decisions/0040-databases.md."""
+
+from quorate.sql.databases.connection import Database, Source, drop, names, open_
+from quorate.sql.databases.urls import Location, parse_url, shared_client
+
+open = open_  # noqa: A001
+
+__all__ = ["Database", "Location", "Source", "drop", "names", "open", "parse_url", "shared_client"]

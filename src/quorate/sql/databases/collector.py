@@ -1,0 +1,169 @@
+"""Removes replaced pages, and the pages of commits that never happened. Every client that writes does this.
+
+Collectors need no lock. Each removal expects the records on which it relies, so it is refused if another collector or
+a restore has changed them. Time decides only when a page goes: a reader or writer that is too slow gets an error.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import logging
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from quorate.kernel import SECOND, marks
+from quorate.kernel.errors import Denied, QuorateError
+from quorate.sql.databases.keys import Unexpected, Write, span_of
+from quorate.sql.databases.layout import FORMAT, LAST_PART, NAME_BYTES, Head, ReaderNote, Record, decode, encode
+from quorate.sql.databases.pages import Pages
+from quorate.sql.databases.turn import turn_name
+
+log = logging.getLogger("quorate.sql")
+
+KEEP_S: Final = 60.0
+"""How long a replaced page stays. A reader that needs it for longer leaves a note."""
+READ_S_MAX: Final = 6 * 3600
+"""After this time a transaction no longer keeps replaced pages, so that a forgotten one cannot fill the disks."""
+_ROUNDS_PER_KEEP: Final = 12
+_RECORD_COUNT: Final = 128
+_DELETE_COUNT: Final = 512
+_NOTE_COUNT_MAX: Final = 10_000
+
+
+class _Row(NamedTuple):
+    key: bytes
+    sequence: int
+    tag: bytes
+    part: int
+    record: Record
+
+
+class Collector:
+    """The background work for one database in one client."""
+
+    def __init__(self, pages: Pages) -> None:
+        self.keep_s = KEEP_S
+        # Open transactions → the sequence that they read, and when they began. Any thread changes it.
+        self.reading: dict[object, tuple[int, int]] = {}
+        self.is_running = False
+        self._pages = pages
+        self._now = pages.db.executor.env.clock.now
+        self._has_work = self._has_note = self._is_denied = False
+        self._note_key = pages.layout.readers + pages.new_tag().hex().encode()
+        # A sequence and when it was seen. Its records become due even if their writer's clock was far ahead.
+        self._seen = (0, self._now())
+        self._due_sequence = 0
+
+    def start(self, *, has_work: bool = True) -> None:
+        """Run until no record and no reader is left."""
+        self._has_work |= has_work
+        if not self.is_running and not self._pages.db.is_closed:
+            self.is_running = True
+            self._pages.db.spawn(self._collect_often(), "remove replaced pages")
+
+    async def _collect_often(self) -> None:
+        # A task of its own, because one round of removals can take longer than a note lasts.
+        notes = asyncio.create_task(self._note_often(), name="note slow readers")
+        try:
+            while True:
+                if self._has_work and not self._is_denied:
+                    await self._try_round()
+                await asyncio.sleep(self.keep_s / _ROUNDS_PER_KEEP)
+                # In this order, a thread that begins to read either is seen here, or sees that it has to start this.
+                self.is_running = False
+                if not (self.reading or self._has_note or (self._has_work and not self._is_denied)):
+                    return
+                self.is_running = True
+        finally:
+            notes.cancel()
+
+    async def _try_round(self) -> None:
+        self._has_work = False
+        try:
+            has_left = await self.collect(self.keep_s)
+        except QuorateError as error:
+            self._is_denied, has_left = isinstance(error, Denied), True
+            log.debug("replaced pages of %r were not removed: %s", self._pages.layout.prefix, error)
+        self._has_work |= has_left
+
+    async def _note_often(self) -> None:
+        while True:
+            await asyncio.sleep(self.keep_s / _ROUNDS_PER_KEEP)
+            ages = [((self._now() - began) / SECOND, sequence) for sequence, began in self.reading.copy().values()]
+            slow = [sequence for age_s, sequence in ages if self.keep_s / 6 < age_s < READ_S_MAX]
+            if slow or self._has_note:
+                marks.hit("sql: a slow reader left a note")
+                note = encode(ReaderNote(self._pages.wall_ms(), min(slow, default=0)))
+                self._has_note = bool(slow)
+                with contextlib.suppress(QuorateError):
+                    write = Write(puts={self._note_key: note}) if slow else Write(deletes=[self._note_key])
+                    await self._pages.keys.write(write)
+
+    async def collect(self, keep_s: float) -> bool:
+        """Remove what was replaced or abandoned more than `keep_s` ago. Return whether records are left."""
+        pages = self._pages
+        head = await pages.read_head()
+        if self._now() - self._seen[1] >= keep_s * SECOND:
+            self._due_sequence, self._seen = self._seen[0], (head.sequence, self._now())
+        start, end = span_of(pages.layout.records)
+        needed = await self._oldest_needed(head, keep_s)
+        while found := await pages.keys.scan(start, end, _RECORD_COUNT):
+            rows = [_Row(key, *pages.layout.parse_record(key), decode(value, Record)) for key, value in found]
+            due = list(itertools.takewhile(lambda row: self._is_due(row, head, needed, keep_s), rows))
+            if any(row.sequence > head.sequence for row in due) and await self._is_written():
+                due = [row for row in due if row.sequence <= head.sequence]
+            try:
+                await self._remove(due)
+            except Unexpected:
+                marks.hit("sql: a removal was refused")
+                return True
+            if len(due) < len(rows):
+                return True
+            start = rows[-1].key + b"\0"
+        return False
+
+    def _is_due(self, row: _Row, head: Head, needed: int, keep_s: float) -> bool:
+        is_old = not keep_s or row.sequence <= self._due_sequence or self._is_older(row.record.wall_ms, keep_s)
+        # The pages that commit n has replaced belong to the versions before n.
+        return is_old and (row.sequence <= needed or (needed == head.sequence and row.part != LAST_PART))
+
+    def _is_older(self, wall_ms: int, span_s: float) -> bool:
+        return self._pages.wall_ms() - wall_ms >= span_s * 1000
+
+    async def _is_written(self) -> bool:
+        return bool(await self._pages.db.executor.read([b"QUORATE.HOLDERS", turn_name(self._pages)], "linearizable"))
+
+    async def _oldest_needed(self, head: Head, keep_s: float) -> int:
+        """Return the oldest version that a reader needs, and remove the notes of dead readers."""
+        rows = await self._pages.keys.scan(*span_of(self._pages.layout.readers), _NOTE_COUNT_MAX)
+        notes = {key: decode(value, ReaderNote) for key, value in rows}
+        now_ms = self._pages.wall_ms()
+        dead = [key for key, note in notes.items() if abs(now_ms - note.wall_ms) >= keep_s * 1000]
+        if dead:
+            await self._pages.keys.write(Write(deletes=dead))
+        return min([head.sequence, *(note.sequence for key, note in notes.items() if key not in dead)])
+
+    async def _remove(self, rows: list[_Row]) -> None:
+        """Remove records, oldest first. So the last part of a commit goes after its other parts."""
+        layout, keys = self._pages.layout, self._pages.keys
+        write = Write()
+        for row in rows:
+            last_key = layout.record(row.sequence, row.tag)
+            if row.part == LAST_PART or await keys.get(last_key) is not None:
+                # If the latest of these commits is a part of the history, then so are the earlier ones.
+                write.expected = {last_key: FORMAT}
+                write.deletes += [*self._page_keys(row.record.replaced), row.key]
+            else:
+                # While this record exists, an absent last part means that the commit has not happened. Without the
+                # record, it can no longer happen.
+                marks.hit("sql: staged pages were removed")
+                deletes = [*self._page_keys(row.record.added), row.key]
+                await keys.write(Write({row.key: FORMAT, last_key: b""}, deletes=deletes))
+            if write.deletes and (len(write.deletes) >= _DELETE_COUNT or row is rows[-1]):
+                marks.hit("sql: replaced pages were removed")
+                await keys.write(write)
+                write = Write()
+
+    def _page_keys(self, names: bytes) -> Iterable[bytes]:
+        page = self._pages.layout.page
+        return (page(names[start : start + NAME_BYTES]) for start in range(0, len(names), NAME_BYTES))

@@ -1,0 +1,254 @@
+"""The database file as SQLite sees it.
+
+A shared lock chooses a version, a reserved lock takes the turn, and the second phase of SQLite's commit sends the
+changes. Until then they stay in this process, so there is never a journal to recover.
+
+SQLite keeps pages and the parsed schema while two counters in the header are unchanged. After a restore the same values
+can mean other content. So each connection shows SQLite counters of its own, which change whenever the content does.
+"""
+
+# The names of the methods are those of SQLite.
+# ruff: noqa: N802
+
+import sqlite3
+import threading
+from collections.abc import Callable
+from typing import Final, NoReturn
+
+import apsw
+
+from quorate.sql.databases.changes import Changes, View
+from quorate.sql.databases.errors import stale_snapshot, to_sqlite
+from quorate.sql.databases.keys import Step
+from quorate.sql.databases.layout import BLOCK_BYTES, HEADER_BYTES, SCHEMA_COOKIE, Head
+from quorate.sql.databases.sessions import Session
+
+_COUNTER: Final = slice(24, 28)
+_COUNTER_COPY: Final = slice(92, 96)
+_JOURNAL_VERSIONS: Final = slice(18, 20)
+_NO_HEADER: Final = bytes(HEADER_BYTES)
+_MASK: Final = 0xFFFFFFFF
+
+retrying: Final = threading.local()
+"""`is_set` while SQLite's busy handler need not sleep, because the thread has the turn already."""
+
+
+class Plain:
+    """The methods that files of this package have in common."""
+
+    def xSync(self, _flags: int) -> None:
+        """Do nothing."""
+
+    def xSectorSize(self) -> int:
+        """Return the smallest size, so that SQLite journals only the pages that it changes."""
+        return 512
+
+    def xDeviceCharacteristics(self) -> int:
+        """Return the promises that save SQLite the most work."""
+        return apsw.SQLITE_IOCAP_SAFE_APPEND | apsw.SQLITE_IOCAP_SEQUENTIAL | apsw.SQLITE_IOCAP_POWERSAFE_OVERWRITE
+
+
+class DatabaseFile(Plain):
+    """The main file of one connection."""
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+        # Why the last call has failed. SQLite passes on only a code.
+        self.failure: BaseException | None = None
+        # Set before a statement that will write. Then the turn is taken at once, which saves a request.
+        self.expects_write = False
+        self.is_reading: Callable[[], bool] = lambda: False
+        # Commands of services that belong to the open transaction.
+        self.steps: list[Step] = []
+        self.level = apsw.SQLITE_LOCK_NONE
+        self._view = View(Head())
+        self._changes: Changes | None = None
+        self._is_retrying = False
+        # The header that SQLite sees, and the tags of the content and the schema that it has in memory.
+        self._header = _NO_HEADER
+        self._tag: bytes | None = None
+        self._schema: bytes | None = None
+        self._counter = self._cookie_max = self._cookie_offset = 0
+
+    def fail(self, cause: BaseException, code: type[Exception], *, is_commit: bool = False) -> NoReturn:
+        """Report an error to SQLite. After IOError it rolls back the transaction, after SQLError only the statement."""
+        self.failure = self.failure or to_sqlite(cause, is_commit=is_commit)
+        raise code(str(cause)) from None
+
+    def take_failure(self) -> BaseException | None:
+        """Return the cause of the error that a statement has ended with, and forget what the statement intended."""
+        failure, self.failure, self.expects_write = self.failure, None, False
+        if self._is_retrying:
+            self._is_retrying = retrying.is_set = False
+            self.session.stop_writing()
+        return failure
+
+    # -- locks --------
+
+    def xLock(self, level: int) -> None:
+        """Begin to read or to write."""
+        try:
+            if self.level == apsw.SQLITE_LOCK_NONE:
+                is_writer, self.expects_write, self._is_retrying = self.expects_write or self._is_retrying, False, False
+                self._show(self.session.write_view(may_move=True) if is_writer else self.session.read_view())
+            if level > apsw.SQLITE_LOCK_SHARED >= self.level:
+                self._reserve()
+        except BaseException as cause:
+            if self._is_retrying:
+                raise
+            self.session.stop_writing()
+            self.fail(cause, apsw.SQLError)
+        self.level = level
+
+    def _reserve(self) -> None:
+        is_reading = self.is_reading()
+        view = self.session.write_view(may_move=not is_reading)
+        if view.top.tag == self._tag:
+            self._view = view
+        elif is_reading:
+            raise stale_snapshot()
+        else:
+            # SQLite has read only the header. It unlocks the file and begins again, while the session keeps the turn.
+            self._is_retrying = retrying.is_set = True
+            raise apsw.BusyError
+
+    def xUnlock(self, level: int) -> None:
+        """End a transaction. What it has not committed is dropped."""
+        if self.level > apsw.SQLITE_LOCK_SHARED:
+            self.steps.clear()
+        if self._changes is not None:
+            self._changes = None
+            self._header = self._shown_header(self._view.top.header)
+        if not self._is_retrying:
+            self.session.stop_writing()
+        if level == apsw.SQLITE_LOCK_NONE:
+            self.session.stop_reading()
+            self._view = View(self._view.head)
+        self.level = min(level, self.level)
+
+    def xCheckReservedLock(self) -> bool:
+        """Return False. SQLite asks only when it has found a journal."""
+        return False
+
+    def xClose(self) -> None:
+        """Release everything."""
+        self._is_retrying = False
+        self.xUnlock(apsw.SQLITE_LOCK_NONE)
+
+    # -- the header --------
+
+    def _show(self, view: View) -> None:
+        """Make a state the content of the file."""
+        self._view, top = view, view.top
+        self.session.keep(view.head)
+        if top.tag == self._tag:
+            return
+        cookie = int.from_bytes(top.header[SCHEMA_COOKIE])
+        if not top.size_bytes:
+            self._cookie_offset = 0
+        elif self._schema not in (None, view.head.schema) and cookie + self._cookie_offset <= self._cookie_max:
+            self._cookie_offset = self._cookie_max + 1 - cookie
+        self._cookie_max = max(self._cookie_max, cookie + self._cookie_offset) if top.size_bytes else 0
+        self._tag, self._schema, self._counter = top.tag, view.head.schema, self._counter + 2
+        self._header = self._shown_header(top.header)
+
+    def _shown_header(self, stored: bytes) -> bytes:
+        header = bytearray(stored or _NO_HEADER)
+        header[_COUNTER] = header[_COUNTER_COPY] = (self._counter & _MASK).to_bytes(4)
+        header[SCHEMA_COOKIE] = (int.from_bytes(header[SCHEMA_COOKIE]) + self._cookie_offset & _MASK).to_bytes(4)
+        return bytes(header)
+
+    def _stored_header(self, shown: bytes) -> bytes:
+        header = bytearray(shown)
+        header[_JOURNAL_VERSIONS] = b"\1\1"  # a copy of a file in WAL mode has 2 here
+        header[SCHEMA_COOKIE] = (int.from_bytes(header[SCHEMA_COOKIE]) - self._cookie_offset & _MASK).to_bytes(4)
+        return bytes(header)
+
+    # -- content --------
+
+    def xFileSize(self) -> int:
+        """Return the size in bytes."""
+        return (self._changes or self._view.top).size_bytes
+
+    def _block(self, number: int) -> bytes:
+        if self._changes is not None and (block := self._changes.get(number)) is not None:
+            return block
+        for layer in self._view.layers:
+            if (block := layer.get(number)) is not None:
+                return block
+        return self.session.block(self._view.head, number)
+
+    def xRead(self, amount: int, offset: int) -> bytes:
+        """Return bytes of the file; fewer at its end."""
+        end = min(offset + amount, self.xFileSize())
+        if end <= HEADER_BYTES:
+            return self._header[offset:end]
+        try:
+            first, start = divmod(offset, BLOCK_BYTES)
+            if first and not start and end - offset == BLOCK_BYTES:
+                return self._block(first)
+            data = b"".join([self._block(number) for number in range(first, -(-end // BLOCK_BYTES))])
+        except BaseException as cause:  # noqa: BLE001  (raised by the connection)
+            self.fail(cause, apsw.IOError)
+        return (data if first else self._header + data[HEADER_BYTES:])[start : start + max(0, end - offset)]
+
+    def _changed(self) -> Changes:
+        if self._changes is None:
+            self._changes = Changes(self._view.top.size_bytes, self._view.top.header)
+        return self._changes
+
+    def xWrite(self, data: bytes, offset: int) -> None:
+        """Write one page of SQLite, which is a part of a block, a block, or several."""
+        changes, data = self._changed(), bytes(data)
+        if offset == 0:
+            self._header, changes.header = data[:HEADER_BYTES], self._stored_header(data[:HEADER_BYTES])
+            data = _NO_HEADER + data[HEADER_BYTES:]
+        try:
+            for done in range(0, len(data), BLOCK_BYTES):
+                number, start = divmod(offset + done, BLOCK_BYTES)
+                block = data[done : done + BLOCK_BYTES]
+                if len(block) < BLOCK_BYTES or not number:
+                    old = self._block(number)
+                    block = old[:start] + block + old[start + len(block) :]
+                    if block == old:
+                        continue
+                changes.put(number, block)
+        except BaseException as cause:  # noqa: BLE001  (raised by the connection)
+            self.fail(cause, apsw.IOError)
+        changes.size_bytes = max(changes.size_bytes, offset + len(data))
+
+    def xTruncate(self, size_bytes: int) -> None:
+        """Cut the file."""
+        self._changed().truncate(size_bytes)
+
+    # -- commits and pragmas --------
+
+    def xFileControl(self, operation: int, pointer: int) -> bool:
+        """Handle a request of SQLite, and return whether it was understood."""
+        if operation == apsw.SQLITE_FCNTL_COMMIT_PHASETWO:
+            self._commit()
+            return True
+        if operation == apsw.SQLITE_FCNTL_PRAGMA:
+            pragma = apsw.VFSFcntlPragma(pointer)
+            if pragma.value is not None:
+                self._check_pragma(pragma.name.lower(), pragma.value.lower())
+        return False
+
+    def _commit(self) -> None:
+        changes, steps = self._changes, self.steps[:]
+        self.steps.clear()
+        try:
+            self._view = self.session.commit(self._view, changes, steps)
+        except BaseException as cause:  # noqa: BLE001  (raised by the connection)
+            self._tag = None
+            self.fail(cause, apsw.IOError, is_commit=True)
+        self._changes, self._tag, self._schema = None, self._view.top.tag, self._view.head.schema
+        self._counter = int.from_bytes(self._header[_COUNTER])
+        self._cookie_max = max(self._cookie_max, int.from_bytes(self._header[SCHEMA_COOKIE]))
+
+    def _check_pragma(self, name: str, value: str) -> None:
+        if name == "busy_timeout":
+            self.session.timeout_s = int(value) / 1000 if value.isdecimal() else 0.0
+        elif name == "locking_mode" and value == "exclusive":
+            text = "locking_mode = EXCLUSIVE is not supported, because other clients share the database"
+            self.fail(sqlite3.NotSupportedError(text), apsw.SQLError)

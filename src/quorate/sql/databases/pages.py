@@ -1,0 +1,136 @@
+"""Reads the head and the pages of one database, through a cache."""
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+from quorate.client import Database
+from quorate.kernel.errors import HistoryCollected
+from quorate.sql.databases.changes import ZEROS
+from quorate.sql.databases.keys import Keys, repeated
+from quorate.sql.databases.layout import BLOCK_BYTES, FANOUT, NO_TAG, TAG_BYTES, Head, Layout, decode, page_name, tag_at
+
+CACHE_BYTES: Final = 64 << 20
+EMPTY_NODE: Final = bytes(FANOUT * TAG_BYTES)
+_NO_HEAD: Final = Head()
+
+
+class PageCache:
+    """Pages by name, for all databases and threads of a client. A page never changes, so none is ever stale.
+
+    A page that is used moves to the young half. When that is full, the old half is dropped. This needs no lock.
+    """
+
+    def __init__(self, size_bytes: int = CACHE_BYTES) -> None:
+        self.size_bytes = size_bytes
+        self._young: dict[bytes, bytes] = {}
+        self._old: dict[bytes, bytes] = {}
+
+    def get(self, name: bytes) -> bytes | None:
+        """Return a page, or None."""
+        page = self._young.get(name)
+        if page is None and (page := self._old.get(name)) is not None:
+            self.put(name, page)
+        return page
+
+    def put(self, name: bytes, page: bytes) -> None:
+        """Add a page."""
+        if len(self._young) * 2 * BLOCK_BYTES >= self.size_bytes:
+            self._old, self._young = self._young, {}
+        self._young[name] = page
+
+    def discard(self, name: bytes) -> None:
+        """Remove a page that was replaced, so that a busy writer does not fill the cache with old versions."""
+        self._young.pop(name, None)
+        self._old.pop(name, None)
+
+
+class Pages:
+    """The stored form of one database. Only `cached` may be called outside of the event loop."""
+
+    def __init__(self, db: Database, keys: Keys, name: str, cache: PageCache) -> None:
+        self.db = db
+        self.keys = keys
+        self.layout = Layout(name)
+        self.cache = cache
+        self.owner: object = None
+        self._last = _NO_HEAD
+
+    def new_tag(self) -> bytes:
+        """Return a tag for a commit."""
+        return (self.db.executor.rng.getrandbits(8 * TAG_BYTES) | 1).to_bytes(TAG_BYTES)
+
+    def wall_ms(self) -> int:
+        """Return the time for records. A wrong clock can make pages go too early or too late, but nothing else."""
+        return self.db.executor.env.clock.wall_ns() // 1_000_000
+
+    async def read_head(self) -> Head:
+        """Return the current version."""
+        return self.to_head(await repeated(self.db, partial(self.keys.get, self.layout.head)))
+
+    def to_head(self, data: bytes | None) -> Head:
+        """Return the version in the value of the head."""
+        if data is None:
+            return _NO_HEAD
+        if not self._last.sequence or not data.startswith(self._last.stamp):
+            self._last = decode(data, Head)
+        return self._last
+
+    def cached(self, head: Head, number: int) -> bytes | None:
+        """Return a block; None if it, or a page of the index above it, has to be fetched."""
+        tag = head.recent.get(number)
+        if tag is None:
+            tag = root_tag(head, number // FANOUT**2)
+            for level in (2, 1):
+                if tag == NO_TAG:
+                    break
+                node = self.cache.get(page_name(level, number // FANOUT**level, tag))
+                if node is None:
+                    return None
+                tag = tag_at(node, number // FANOUT ** (level - 1))
+        return ZEROS if tag == NO_TAG else self.cache.get(page_name(0, number, tag))
+
+    async def block(self, head: Head, number: int, ahead_count: int = 0) -> bytes:
+        """Return a block, and bring some of the following ones into the cache."""
+        tags = await self.tags(head, 0, range(number, number + 1 + ahead_count))
+        return (await self.load(0, tags))[number]
+
+    async def tags(self, head: Head, level: int, numbers: Iterable[int]) -> dict[int, bytes]:
+        """Return the tags of some pages of one level."""
+        if level == 2:
+            return {number: root_tag(head, number) for number in numbers}
+        recent = head.recent if level == 0 else {}
+        numbers = list(numbers)
+        parents = dict.fromkeys(number // FANOUT for number in numbers if number not in recent)
+        nodes = await self.load(level + 1, await self.tags(head, level + 1, parents)) if parents else {}
+        return {number: recent.get(number) or tag_at(nodes[number // FANOUT], number) for number in numbers}
+
+    async def load(self, level: int, tags: dict[int, bytes]) -> dict[int, bytes]:
+        """Return pages of one level by their number, with at most one request. Raise HistoryCollected."""
+        found: dict[int, bytes] = {}
+        missing: dict[int, bytes] = {}
+        for number, tag in tags.items():
+            name = page_name(level, number, tag)
+            if tag == NO_TAG:
+                found[number] = EMPTY_NODE if level else ZEROS
+            elif (page := self.cache.get(name)) is not None:
+                found[number] = page
+            else:
+                missing[number] = name
+        if missing:
+            keys = [self.layout.page(name) for name in missing.values()]
+            pages = await repeated(self.db, partial(self.keys.get_many, keys))
+            for (number, name), page in zip(missing.items(), pages, strict=True):
+                if page is None:
+                    raise HistoryCollected(
+                        "the version that this transaction reads no longer exists: the transaction is too old, or "
+                        "the database was dropped or restored; run it again"
+                    )
+                self.cache.put(name, page)
+                found[number] = page
+        return found
+
+
+def root_tag(head: Head, number: int) -> bytes:
+    """Return the tag of a page of level 2."""
+    return head.roots[number] if number < len(head.roots) else NO_TAG

@@ -1,0 +1,112 @@
+"""Connects the thread that runs SQLite with the store on the event loop."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Protocol, TypeVar
+
+from quorate.client import fork_count
+from quorate.kernel.errors import UsageError
+from quorate.sql.databases.changes import Changes, View
+from quorate.sql.databases.keys import Step
+from quorate.sql.databases.layout import Head, block_count
+from quorate.sql.databases.store import Store, store_of
+from quorate.sql.databases.writers import Ticket
+
+T = TypeVar("T")
+
+_AHEAD_COUNT_MAX = 255
+
+
+class Runner(Protocol):
+    """An event loop in another thread."""
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine on it, and return the result."""
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call a function on it."""
+
+
+class Session:
+    """The transactions of one connection. Each commit goes to the cluster."""
+
+    def __init__(self, runner: Runner, store: Store, timeout_s: float) -> None:
+        self.runner = runner
+        self.store = store
+        self.timeout_s = timeout_s
+        self.ticket: Ticket | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        # The block after the last ones that were fetched, and how many were fetched ahead.
+        self._next_number = self._ahead_count = 0
+
+    def _leave_parent(self) -> None:
+        pages = self.store.pages
+        if self.ticket is not None:
+            raise UsageError("this transaction began before fork(), and belongs to the parent process")
+        self.store = store_of(pages.db, pages.keys.name, self.store.name)
+
+    def read_view(self) -> View:
+        """Return the state for a transaction that begins."""
+        if self.store.fork_count != fork_count():
+            self._leave_parent()
+        return View(self.runner.run(self.store.pages.read_head()))
+
+    def write_view(self, *, may_move: bool) -> View:
+        """Wait for the turn, and return the state that a writer must begin with."""
+        if self.store.fork_count != fork_count():
+            self._leave_parent()
+        return (self.ticket or self.runner.run(self._begin(is_alone=False))).view
+
+    async def _begin(self, *, is_alone: bool) -> Ticket:
+        self._loop = asyncio.get_running_loop()
+        self.ticket = await self.store.writers.begin(self.timeout_s, is_alone=is_alone)
+        return self.ticket
+
+    def keep(self, head: Head) -> None:
+        """Keep the pages of a version until `stop_reading`."""
+        collector = self.store.collector
+        collector.reading[self] = (head.sequence, self.store.pages.db.executor.env.clock.now())
+        if not collector.is_running:
+            self.runner.call_soon(lambda: collector.start(has_work=False))
+
+    def stop_reading(self) -> None:
+        """End `keep`."""
+        self.store.collector.reading.pop(self, None)
+
+    def block(self, head: Head, number: int) -> bytes:
+        """Return a block of a version. The more a connection reads in order, the further this reads ahead."""
+        if (block := self.store.pages.cached(head, number)) is not None:
+            return block
+        is_in_order = 0 <= number - self._next_number <= 8 + self._ahead_count
+        self._ahead_count = min(4 * self._ahead_count + 3, _AHEAD_COUNT_MAX) if is_in_order else self._ahead_count // 4
+        count = max(0, min(self._ahead_count if is_in_order else 0, block_count(head.size_bytes) - number - 1))
+        if is_in_order or not self._ahead_count:  # a scan also visits the inner pages of its tree, which are elsewhere
+            self._next_number = number + count + 1
+        return self.runner.run(self.store.pages.block(head, number, count))
+
+    def commit(self, view: View, changes: Changes | None, steps: Sequence[Step]) -> View:
+        """Commit what was written on top of a view, and return the state right after it."""
+        if self.store.fork_count != fork_count():
+            self._leave_parent()
+        ticket, writers = self.ticket, self.store.writers
+        assert ticket is not None, "SQLite locks a file before it commits"
+        if changes is None and not steps:
+            self.runner.run(writers.confirm(ticket))
+            self.ticket = None
+            return view
+        changes = changes or Changes(view.top.size_bytes, view.top.header)
+        head = self.runner.run(writers.commit(ticket, changes, steps))
+        self.ticket = None
+        return View(head) if head.tag == changes.tag else View(view.head, (changes, *view.layers))
+
+    def stop_writing(self) -> None:
+        """Give up the turn. It does not wait, because the garbage collector may call it in any thread."""
+        ticket, self.ticket = self.ticket, None
+        if ticket is not None:
+            self._call_soon(lambda: self.store.writers.end(ticket))
+
+    def _call_soon(self, function: Callable[[], object]) -> None:
+        if self._loop is not None and self.store.fork_count == fork_count():
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(function)

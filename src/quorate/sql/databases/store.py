@@ -1,0 +1,92 @@
+"""What the connections of one client share: a store for each database, and one cache."""
+
+import contextlib
+import weakref
+from functools import partial
+
+from quorate.client import Database, fork_count
+from quorate.sql.databases.changes import Changes
+from quorate.sql.databases.collector import Collector
+from quorate.sql.databases.keys import DefaultKeys, Keys, RangeKeys, Unexpected, repeated, span_of
+from quorate.sql.databases.layout import PREFIX, Head, Layout, decode
+from quorate.sql.databases.pages import PageCache, Pages
+from quorate.sql.databases.writers import Writers
+
+
+class Store:
+    """One database, as one client in one process uses it."""
+
+    def __init__(self, db: Database, keyspace: str, name: str, cache: PageCache) -> None:
+        self.name = name
+        self.fork_count = fork_count()
+        self.pages = Pages(db, _keys(db, keyspace), name, cache)
+        self.collector = Collector(self.pages)
+        self.writers = Writers(self.pages, self._on_commit)
+        self.is_checked = False
+        # Until this time, handlers take the turn before they read, because one of them has had a conflict.
+        self.contended_until_ns = 0
+        # All background work refers to the pages, and so keeps the store in the table of its client.
+        self.pages.owner = self
+
+    def _on_commit(self) -> None:
+        self.collector.start()
+
+    async def check(self) -> None:
+        """Raise the error of a client that cannot read the database. Remove what earlier clients have left."""
+        await self.pages.read_head()
+        self.is_checked = True
+        self.collector.start()
+
+    async def drop(self, timeout_s: float) -> None:
+        """Commit an empty file, and remove all pages. The head stays, so that the sequence never begins again."""
+        ticket = await self.writers.begin(timeout_s, is_alone=True)
+        head = ticket.view.head
+        if head.size_bytes:
+            changes = Changes(head.size_bytes, head.header)
+            changes.truncate(0)
+            changes.header = b""
+            await self.writers.commit(ticket, changes)
+        self.writers.end(ticket)
+        for _ in range(3):  # another collector may be at work
+            with contextlib.suppress(Unexpected):
+                if not await repeated(self.pages.db, partial(self.collector.collect, 0)):
+                    return
+
+
+class _Shared:
+    def __init__(self) -> None:
+        self.cache = PageCache()
+        self.stores: weakref.WeakValueDictionary[tuple[int, str, str], Store] = weakref.WeakValueDictionary()
+
+
+def cache_of(db: Database) -> PageCache:
+    """Return the cache of a client."""
+    return _shared(db).cache
+
+
+def _shared(db: Database) -> _Shared:
+    shared: _Shared = db.extensions.get("sql") or db.extensions.setdefault("sql", _Shared())
+    return shared
+
+
+def store_of(db: Database, keyspace: str, name: str) -> Store:
+    """Return the store of a database. A child process gets its own, but keeps the cache."""
+    shared, key = _shared(db), (fork_count(), keyspace, name)
+    return shared.stores.get(key) or shared.stores.setdefault(key, Store(db, keyspace, name, shared.cache))
+
+
+def _keys(db: Database, keyspace: str) -> Keys:
+    return RangeKeys(db.ranges(keyspace)) if keyspace else DefaultKeys(db)
+
+
+async def list_names(db: Database, keyspace: str) -> list[str]:
+    """Return the names of the databases that are not empty. It reads one key of each: the first one is its head."""
+    keys, found = _keys(db, keyspace), []
+    start, end = span_of(PREFIX + b"{")
+    while rows := await repeated(db, partial(keys.scan, start, end, 1)):
+        key, value = rows[0]
+        name = key.removeprefix(PREFIX + b"{").partition(b"}")[0].decode()
+        if key == Layout(name).head and decode(value, Head).size_bytes:
+            found.append(name)
+        start = span_of(Layout(name).prefix)[1]
+    return sorted(found)

@@ -1,0 +1,125 @@
+"""The right of one client to write a database: a tenure, for which clients queue.
+
+It only prevents conflicts. The comparison of the head gives safety. So unlike a `Lock`, a turn is not given up when
+renewals fail during a leader change: the commit still succeeds, unless another client has written meanwhile.
+"""
+
+import asyncio
+import contextlib
+from functools import partial
+from typing import Final
+
+from quorate.client import Transaction
+from quorate.kernel.errors import Overloaded, QuorateError
+from quorate.sql.databases.keys import PASSING, RETRY_S, repeated
+from quorate.sql.databases.layout import Head
+from quorate.sql.databases.pages import Pages
+from quorate.store import GRANTED_PREFIX
+
+LEASE_MS: Final = 3_000
+"""How long a dead writer blocks the others. It is below the default `busy_timeout`."""
+_RENEW_S: Final = 0.5
+_RELEASE_S_MAX: Final = 2.0
+
+
+class Busy(Overloaded):
+    """Another writer has had the turn for too long."""
+
+
+def turn_name(pages: Pages) -> bytes:
+    """Return the name of the tenure. It is in the default keyspace, also for a database in ranges."""
+    return pages.layout.prefix + b"turn:" + pages.keys.name.encode()
+
+
+class Turn:
+    """One tenure, from the request for it until `end`."""
+
+    def __init__(self, pages: Pages) -> None:
+        self.taken_ns = 0
+        self._pages = pages
+        self._db = pages.db
+        # A new name each time, so that a late release cannot end a later turn.
+        self._holder = pages.new_tag().hex().encode()
+        self._take = [b"QUORATE.TAKE", turn_name(pages), self._holder, b"%d" % LEASE_MS]
+        self._release = [b"QUORATE.RELEASE", turn_name(pages), self._holder]
+        self._is_released = False
+        self._ended = asyncio.Event()
+        self._db.spawn(self._keep(), "keep the turn of a writer")
+
+    async def take(self, previous: "Turn | None", timeout_s: float) -> Head:
+        """End the previous turn, wait for this one, and return the current version. Raise Busy."""
+        try:
+            is_held, head = await repeated(self._db, partial(self._ask, previous))
+        finally:
+            if previous is not None:
+                previous.end()
+        if not is_held:
+            await self._wait(timeout_s)
+        self.taken_ns = self._db.executor.env.clock.now()
+        return head if is_held and head is not None else await self._pages.read_head()
+
+    async def _ask(self, previous: "Turn | None") -> tuple[bool, Head | None]:
+        tx, is_here = self._db.transaction(), not self._pages.keys.name
+        if previous is not None:
+            await previous.release_in(tx)
+        tx.execute(*self._take)
+        if is_here:
+            tx.execute(b"GET", self._pages.layout.head)
+        replies = await tx.commit()
+        if previous is not None:
+            previous.end(is_released=True)
+        return (replies[-2] > 0, self._pages.to_head(replies[-1])) if is_here else (replies[-1] > 0, None)
+
+    async def _is_held(self) -> bool:
+        holders = await self._db.executor.read([b"QUORATE.HOLDERS", self._take[1]], "linearizable")
+        return any(holder == self._holder for holder, _epoch, _lease_ms in holders)
+
+    async def _wait(self, timeout_s: float) -> None:
+        try:
+            async with asyncio.timeout(timeout_s):
+                while True:
+                    with contextlib.suppress(*PASSING):
+                        async with self._db.watch(GRANTED_PREFIX + self._holder) as grants:
+                            while not await self._is_held():
+                                with contextlib.suppress(TimeoutError):
+                                    async with asyncio.timeout(_RENEW_S):
+                                        await anext(grants, None)
+                                        return
+                            return
+                    await asyncio.sleep(RETRY_S)
+        except TimeoutError:
+            raise Busy("database is locked") from None
+
+    async def release_in(self, tx: Transaction) -> None:
+        """Give up the tenure when a transaction is applied."""
+        tx.execute(*self._release)
+
+    def end(self, *, is_released: bool = False) -> None:
+        """Stop renewing, and release the tenure in the background unless that has happened."""
+        self._is_released |= is_released
+        self._ended.set()
+
+    async def _keep(self) -> None:
+        is_renewing = False
+        try:
+            while not self._ended.is_set():
+                is_renewing = False
+                try:
+                    async with asyncio.timeout(_RENEW_S):
+                        await self._ended.wait()
+                except TimeoutError:
+                    is_renewing = True
+                    with contextlib.suppress(QuorateError):
+                        await self._db.executor.write(list(self._take))
+        except asyncio.CancelledError:  # the client is being closed
+            await self._give_up()
+            raise
+        # A renewal that was applied after the release has taken the tenure again.
+        if is_renewing or not self._is_released:
+            self._db.releases[task := asyncio.create_task(self._give_up(), name="release a turn")] = None
+            task.add_done_callback(self._db.releases.pop)
+
+    async def _give_up(self) -> None:
+        with contextlib.suppress(QuorateError, TimeoutError):
+            async with asyncio.timeout(_RELEASE_S_MAX):
+                await self._db.executor.write(list(self._release))

@@ -1,0 +1,81 @@
+"""URLs of databases, and the client that all connections with the same URL share."""
+
+import atexit
+import os
+import threading
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+from urllib.parse import parse_qsl, unquote
+
+from quorate.api import SyncDatabase, connect_sync, open_sync
+from quorate.kernel.errors import UsageError
+
+_SCHEME: Final = "quorate://"
+_OPTIONS: Final = ("authority", "certificate", "directory", "key", "keyspace", "password", "request_timeout", "user")
+
+_clients: Final[dict[object, SyncDatabase]] = {}
+_locks: Final[dict[int, threading.Lock]] = {}
+
+
+class Location(NamedTuple):
+    """The parts of a URL."""
+
+    # The URL for `quorate.connect`, and its keywords. Empty for an embedded store.
+    cluster: str
+    options: dict[str, Any]
+    # The directory of an embedded store.
+    directory: str
+    keyspace: str
+    name: str
+
+    def __repr__(self) -> str:
+        return f"Location({self.cluster or self.directory!r}, keyspace={self.keyspace!r}, name={self.name!r})"
+
+
+def parse_url(url: str) -> Location:
+    """Return the parts of "quorate://[user:password@]host:port,host:port/name[?option=value&…]". Raise UsageError."""
+    if not url.startswith(_SCHEME):
+        raise UsageError(f"the URL of a database must be like {_SCHEME}host:port/name, and begin with {_SCHEME}")
+    place, _, query = url.removeprefix(_SCHEME).partition("?")
+    authority, _, name = place.partition("/")
+    login, _, addresses = authority.rpartition("@")
+    options: dict[str, Any] = dict(parse_qsl(query, keep_blank_values=True))
+    if unknown := sorted(options.keys() - _OPTIONS):
+        raise UsageError(f"the URL has the unknown option {unknown[0]!r}; known are: {', '.join(_OPTIONS)}")
+    user, _, password = login.partition(":")
+    options |= {word: unquote(text) for word, text in (("user", user), ("password", password)) if text}
+    if "request_timeout" in options:
+        try:
+            options["timeout"] = float(text := options.pop("request_timeout"))
+        except ValueError:
+            raise UsageError(f"request_timeout must be a number of seconds, got {text!r}") from None
+    directory, keyspace = options.pop("directory", ""), options.pop("keyspace", "")
+    if bool(directory) == bool(addresses) or (directory and (options or keyspace)):
+        raise UsageError(
+            f"the URL needs either addresses, as in {_SCHEME}host:port/name, or only a directory, as in "
+            f"{_SCHEME}/name?directory=./data"
+        )
+    if directory and directory != ":memory:":
+        directory = str(Path(directory).resolve())
+    return Location(addresses and _SCHEME + addresses, options, directory, keyspace, unquote(name.rstrip("/")))
+
+
+def shared_client(url: str) -> SyncDatabase:
+    """Return the client or embedded store of this process for a URL. It stays open until the process ends."""
+    location = parse_url(url)
+    key = (location.cluster, location.directory, *sorted(location.options.items()))
+    with _locks.setdefault(os.getpid(), threading.Lock()):  # another thread may have held that of the parent
+        client = _clients.get(key)
+        if client is None or client._loop.is_closed:
+            is_embedded = bool(location.directory)
+            client = (
+                open_sync(location.directory) if is_embedded else connect_sync(location.cluster, **location.options)
+            )
+            _clients[key] = client
+        return client
+
+
+@atexit.register
+def _close_clients() -> None:
+    while _clients:
+        _clients.popitem()[1].close()

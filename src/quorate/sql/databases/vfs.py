@@ -1,0 +1,108 @@
+"""Gives SQLite the files of a connection. Temporary and attached files are ordinary local ones."""
+
+# The names of the methods are those of SQLite.
+# ruff: noqa: N802
+
+import itertools
+import re
+import sqlite3
+import tempfile
+import weakref
+from typing import Any, Final
+
+import apsw
+
+from quorate.sql.databases.file import DatabaseFile, Plain, retrying
+
+_NAME: Final = "quorate"
+_ROOT: Final = "/quorate-database/"
+_JOURNAL_MEMORY_BYTES: Final = 4 << 20
+_NOT_A_PATH: Final = re.compile(r"[\w@+-]+|quorate:.*")
+
+_files: Final[weakref.WeakValueDictionary[str, DatabaseFile]] = weakref.WeakValueDictionary()
+_numbers: Final = itertools.count(1)
+
+
+class _Journal(Plain):
+    """The old pages of a transaction. SQLite needs them only for rollbacks, so they need not survive the process."""
+
+    def __init__(self, main: DatabaseFile) -> None:
+        self._main = main
+        self._file = tempfile.SpooledTemporaryFile(_JOURNAL_MEMORY_BYTES, prefix="quorate-sql-")  # noqa: SIM115
+
+    def xRead(self, amount: int, offset: int) -> bytes:
+        self._file.seek(offset)
+        return self._file.read(amount)
+
+    def xWrite(self, data: bytes, offset: int) -> None:
+        try:
+            self._file.seek(offset)
+            self._file.write(data)
+        except OSError as cause:
+            self._main.fail(cause, apsw.IOError)
+
+    def xTruncate(self, size_bytes: int) -> None:
+        self._file.truncate(size_bytes)
+
+    def xFileSize(self) -> int:
+        return self._file.seek(0, 2)
+
+    def xFileControl(self, _operation: int, _pointer: int) -> bool:
+        return False
+
+    def xClose(self) -> None:
+        self._file.close()
+
+
+class _Vfs(apsw.VFS):
+    def __init__(self) -> None:
+        super().__init__(_NAME, "")
+
+    def xFullPathname(self, name: str) -> str:
+        if _NOT_A_PATH.fullmatch(name):
+            # A local file with the name of a database would look replicated, and would not be.
+            raise sqlite3.NotSupportedError(
+                f"ATTACH and VACUUM INTO take only local files, such as './{name}.db', got {name!r}; open another "
+                "connection for another database of the cluster"
+            )
+        return name if name.startswith(_ROOT) else super().xFullPathname(name)
+
+    def xOpen(self, name: Any, flags: list[int]) -> Any:
+        path = name.filename() if isinstance(name, apsw.URIFilename) else name or ""
+        if not path.startswith(_ROOT):
+            return apsw.VFSFile("", name, flags)
+        flags[1] = flags[0]
+        if flags[0] & apsw.SQLITE_OPEN_MAIN_JOURNAL:
+            return _Journal(_files[path.removesuffix("-journal")])
+        if flags[0] & apsw.SQLITE_OPEN_MAIN_DB:
+            return _files[path]
+        # With a super-journal, SQLite would ignore an error of the commit.
+        raise sqlite3.NotSupportedError("a transaction cannot commit to the database and to local files atomically")
+
+    def xAccess(self, pathname: str, flags: int) -> bool:
+        return not pathname.startswith(_ROOT) and super().xAccess(pathname, flags)
+
+    def xDelete(self, filename: str, syncdir: bool) -> None:  # noqa: FBT001
+        if not filename.startswith(_ROOT):
+            super().xDelete(filename, syncdir)
+
+    def xSleep(self, microseconds: int) -> int:
+        if getattr(retrying, "is_set", False):
+            retrying.is_set = False
+            return 0
+        return super().xSleep(microseconds)
+
+
+_VFS: Final = _Vfs()
+
+
+def open_engine(file: DatabaseFile, cached_statement_count: int) -> apsw.Connection:
+    """Return a connection of SQLite whose main database is a file of this package."""
+    path = f"{_ROOT}{next(_numbers)}/{file.session.store.name}"
+    _files[path] = file
+    flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE | apsw.SQLITE_OPEN_URI
+    engine = apsw.Connection(path, flags, _NAME, cached_statement_count)
+    # Weak, because the garbage collector cannot see that the engine refers to the file.
+    weak = weakref.proxy(engine)
+    file.is_reading = lambda: weak.txn_state("main") != apsw.SQLITE_TXN_NONE
+    return engine
