@@ -1,26 +1,34 @@
 """Opens, lists and drops databases."""
 
+import re
+import weakref
 from collections.abc import Callable, Coroutine
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import apsw
 
 from quorate import client
 from quorate.api import SyncDatabase, SyncRangeKeyspace, SyncTransaction
-from quorate.kernel.errors import OperationError, UsageError
+from quorate.kernel.errors import OperationError, QuorateError, UsageError
 from quorate.sql import dbapi
-from quorate.sql.databases.errors import stale_snapshot, to_sqlite
-from quorate.sql.databases.file import DatabaseFile
+from quorate.sql.databases.errors import to_sqlite
+from quorate.sql.databases.file import UNREPEATABLE, DatabaseFile
 from quorate.sql.databases.joined import JoinedSession, Participant
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.outbox import ADD, Outbox
+from quorate.sql.databases.reads import catch_up
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import cache_of, list_names, store_of
 from quorate.sql.databases.urls import parse_url, shared_client
 from quorate.sql.databases.vfs import open_engine
+from quorate.sql.dbapi.statements import Statement
 
 T = TypeVar("T")
 Source: TypeAlias = SyncDatabase | SyncRangeKeyspace | SyncTransaction | str
+
+# For statements that SQLite has marked as not read-only.
+_WRITE: Final = re.compile(r"\s*(?:begin|with)\b", re.IGNORECASE)
+_SCHEMA_CHANGE: Final = re.compile(r"\s*(?:create|drop|alter)\b", re.IGNORECASE)
 
 
 class Database(dbapi.Connection):
@@ -30,28 +38,72 @@ class Database(dbapi.Connection):
         self.name = session.store.name
         self._file = DatabaseFile(session)
         self._outbox: Outbox | None = None
+        self._reads, self._unfinished = self._file.reads, weakref.WeakSet()
         # The session waits for other writers. SQLite's own timeout only has to allow one more attempt.
         super().__init__(open_engine(self._file, cached_statements), timeout=max(session.timeout_s, 0.001), **options)
 
     def _translated(self, error: Exception) -> Exception:
         failure = self._file.take_failure()
+        if isinstance(error, apsw.ConstraintError):
+            self._file.session.settle()  # a caller may now look for the row that was in the way
         if failure is None:
-            if isinstance(error, apsw.BusyError) and not self._file.session.timeout_s and "locked" in str(error):
-                return stale_snapshot()
             return super()._translated(error)
         if not isinstance(failure, Exception):
             raise failure
         return failure
 
-    def _begin_implicitly(self) -> None:
-        self._expect_write()
-        super()._begin_implicitly()
+    def _run(self, sql: str) -> None:
+        if sql in ("BEGIN IMMEDIATE", "BEGIN EXCLUSIVE"):
+            self._expect_write(is_certain=True)
+        else:
+            self._file.reads.append((sql, ()))
+        super()._run(sql)
 
-    def _expect_write(self) -> None:
-        # With a temporary or attached database, the statement may write only that one.
-        if self._file.level == apsw.SQLITE_LOCK_NONE:
-            engine = self.engine
-            self._file.expects_write = len(engine.db_names()) <= 2 and engine.db_filename("temp") is None
+    def _before_write(self, statement: Statement) -> None:
+        if statement.changes_rows or _WRITE.match(statement.text):
+            self._expect_write(is_certain=True)
+        elif _SCHEMA_CHANGE.match(statement.text):  # with IF EXISTS, it may only read
+            self._expect_write(is_certain=False)
+        else:
+            self._file.reads.append(UNREPEATABLE)
+        super()._before_write(statement)
+
+    def _expect_write(self, *, is_certain: bool) -> None:
+        file, engine = self._file, self.engine
+        if file.level > apsw.SQLITE_LOCK_SHARED:
+            return
+        if len(engine.db_names()) > 2 or engine.db_filename("temp") is not None:
+            file.reads.append(UNREPEATABLE)  # the statement may write only an attached or temporary table
+            return
+        if file.level == apsw.SQLITE_LOCK_SHARED or (
+            file.session.is_joined and file.has_read and not file.session.ticket
+        ):
+            self._catch_up()
+        file.expects_write = is_certain and file.level == apsw.SQLITE_LOCK_NONE
+
+    def _catch_up(self) -> None:
+        def finish_cursors() -> None:
+            for cursor in list(self._unfinished or ()):
+                cursor._buffer()
+
+        try:
+            catch_up(self.engine, self._file, finish_cursors)
+        except QuorateError as cause:
+            raise to_sqlite(cause) from cause
+
+    def _commit_before_script(self) -> None:
+        super()._commit_before_script()
+        if self._file.session.is_joined:
+            self._expect_write(is_certain=False)
+
+    def _after_script(self) -> None:
+        if self.engine.in_transaction:
+            self._file.reads.append(UNREPEATABLE)
+
+    def blobopen(self, table: str, column: str, row: int, /, *, readonly: bool = False, name: str = "main") -> Any:
+        """Open one value, to read or write it in pieces."""
+        self._file.reads.append(UNREPEATABLE)
+        return super().blobopen(table, column, row, readonly=readonly, name=name)
 
     def _join(self, step: Step) -> None:
         """Add the commands of a service to the open transaction, as an INSERT would add a row."""
@@ -64,6 +116,7 @@ class Database(dbapi.Connection):
             self._outbox = self._outbox or Outbox(engine, self._file.steps)
             self._outbox.waiting.append(step)
             try:
+                self._expect_write(is_certain=True)
                 self._begin_implicitly()
                 engine.execute(ADD)
             finally:
@@ -75,6 +128,13 @@ class _JoinedDatabase(Database):
 
     def close(self) -> None:
         """Do nothing. The connection ends with its transaction, which also commits what is still open."""
+
+    def _end_with_transaction(self) -> None:
+        with self._using() as engine:
+            if self._file.session.ticket is None and self._file.has_read:
+                self._catch_up()
+            if engine.in_transaction:
+                engine.execute("COMMIT")
 
 
 class _Place(NamedTuple):
@@ -142,7 +202,8 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
         joined = source._inner.participants.get(store)
         if not isinstance(joined, Participant):
             session = JoinedSession(place.runner, store, timeout)
-            joined = Participant(_JoinedDatabase(session, check_same_thread=False, **options), session)
+            connection = _JoinedDatabase(session, check_same_thread=False, **options)
+            joined = Participant(connection, session, connection._end_with_transaction)
             source._inner.enlist(store, joined)
         assert isinstance(joined.connection, Database), "it was opened here"
         return joined.connection

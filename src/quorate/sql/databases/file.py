@@ -12,8 +12,8 @@ can mean other content. So each connection shows SQLite counters of its own, whi
 
 import sqlite3
 import threading
-from collections.abc import Callable
-from typing import Final, NoReturn
+from collections import deque
+from typing import Any, Final, NoReturn
 
 import apsw
 
@@ -28,6 +28,9 @@ _COUNTER_COPY: Final = slice(92, 96)
 _JOURNAL_VERSIONS: Final = slice(18, 20)
 _NO_HEADER: Final = bytes(HEADER_BYTES)
 _MASK: Final = 0xFFFFFFFF
+_READ_COUNT_MAX: Final = 1_000
+UNREPEATABLE: Final = ("", None)
+"""In `DatabaseFile.reads`: something was read that cannot be read again."""
 
 retrying: Final = threading.local()
 """`is_set` while SQLite's busy handler need not sleep, because the thread has the turn already."""
@@ -57,18 +60,28 @@ class DatabaseFile(Plain):
         self.failure: BaseException | None = None
         # Set before a statement that will write. Then the turn is taken at once, which saves a request.
         self.expects_write = False
-        self.is_reading: Callable[[], bool] = lambda: False
+        # A weak proxy, because the garbage collector cannot see that the engine refers to this file.
+        self.engine: Any = None
+        # The statements, with their parameters, that have read the current version; see `reads.py`.
+        self.reads: deque[tuple[str, Any]] = deque(maxlen=_READ_COUNT_MAX)
+        self.keeps_turn = False
+        self.forced: View | None = None
         # Commands of services that belong to the open transaction.
         self.steps: list[Step] = []
         self.level = apsw.SQLITE_LOCK_NONE
-        self._view = View(Head())
+        self.view = View(Head())
         self._changes: Changes | None = None
-        self._is_retrying = False
+        self._is_retrying = self._was_stale = False
         # The header that SQLite sees, and the tags of the content and the schema that it has in memory.
         self._header = _NO_HEADER
         self._tag: bytes | None = None
         self._schema: bytes | None = None
         self._counter = self._cookie_max = self._cookie_offset = 0
+
+    @property
+    def has_read(self) -> bool:
+        """Whether SQLite has seen any version."""
+        return self._counter > 0
 
     def fail(self, cause: BaseException, code: type[Exception], *, is_commit: bool = False) -> NoReturn:
         """Report an error to SQLite. After IOError it rolls back the transaction, after SQLError only the statement."""
@@ -78,7 +91,8 @@ class DatabaseFile(Plain):
     def take_failure(self) -> BaseException | None:
         """Return the cause of the error that a statement has ended with, and forget what the statement intended."""
         failure, self.failure, self.expects_write = self.failure, None, False
-        if self._is_retrying:
+        is_unlocked = self.level == apsw.SQLITE_LOCK_NONE
+        if is_unlocked or (self.level == apsw.SQLITE_LOCK_SHARED and not self._is_in_transaction()):
             self._is_retrying = retrying.is_set = False
             self.session.stop_writing()
         return failure
@@ -89,8 +103,7 @@ class DatabaseFile(Plain):
         """Begin to read or to write."""
         try:
             if self.level == apsw.SQLITE_LOCK_NONE:
-                is_writer, self.expects_write, self._is_retrying = self.expects_write or self._is_retrying, False, False
-                self._show(self.session.write_view(may_move=True) if is_writer else self.session.read_view())
+                self._show(self.forced or self._first_view())
             if level > apsw.SQLITE_LOCK_SHARED >= self.level:
                 self._reserve()
         except BaseException as cause:
@@ -100,12 +113,18 @@ class DatabaseFile(Plain):
             self.fail(cause, apsw.SQLError)
         self.level = level
 
+    def _first_view(self) -> View:
+        is_writer, self.expects_write, self._is_retrying = self.expects_write or self._is_retrying, False, False
+        if self._was_stale and self.engine.in_transaction:  # probably a repetition, which must not fail again
+            is_writer, self._was_stale = True, False
+        return self.session.write_view() if is_writer or self.session.ticket else self.session.read_view()
+
     def _reserve(self) -> None:
-        is_reading = self.is_reading()
-        view = self.session.write_view(may_move=not is_reading)
+        view = self.session.write_view()
         if view.top.tag == self._tag:
-            self._view = view
-        elif is_reading:
+            self.view = view
+        elif self.engine.txn_state("main") != apsw.SQLITE_TXN_NONE:
+            self._was_stale = self.engine.in_transaction
             raise stale_snapshot()
         else:
             # SQLite has read only the header. It unlocks the file and begins again, while the session keeps the turn.
@@ -118,13 +137,21 @@ class DatabaseFile(Plain):
             self.steps.clear()
         if self._changes is not None:
             self._changes = None
-            self._header = self._shown_header(self._view.top.header)
-        if not self._is_retrying:
+            self._header = self._shown_header(self.view.top.header)
+        if not self._is_retrying and not self.keeps_turn:
             self.session.stop_writing()
-        if level == apsw.SQLITE_LOCK_NONE:
+        if level == apsw.SQLITE_LOCK_NONE and not self.session.is_joined:
             self.session.stop_reading()
-            self._view = View(self._view.head)
+            self.view = View(self.view.head)
+            if self.reads and not self._is_in_transaction():  # it also unlocks after it has only read the schema
+                self.reads.clear()
         self.level = min(level, self.level)
+
+    def _is_in_transaction(self) -> bool:
+        try:
+            return bool(self.engine.in_transaction)
+        except (ReferenceError, apsw.ConnectionClosedError):
+            return False
 
     def xCheckReservedLock(self) -> bool:
         """Return False. SQLite asks only when it has found a journal."""
@@ -139,7 +166,7 @@ class DatabaseFile(Plain):
 
     def _show(self, view: View) -> None:
         """Make a state the content of the file."""
-        self._view, top = view, view.top
+        self.view, top = view, view.top
         self.session.keep(view.head)
         if top.tag == self._tag:
             return
@@ -168,15 +195,15 @@ class DatabaseFile(Plain):
 
     def xFileSize(self) -> int:
         """Return the size in bytes."""
-        return (self._changes or self._view.top).size_bytes
+        return (self._changes or self.view.top).size_bytes
 
     def _block(self, number: int) -> bytes:
         if self._changes is not None and (block := self._changes.get(number)) is not None:
             return block
-        for layer in self._view.layers:
+        for layer in self.view.layers:
             if (block := layer.get(number)) is not None:
                 return block
-        return self.session.block(self._view.head, number)
+        return self.session.block(self.view.head, number)
 
     def xRead(self, amount: int, offset: int) -> bytes:
         """Return bytes of the file; fewer at its end."""
@@ -194,7 +221,7 @@ class DatabaseFile(Plain):
 
     def _changed(self) -> Changes:
         if self._changes is None:
-            self._changes = Changes(self._view.top.size_bytes, self._view.top.header)
+            self._changes = Changes(self.view.top.size_bytes, self.view.top.header)
         return self._changes
 
     def xWrite(self, data: bytes, offset: int) -> None:
@@ -238,11 +265,11 @@ class DatabaseFile(Plain):
         changes, steps = self._changes, self.steps[:]
         self.steps.clear()
         try:
-            self._view = self.session.commit(self._view, changes, steps)
+            self.view = self.session.commit(self.view, changes, steps)
         except BaseException as cause:  # noqa: BLE001  (raised by the connection)
             self._tag = None
             self.fail(cause, apsw.IOError, is_commit=True)
-        self._changes, self._tag, self._schema = None, self._view.top.tag, self._view.head.schema
+        self._changes, self._tag, self._schema = None, self.view.top.tag, self.view.head.schema
         self._counter = int.from_bytes(self._header[_COUNTER])
         self._cookie_max = max(self._cookie_max, int.from_bytes(self._header[SCHEMA_COOKIE]))
 

@@ -1,13 +1,13 @@
 """SQL inside the transaction of a job, a step, an event or `db.transaction()`.
 
 SQLite's own commits stay in this process, and become one commit of the database when that transaction is applied.
-Reads take no turn. The first write takes it, and moves to the current version if no block that was read has changed.
+Reads take no turn. The first write takes it, and moves to the current version if the reads are still valid there.
 Otherwise the handler continues on its old version, and its transaction ends with Conflict, which repeats it.
 """
 
-import itertools
+import contextlib
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.client import Transaction
@@ -15,26 +15,26 @@ from quorate.kernel import marks, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, Refused, UsageError
 from quorate.services import run_function
 from quorate.sql.databases.changes import Changes, View
-from quorate.sql.databases.commits import PART_PAGE_COUNT, Commit
-from quorate.sql.databases.keys import Step, Write
+from quorate.sql.databases.commits import Commit
+from quorate.sql.databases.keys import PASSING, Step, Write
 from quorate.sql.databases.layout import Head
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store
 from quorate.sql.databases.turn import Busy
 
 _CONTENDED_FOR: Final = seconds(2)
-_USER_VERSION: Final = slice(60, 64)
 
 
 class JoinedSession(Session):
     """The transactions of a connection that belongs to a transaction of the store."""
+
+    is_joined = True
 
     def __init__(self, runner: Runner, store: Store, timeout_s: float) -> None:
         super().__init__(runner, store, timeout_s)
         self._head: Head | None = None
         self._changes: Changes | None = None
         self._steps: list[Step] = []
-        self._read_numbers: set[int] = set()
         self._is_doomed = self._is_over = False
         self._new_head: Head | None = None
 
@@ -51,51 +51,36 @@ class JoinedSession(Session):
         """See `Session`."""
         if self._head is None and not self._is_over:
             if self.store.pages.db.executor.env.clock.now() < self.store.contended_until_ns:
-                return self.write_view(may_move=True)
-            self._head = super().read_view().head
+                self.runner.run(self._take_turn())
+            self._head = (self.ticket.view if self.ticket else super().read_view()).head
         return self._view()
 
-    def write_view(self, *, may_move: bool) -> View:
-        """See `Session`. Without `may_move`, SQLite is in the middle of a read and cannot change its version."""
-        if self.ticket is None and not self._is_doomed and not self._is_over:
-            self.runner.run(self._take_turn(may_move=may_move))
-        return self._view()
-
-    async def _take_turn(self, *, may_move: bool) -> None:
-        try:
-            head = (await self._begin(is_alone=True)).view.head
-        except Busy:
-            self._head, self._is_doomed = self._head or await self.store.pages.read_head(), True
-            return
-        is_valid = False
-        try:
-            old = self._head or head
-            is_valid = old.tag == head.tag or (may_move and await self._has_same_reads(old, head))
-            self._is_doomed = not is_valid
-        finally:
-            if is_valid and not self._is_over:
-                self._head = head
-            else:
-                super().stop_writing()
-
-    async def _has_same_reads(self, old: Head, new: Head) -> bool:
-        if old.schema != new.schema or old.header[_USER_VERSION] != new.header[_USER_VERSION]:
-            return False
-        numbers, pages = iter(sorted(self._read_numbers)), self.store.pages
-        try:
-            while some := list(itertools.islice(numbers, PART_PAGE_COUNT)):
-                if await pages.tags(old, 0, some) != await pages.tags(new, 0, some):
-                    return False
-        except HistoryCollected:
-            return False
-        marks.hit("sql: a handler moved to a newer version")
-        return True
-
-    def block(self, head: Head, number: int) -> bytes:
+    def reserve(self) -> View | None:
         """See `Session`."""
-        if self.ticket is None:
-            self._read_numbers.add(number)
-        return super().block(head, number)
+        if self.ticket is None and not self._is_doomed and not self._is_over:
+            self.runner.run(self._take_turn())
+            self._is_doomed = self.ticket is None
+        return None if self.ticket is None else self.ticket.view
+
+    def adopt(self, view: View | None) -> None:
+        """See `Session`."""
+        if view is None:
+            self._is_doomed = True
+            super().stop_writing()
+        else:
+            self._head = view.head
+
+    def write_view(self) -> View:
+        """See `Session`. It never fails because of other writers."""
+        if (current := self.reserve()) is not None:
+            self.adopt(current if self._head is None or self._head.tag == current.head.tag else None)
+        return self.read_view()
+
+    async def _take_turn(self) -> None:
+        with contextlib.suppress(Busy):
+            await self._begin(is_alone=True)
+        if self._is_over:
+            super().stop_writing()
 
     def commit(self, view: View, changes: Changes | None, steps: Sequence[Step]) -> View:
         """Add a transaction of SQLite to the changes of the handler."""
@@ -113,9 +98,6 @@ class JoinedSession(Session):
         if self.store.collector.reading.get(self, (None,))[0] != head.sequence:
             super().keep(head)
 
-    def stop_reading(self) -> None:
-        """Do nothing: the version is needed until `finish`."""
-
     def stop_writing(self) -> None:
         """Do nothing: the turn is needed until `finish`."""
 
@@ -124,9 +106,7 @@ class JoinedSession(Session):
         pages, part = self.store.pages, self.store.pages.db.transaction()
         if self._head is None:
             return part
-        if self.ticket is None and not self._is_doomed and not self._is_over:
-            await self._take_turn(may_move=True)
-        if self.ticket is None:
+        if self.ticket is None or self.ticket.view.head.tag != self._head.tag:
             marks.hit("sql: a handler had a conflict")
             self.store.contended_until_ns = pages.db.executor.env.clock.now() + _CONTENDED_FOR
             raise Conflict(f"another transaction has written the database {self.store.name!r}; nothing was applied")
@@ -144,7 +124,7 @@ class JoinedSession(Session):
     def finish(self, *, is_applied: bool) -> None:
         """Give up the turn and the version. Any thread may call it."""
         self._is_over, self._changes = True, None
-        super().stop_reading()
+        self.stop_reading()
         ticket, self.ticket = self.ticket, None
         if ticket is not None:
             head = ticket.view.head if self._new_head is None else self._new_head if is_applied else None
@@ -154,19 +134,23 @@ class JoinedSession(Session):
 class Participant:
     """A database in a transaction of the store; see `quorate.client.Transaction.participants`."""
 
-    def __init__(self, connection: sqlite3.Connection, session: JoinedSession) -> None:
+    def __init__(self, connection: sqlite3.Connection, session: JoinedSession, end: Callable[[], None]) -> None:
         self.connection = connection
+        self._end = end
         self._session = session
         self._part: Transaction | None = None
 
     async def prepare(self) -> Transaction:
         """End the open transaction of SQLite, and return the commands for the database."""
         if self._part is None:
-            if self.connection.in_transaction:
-                try:
-                    await run_function(self.connection.execute, "COMMIT")
-                except sqlite3.Error as cause:
-                    raise Refused(f"the SQL transaction was not committed: {cause}; nothing was applied") from cause
+            try:
+                if self.connection.in_transaction or self._session.ticket is None:
+                    await run_function(self._end)
+            except sqlite3.Error as cause:
+                if isinstance(cause.__cause__, (*PASSING, HistoryCollected)):  # a read failed, and SQLite rolled back
+                    self._session.adopt(None)
+                    return await self._session.prepare()
+                raise Refused(f"the SQL transaction was not committed: {cause}; nothing was applied") from cause
             self._part = await self._session.prepare()
         return self._part
 

@@ -31,17 +31,21 @@ class Runner(Protocol):
 class Session:
     """The transactions of one connection. Each commit goes to the cluster."""
 
+    is_joined = False
+
     def __init__(self, runner: Runner, store: Store, timeout_s: float) -> None:
         self.runner = runner
         self.store = store
         self.timeout_s = timeout_s
         self.ticket: Ticket | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._earlier: asyncio.Event | None = None
         # The block after the last ones that were fetched, and how many were fetched ahead.
         self._next_number = self._ahead_count = 0
 
     def _leave_parent(self) -> None:
         pages = self.store.pages
+        self._earlier = None
         if self.ticket is not None:
             raise UsageError("this transaction began before fork(), and belongs to the parent process")
         self.store = store_of(pages.db, pages.keys.name, self.store.name)
@@ -50,17 +54,33 @@ class Session:
         """Return the state for a transaction that begins."""
         if self.store.fork_count != fork_count():
             self._leave_parent()
+        self.settle()
         return View(self.runner.run(self.store.pages.read_head()))
 
-    def write_view(self, *, may_move: bool) -> View:
+    def settle(self) -> None:
+        """Wait for the commits on top of which the last writer began, so that what it has seen is visible to all."""
+        if self._earlier is not None:
+            earlier, self._earlier = self._earlier, None
+            if not earlier.is_set() and self.store.fork_count == fork_count():
+                self.runner.run(earlier.wait())
+
+    def write_view(self) -> View:
         """Wait for the turn, and return the state that a writer must begin with."""
         if self.store.fork_count != fork_count():
             self._leave_parent()
         return (self.ticket or self.runner.run(self._begin(is_alone=False))).view
 
+    def reserve(self) -> View | None:
+        """Wait for the turn, and return the current state; None if this session can no longer write."""
+        return self.write_view()
+
+    def adopt(self, view: View | None) -> None:
+        """Note that the reads so far are valid for the state from `reserve`; None: that they were lost."""
+
     async def _begin(self, *, is_alone: bool) -> Ticket:
         self._loop = asyncio.get_running_loop()
         self.ticket = await self.store.writers.begin(self.timeout_s, is_alone=is_alone)
+        self._earlier = None if self.ticket.after is None else self.ticket.after.done
         return self.ticket
 
     def keep(self, head: Head) -> None:

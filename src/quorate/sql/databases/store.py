@@ -1,16 +1,19 @@
 """What the connections of one client share: a store for each database, and one cache."""
 
-import contextlib
 import weakref
+from collections import deque
 from functools import partial
+from typing import Final
 
 from quorate.client import Database, fork_count
 from quorate.sql.databases.changes import Changes
 from quorate.sql.databases.collector import Collector
-from quorate.sql.databases.keys import DefaultKeys, Keys, RangeKeys, Unexpected, repeated, span_of
+from quorate.sql.databases.keys import DefaultKeys, Keys, RangeKeys, repeated, span_of
 from quorate.sql.databases.layout import PREFIX, Head, Layout, decode
 from quorate.sql.databases.pages import PageCache, Pages
 from quorate.sql.databases.writers import Writers
+
+_KEPT_COUNT: Final = 1_000
 
 
 class Store:
@@ -48,15 +51,16 @@ class Store:
             await self.writers.commit(ticket, changes)
         self.writers.end(ticket)
         for _ in range(3):  # another collector may be at work
-            with contextlib.suppress(Unexpected):
-                if not await repeated(self.pages.db, partial(self.collector.collect, 0)):
-                    return
+            if not await repeated(self.pages.db, partial(self.collector.collect, 0)):
+                return
 
 
 class _Shared:
     def __init__(self) -> None:
         self.cache = PageCache()
         self.stores: weakref.WeakValueDictionary[tuple[int, str, str], Store] = weakref.WeakValueDictionary()
+        # Programs open a connection for each request, so the latest stores stay although nothing uses them.
+        self.latest: deque[Store] = deque(maxlen=_KEPT_COUNT)
 
 
 def cache_of(db: Database) -> PageCache:
@@ -72,7 +76,10 @@ def _shared(db: Database) -> _Shared:
 def store_of(db: Database, keyspace: str, name: str) -> Store:
     """Return the store of a database. A child process gets its own, but keeps the cache."""
     shared, key = _shared(db), (fork_count(), keyspace, name)
-    return shared.stores.get(key) or shared.stores.setdefault(key, Store(db, keyspace, name, shared.cache))
+    if (store := shared.stores.get(key)) is None:
+        store = shared.stores.setdefault(key, Store(db, keyspace, name, shared.cache))
+        shared.latest.append(store)
+    return store
 
 
 def _keys(db: Database, keyspace: str) -> Keys:

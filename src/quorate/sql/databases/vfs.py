@@ -102,7 +102,5 @@ def open_engine(file: DatabaseFile, cached_statement_count: int) -> apsw.Connect
     _files[path] = file
     flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE | apsw.SQLITE_OPEN_URI
     engine = apsw.Connection(path, flags, _NAME, cached_statement_count)
-    # Weak, because the garbage collector cannot see that the engine refers to the file.
-    weak = weakref.proxy(engine)
-    file.is_reading = lambda: weak.txn_state("main") != apsw.SQLITE_TXN_NONE
+    file.engine = weakref.proxy(engine)
     return engine

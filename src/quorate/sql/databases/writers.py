@@ -144,6 +144,8 @@ class Writers:
     def _rest(self) -> None:
         if not self._user_count and not self._batches:
             self._idle_since = self._now()
+            if self._timer is not None:
+                self._timer.cancel()
             if self._turn is not None:
                 self._timer = asyncio.get_running_loop().call_later(_PAUSE_NS / 1e9, self._drop_turn)
 

@@ -1,12 +1,14 @@
 """A connection with the interface and the transactions of `sqlite3.Connection`."""
 
 import sqlite3
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from threading import RLock, get_ident
 from types import TracebackType
 from typing import Any, Literal, NoReturn, Self
+from weakref import WeakSet
 
 import apsw
 
@@ -40,6 +42,9 @@ class Connection(sqlite3.Connection):
     row_factory: Any = None
     text_factory: Any = str
     _thread: int | None = None  # the thread that may use the connection without further checks
+    # A subclass sets these to get the statements that only read, and the cursors that have rows left.
+    _reads: deque[tuple[str, Any]] | None = None
+    _unfinished: WeakSet[Cursor] | None = None
     _refusal: str | None = "Base Connection.__init__ not called."
 
     def __init__(
@@ -126,6 +131,11 @@ class Connection(sqlite3.Connection):
             except Exception as error:  # noqa: BLE001
                 self._raise(error)
 
+    def _before_write(self, statement: Statement) -> None:
+        """Prepare for a compiled statement that may write."""
+        if statement.changes_rows:
+            self._begin_implicitly()
+
     def _begin_implicitly(self) -> None:
         """Begin a transaction if `sqlite3` would before an INSERT."""
         level = self._isolation_level
@@ -135,6 +145,9 @@ class Connection(sqlite3.Connection):
     def _commit_before_script(self) -> None:
         if self._autocommit == LEGACY_TRANSACTION_CONTROL and self.engine.in_transaction:
             self.commit()
+
+    def _after_script(self) -> None:
+        """Note that statements have run which are not in `_reads`."""
 
     # Statements
 

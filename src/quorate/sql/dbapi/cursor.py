@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 import apsw
 
-from quorate.sql.dbapi.parameters import ADAPTER_KEYS, ADAPTERS, bindable
+from quorate.sql.dbapi.parameters import ADAPTER_KEYS, ADAPTERS, bindable, kept
 from quorate.sql.dbapi.rows import Converters, Description, converted, converters_of, described
 from quorate.sql.dbapi.statements import Columns, Statement, check_text
 
@@ -37,6 +37,7 @@ class Cursor(sqlite3.Cursor):
         "_closed",
         "_columns",
         "_converters",
+        "_is_listed",
         "_is_named",
         "_next_row",
         "_ready",
@@ -59,6 +60,7 @@ class Cursor(sqlite3.Cursor):
     _next_row: Any  # None after the last row; otherwise `_rows` has those that follow
     _rows: Iterator[Any]
     _converters: Converters
+    _is_listed: bool  # whether it is in `Connection._unfinished`
     _is_named: bool  # whether a row factory can pass this cursor to `sqlite3.Row`
 
     def __init__(self, connection: Connection, /) -> None:
@@ -128,8 +130,12 @@ class Cursor(sqlite3.Cursor):
             if not statement.is_prepared:
                 self._run_first_time(rows, statement, parameters)
             else:
-                if statement.changes_rows:
-                    connection._begin_implicitly()
+                if not statement.is_readonly:
+                    connection._before_write(statement)
+                elif connection._reads is not None:
+                    connection._reads.append(
+                        (statement.text, parameters if type(parameters) is tuple else kept(parameters))
+                    )
                 rows.execute(statement.text, parameters)
             row = self._next_row = next(rows, None)
             if row is None:
@@ -142,6 +148,7 @@ class Cursor(sqlite3.Cursor):
                 self._is_named = False
                 if not statement.is_readonly:
                     self._finish_write(rows)
+            self._is_listed = False
             self.lastrowid = connection.engine.last_insert_rowid()
         except BaseException as error:  # noqa: BLE001
             self._columns = ()
@@ -158,8 +165,10 @@ class Cursor(sqlite3.Cursor):
         def learn(cursor: apsw.Cursor, text: str, values: Any) -> bool:
             statement.columns, statement.is_readonly = cursor.get_description(), cursor.is_readonly
             statement.is_prepared = True
-            if statement.changes_rows:
-                connection._begin_implicitly()
+            if not statement.is_readonly:
+                connection._before_write(statement)
+            elif connection._reads is not None:
+                connection._reads.append((statement.text, kept(parameters)))
             return tracer is None or tracer(cursor, text, values)
 
         rows.exec_trace = learn
@@ -185,6 +194,16 @@ class Cursor(sqlite3.Cursor):
             if rows.exec_trace is connection._tracer:
                 connection._idle.append(rows)
         self._rows = _NO_ROWS
+
+    def _list(self) -> None:
+        self._is_listed = True
+        if self.connection._unfinished is not None:
+            self.connection._unfinished.add(self)
+
+    def _buffer(self) -> None:
+        """Read the remaining rows into memory, which ends the statement."""
+        if self._ready is not None and type(self._rows) is apsw.Cursor:
+            self._rows = iter(self._rows.fetchall())
 
     def _abandon(self) -> None:
         rows, self._rows, self._next_row = getattr(self, "_rows", None), _NO_ROWS, None
@@ -223,8 +242,7 @@ class Cursor(sqlite3.Cursor):
                 statement.prepare(engine)
             if statement.is_readonly:
                 raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
-            if statement.changes_rows:
-                connection._begin_implicitly()
+            connection._before_write(statement)
             rows = self._rows = connection._engine_cursor()
             for item in items:
                 values = bindable(item)
@@ -249,6 +267,7 @@ class Cursor(sqlite3.Cursor):
             connection._commit_before_script()
             for _ in connection._engine_cursor().execute(sql_script, can_cache=False):
                 pass
+            connection._after_script()
         return self
 
     def fetchone(self) -> Any:
@@ -265,6 +284,8 @@ class Cursor(sqlite3.Cursor):
             following = self._next_row = next(self._rows, None)
             if following is None:
                 self._finish()
+            elif not self._is_listed:
+                self._list()
         except BaseException as error:  # noqa: BLE001
             self._fail(error)
         finally:
@@ -311,6 +332,8 @@ class Cursor(sqlite3.Cursor):
             self._next_row = rows.pop() if len(rows) > size else None
             if self._next_row is None:
                 self._finish()
+            elif not self._is_listed:
+                self._list()
         except BaseException as error:  # noqa: BLE001
             self._fail(error)
         finally:

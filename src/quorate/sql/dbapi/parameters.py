@@ -27,6 +27,13 @@ def bindable(parameters: Any) -> Any:
     return [_adapted(parameters[index], index + 1) for index in range(len(parameters))]
 
 
+def kept(parameters: Any) -> Any:
+    """Return a copy of the result of `bindable` that later changes of the caller do not affect."""
+    if type(parameters) is _Named:
+        return _Named(dict(parameters._values))
+    return dict(parameters) if type(parameters) is dict else parameters[:]
+
+
 def _adapted(value: Any, label: int | str) -> Any:
     key = ADAPTER_KEYS.get(type(value))
     if key is not None and key not in ADAPTERS:
