@@ -51,12 +51,13 @@ def page_count(source, name):
     return sum(1 for _ in source.scan(layout.Layout(name).pages))
 
 
-@pytest.mark.parametrize(("seed", "is_in_ranges"), [(1, False), (2, True)])
-def test_random_statements_leave_the_same_rows_as_in_sqlite3_and_no_garbage(db, name, seed, is_in_ranges, monkeypatch):
+@pytest.mark.parametrize(("seed", "is_in_ranges"), [(1, False), pytest.param(2, True, marks=pytest.mark.soak)])
+def test_random_statements_leave_the_same_rows_as_in_sqlite3_and_no_garbage(db, name, seed, is_in_ranges, monkeypatch, tmp_path):
     monkeypatch.setattr(changes, "MEMORY_BLOCK_COUNT_MAX", 20)
     rng, source = random.Random(seed), db.ranges("shop") if is_in_ranges else db
-    ours, theirs = quorate.sql.open(source, name, isolation_level=None), sqlite3.connect("", isolation_level=None)
-    script = ["PRAGMA cache_size = 5", "PRAGMA auto_vacuum = 1", "CREATE TABLE t (id INTEGER PRIMARY KEY, n)"]
+    ours = quorate.sql.open(source, name, isolation_level=None)
+    theirs = sqlite3.connect(tmp_path / "theirs.db", isolation_level=None)
+    script = ["PRAGMA synchronous = OFF", "PRAGMA cache_size = 5", "PRAGMA auto_vacuum = 1", "CREATE TABLE t (id INTEGER PRIMARY KEY, n)"]
     for page_bytes in (512, 65536, 4096):
         for _ in range(6):
             script += ["BEGIN"]

@@ -26,6 +26,7 @@ from quorate.sql.databases.sessions import Session
 _COUNTER: Final = slice(24, 28)
 _COUNTER_COPY: Final = slice(92, 96)
 _JOURNAL_VERSIONS: Final = slice(18, 20)
+_NO_WAL: Final = b"\1\1"
 _NO_HEADER: Final = bytes(HEADER_BYTES)
 _MASK: Final = 0xFFFFFFFF
 _READ_COUNT_MAX: Final = 1_000
@@ -187,7 +188,7 @@ class DatabaseFile(Plain):
 
     def _stored_header(self, shown: bytes) -> bytes:
         header = bytearray(shown)
-        header[_JOURNAL_VERSIONS] = b"\1\1"  # a copy of a file in WAL mode has 2 here
+        header[_JOURNAL_VERSIONS] = _NO_WAL  # a copy of a file in WAL mode has 2 here
         header[SCHEMA_COOKIE] = (int.from_bytes(header[SCHEMA_COOKIE]) - self._cookie_offset & _MASK).to_bytes(4)
         return bytes(header)
 
@@ -270,7 +271,9 @@ class DatabaseFile(Plain):
             self._tag = None
             self.fail(cause, apsw.IOError, is_commit=True)
         self._changes, self._tag, self._schema = None, self.view.top.tag, self.view.head.schema
-        self._counter = int.from_bytes(self._header[_COUNTER])
+        if self._header[_JOURNAL_VERSIONS] != _NO_WAL:  # SQLite must read the header as it was stored
+            self._tag = None
+        self._counter = max(self._counter, int.from_bytes(self._header[_COUNTER]))
         self._cookie_max = max(self._cookie_max, int.from_bytes(self._header[SCHEMA_COOKIE]))
 
     def _check_pragma(self, name: str, value: str) -> None:

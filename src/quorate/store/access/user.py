@@ -30,6 +30,7 @@ _ALIASES: Final = {
 _SERVICES: Final = {
     "queue": "~quorate:queues:{NAME} ~quorate:queue:{NAME}:*",
     "workflow": "~quorate:workflow:{workflow.NAME}:* queue=workflow.NAME",
+    "database": "~quorate:sql:{NAME}:*",
     "stream": "~quorate:stream:{NAME}:*",
     "service": "~quorate:service:{NAME}:* ~quorate:release:{NAME}*",
 }
