@@ -187,6 +187,19 @@ def ranges(topic: Literal["reshaping", "sql", "compression"], rounds: int = 5, r
 
 
 @app.command()
+def sql(
+    rounds: int = 5,
+    seconds: float = 0.4,
+    megabytes: Annotated[int, typer.Option(min=0, help="Also write this much in one transaction, such as 1024.")] = 0,
+) -> None:
+    """Benchmark SQL databases on three nodes, compared with single keys, PostgreSQL and sqlite3."""
+    from benchmarks.sql import compare_sql
+    from quorate.runtime import run
+
+    run(compare_sql(rounds, seconds, megabytes, typer.echo))
+
+
+@app.command()
 def growth(
     keys: Annotated[list[int] | None, typer.Argument(min=1, help="Numbers of keys; none: 100000 1000000.")] = None,
     elements: Annotated[int, typer.Option(min=0, help="Size of the large collections; 0: none.")] = 1_000_000,

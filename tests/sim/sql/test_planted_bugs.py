@@ -1,0 +1,85 @@
+"""Bugs that the tests of databases must find. Each is one changed expression in a production function."""
+
+import inspect
+import sqlite3
+import sys
+import textwrap
+
+import pytest
+
+from quorate.sim.failures import ProgramFailed
+from quorate.sql.databases import collector, commits, file, joined, reads, sessions, writers
+from tests.sim.sql import test_databases as directed
+from tests.sim.sql.campaign import run_campaign
+
+pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("patched_once")]
+
+# Name → the function, its right and its wrong text, and the first seed of the campaign or a test that finds it.
+BUGS = {
+    "a commit does not compare the head": (commits.Commit.send, "write(self.write,", "write(Write({}, self.write.puts),", 1),
+    "a commit in doubt is reported as failed": (commits.Commit.send, "if await self._has_happened():", "if False:", 1),
+    "a commit in doubt is reported as done": (
+        commits.Commit._has_happened,
+        "return tag == self._changes.tag",
+        "return True",
+        lambda: directed.test_a_commit_whose_reply_is_lost_reports_what_has_happened(outcome="overtaken"),
+    ),
+    "a commit does not expect its staged parts": (
+        commits.Commit.send,
+        "write(self.write,",
+        "write(Write(dict([*self.write.expected.items()][:1]), self.write.puts),",
+        directed.test_a_writer_whose_staged_pages_were_removed_does_not_commit,
+    ),
+    "the index misses the recent writes": (commits.Commit._rewrite_leaf, "== run:", "== -1:", 1),
+    "pages that were cut off stay": (commits.Commit._rewrite_leaf, "max(changes.floor, run * FANOUT), end", "0", 1),
+    "staged pages of a commit are removed": (collector.Collector._remove, " or await keys.get(last_key) is not None", "", 1),
+    "a removal ignores a restore": (
+        collector.Collector._remove,
+        "write.expected = {last_key: FORMAT}",
+        "pass",
+        directed.test_a_collector_removes_nothing_after_a_restore_to_an_earlier_time,
+    ),
+    "a collector ignores slow readers": (
+        collector.Collector._is_due,
+        "row.sequence <= needed or",
+        "True or",
+        directed.test_a_slow_reader_keeps_its_pages_until_it_ends,
+    ),
+    "a reader uses the last known head": (
+        sessions.Session.read_view,
+        "View(self.runner",
+        "View(self.store.pages._last if self.store.pages._last.sequence else self.runner",
+        1,
+    ),
+    "SQLite keeps the pages of an old version": (file.DatabaseFile._show, "self._counter + 2", "self._counter or 2", 1),
+    "changed reads are accepted": (reads.catch_up, "statements) == before", "statements)", 1),
+    "a writer builds on a failed commit": (
+        writers.Writers._check,
+        "ticket.failure_count != self._failure_count",
+        "False",
+        directed.test_transactions_that_were_built_on_a_failed_commit_fail_too,
+    ),
+    "a handler commits without its jobs": (joined.JoinedSession.commit, "self._steps += steps", "pass", 1),
+}
+
+
+def plant(monkeypatch, function, right, wrong):
+    source = textwrap.dedent(inspect.getsource(function))
+    assert source.count(right) == 1
+    planted = {}
+    exec(source.replace(right, wrong), vars(sys.modules[function.__module__]), planted)  # noqa: S102
+    monkeypatch.setattr(function, "__code__", planted[function.__name__].__code__)
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_the_bug_is_found(name, monkeypatch):
+    *change, finder = BUGS[name]
+    plant(monkeypatch, *change)
+    with pytest.raises((AssertionError, sqlite3.DatabaseError, ProgramFailed, pytest.fail.Exception)) as found:  # noqa: PT012
+        if callable(finder):
+            finder()
+        else:
+            for seed in range(finder, finder + 4):
+                print("seed", seed)  # noqa: T201
+                run_campaign(seed, monkeypatch, span_s=10)
+    print(name, "→", repr(found.value)[:200])  # noqa: T201
