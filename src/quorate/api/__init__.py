@@ -14,7 +14,8 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.apps.supervisor import WorkerOptions, run_workers
     from quorate.api.asynchronous import Member, connect, join, open_
     from quorate.api.backup import restore_snapshot, save_snapshot
-    from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
+    from quorate.api.blocking.bridge import BorrowedLoop
+    from quorate.api.blocking.database import BorrowedDatabase, SyncDatabase, connect_sync, join_sync, open_sync
     from quorate.api.blocking.queues import SyncJob
     from quorate.api.blocking.ranges import (
         SyncRangeKeyspace,
@@ -37,6 +38,8 @@ __all__ = [
     "App",
     "AppQueue",
     "AppStream",
+    "BorrowedDatabase",
+    "BorrowedLoop",
     "Member",
     "SkippingDatabase",
     "SyncDatabase",

@@ -7,7 +7,9 @@ from quorate.kernel.errors import UsageError
 if find_spec("apsw") is None:
     raise UsageError("SQL needs the package apsw: pip install 'quorate-db[sql]'")
 
+from quorate.sql.asynchronous import AsyncDatabase, open_async
 from quorate.sql.connection import Connection, Cursor
+from quorate.sql.database_script import DatabaseScript, Shell, reported
 from quorate.sql.databases import Database, drop, names, open, parse_url, shared_client  # noqa: A004
 from quorate.sql.errors import (
     CommitUnknown,
@@ -23,6 +25,7 @@ from quorate.sql.errors import (
     SerializationFailure,
     Warning,  # noqa: A004  (PEP 249 requires the name)
 )
+from quorate.sql.files import export_file, import_file
 from quorate.sql.output import OUTPUT_FORMATS
 from quorate.sql.script import Script
 from quorate.sql.text import split_statements
@@ -32,12 +35,14 @@ connect = Connection
 
 __all__ = [
     "OUTPUT_FORMATS",
+    "AsyncDatabase",
     "CommitUnknown",
     "Connection",
     "Cursor",
     "DataError",
     "Database",
     "DatabaseError",
+    "DatabaseScript",
     "Error",
     "IntegrityError",
     "InterfaceError",
@@ -47,14 +52,19 @@ __all__ = [
     "ProgrammingError",
     "Script",
     "SerializationFailure",
+    "Shell",
     "Warning",
     "apilevel",
     "connect",
     "drop",
+    "export_file",
+    "import_file",
     "names",
     "open",
+    "open_async",
     "paramstyle",
     "parse_url",
+    "reported",
     "shared_client",
     "split_statements",
     "threadsafety",

@@ -26,6 +26,7 @@ from typing import Any
 
 import apsw
 
+from quorate.sql.dbapi.asynchronous import AsyncConnection, AsyncCursor
 from quorate.sql.dbapi.blob import Blob
 from quorate.sql.dbapi.connection import LEGACY_TRANSACTION_CONTROL, Connection
 from quorate.sql.dbapi.cursor import Cursor
@@ -36,9 +37,16 @@ sqlite_version = apsw.sqlite_lib_version()
 sqlite_version_info = tuple(map(int, sqlite_version.split(".")))
 
 
+def connect(source: Any, name: str | None = None, **options: Any) -> Connection:
+    """Open a database by its URL; see `quorate.sql.open`."""
+    from quorate.sql import databases
+
+    return databases.open(source, name, **options)
+
+
 def __getattr__(name: str) -> Any:
     """Return the other constants and functions of `sqlite3`, which depend on the version of Python."""
-    if name.startswith("_") or name == "connect":
+    if name.startswith("_"):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(sqlite3, name)
 
@@ -47,6 +55,8 @@ __all__ = [
     "LEGACY_TRANSACTION_CONTROL",
     "PARSE_COLNAMES",
     "PARSE_DECLTYPES",
+    "AsyncConnection",
+    "AsyncCursor",
     "Binary",
     "Blob",
     "Connection",
@@ -63,6 +73,7 @@ __all__ = [
     "Row",
     "Warning",
     "apilevel",
+    "connect",
     "paramstyle",
     "register_adapter",
     "register_converter",

@@ -123,6 +123,8 @@ class Cursor(sqlite3.Cursor):
                         break
             else:
                 parameters = bindable(parameters)
+            if connection._recorded is not None:
+                connection._record(statement, parameters)
             idle = connection._idle
             rows = self._rows = idle.pop() if idle else connection._engine_cursor()
             if not statement.is_prepared:
@@ -130,6 +132,8 @@ class Cursor(sqlite3.Cursor):
             else:
                 if statement.changes_rows:
                     connection._begin_implicitly()
+                elif statement.begins_write:
+                    connection._expect_write()
                 rows.execute(statement.text, parameters)
             row = self._next_row = next(rows, None)
             if row is None:
@@ -160,6 +164,8 @@ class Cursor(sqlite3.Cursor):
             statement.is_prepared = True
             if statement.changes_rows:
                 connection._begin_implicitly()
+            elif statement.begins_write:
+                connection._expect_write()
             return tracer is None or tracer(cursor, text, values)
 
         rows.exec_trace = learn
@@ -246,6 +252,7 @@ class Cursor(sqlite3.Cursor):
         with connection._using() as engine:
             check_text(engine, sql_script, ValueError)
             self._abandon()
+            connection._recorded = None
             connection._commit_before_script()
             for _ in connection._engine_cursor().execute(sql_script, can_cache=False):
                 pass

@@ -11,6 +11,7 @@ Columns = tuple[tuple[str, str | None], ...]
 _BLANK = r"(?:[ \t\n\r\f]+|--[^\n]*|/\*.*?(?:\*/|\Z))*+"
 _ONLY_BLANK = re.compile(_BLANK, re.DOTALL)
 _CHANGES_ROWS = re.compile(_BLANK + "(?:insert|update|delete|replace)", re.DOTALL | re.IGNORECASE)
+_BEGINS_WRITE = re.compile(_BLANK + r"begin\s++(?:immediate|exclusive)", re.DOTALL | re.IGNORECASE)
 _QUOTED_OR_END = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
 _ALL_COLUMNS = re.compile(r"(?<![(/])\*(?!/)")
 
@@ -18,12 +19,13 @@ _ALL_COLUMNS = re.compile(r"(?<![(/])\*(?!/)")
 class Statement:
     """Holds one statement, without the comments after it."""
 
-    __slots__ = ("changes_rows", "columns", "is_prepared", "is_readonly", "text")
+    __slots__ = ("begins_write", "changes_rows", "columns", "is_prepared", "is_readonly", "text")
 
     def __init__(self, engine: apsw.Connection, sql: str) -> None:
         check_text(engine, sql, sqlite3.ProgrammingError)
         self.text = _only_statement(sql) if ";" in sql else sql
         self.changes_rows = _CHANGES_ROWS.match(sql) is not None
+        self.begins_write = _BEGINS_WRITE.match(sql) is not None
         self.is_prepared = False
         self.is_readonly = False
         self.columns: Columns = ()

@@ -1,0 +1,75 @@
+"""What `quorate sql` does only for databases: finds them, and copies files."""
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import typer
+from rich.console import Console
+from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn
+
+from quorate import api, sql
+from quorate.cli.access import Access
+from quorate.kernel.errors import Denied, Refused, UsageError
+
+
+def is_in_ranges(db: api.SyncDatabase, name: str) -> bool:
+    """Return whether a name is that of a keyspace in ranges which this user may use."""
+    try:
+        db.ranges(name).ranges()
+    except (Denied, Refused, UsageError):
+        return False
+    return True
+
+
+@contextmanager
+def opened(db: api.SyncDatabase | None, name: str, keyspace: str | None, access: Access) -> Iterator[sql.Database]:
+    """Open a database by its name, or without a client by its URL. Errors of SQLite become those of the command."""
+    with ExitStack() as stack:
+        if db is None:
+            location = sql.parse_url(name)
+            login: dict[str, Any] = access.login | location.options
+            db = stack.enter_context(
+                api.open_sync(location.directory) if location.directory else api.connect_sync(location.cluster, **login)
+            )
+            name, keyspace = location.name, keyspace or location.keyspace
+        source = db.ranges(keyspace) if keyspace and keyspace != "default" else db
+        try:
+            yield stack.enter_context(closing(sql.open(source, name, isolation_level=None)))
+        except sqlite3.Error as cause:
+            raise sql.reported(cause) from cause
+
+
+def warn_if_new(database: sql.Database) -> None:
+    """Report a database that does not exist yet, because its name may be mistyped."""
+    if not _size_bytes(database):
+        typer.echo(f"note: there is no database {database.name!r} yet; the first write creates it", err=True)
+
+
+def _size_bytes(database: sql.Database) -> int:
+    size: int = database.execute("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size").fetchone()[0]
+    return size
+
+
+def copy_file(database: sql.Database, path: Path, *, imports: bool, replace: bool) -> None:
+    """Import or export a file. Progress goes to standard error: a bar on a terminal, otherwise a line per tenth."""
+    if not imports and not _size_bytes(database):
+        raise UsageError(f"there is no database {database.name!r}; nothing was written")
+    console, total, shown_tenths = Console(stderr=True), 0, 0
+    columns = TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TimeRemainingColumn()
+    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
+        task = bar.add_task("checking" if imports else "copying", total=None)
+
+        def report(done_bytes: int, total_bytes: int) -> None:
+            nonlocal total, shown_tenths
+            total = total_bytes
+            bar.update(task, description="copying", completed=done_bytes, total=total_bytes)
+            if not console.is_terminal and done_bytes < total and (tenths := 10 * done_bytes // total) > shown_tenths:
+                shown_tenths = tenths
+                typer.echo(f"copied {done_bytes:,} of {total:,} bytes", err=True)
+
+        (sql.import_file if imports else sql.export_file)(database, path, replace=replace, progress=report)
+    places = f"from {path} into {database.name}" if imports else f"from {database.name} into {path}"
+    typer.echo(f"copied {total:,} bytes {places}")

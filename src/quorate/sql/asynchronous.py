@@ -1,0 +1,78 @@
+"""Opens databases in asyncio programs."""
+
+import asyncio
+import functools
+from collections.abc import Awaitable, Callable
+from typing import Any, cast
+
+from quorate.api import BorrowedDatabase, BorrowedLoop, SyncRangeKeyspace, SyncTransaction
+from quorate.client import Database, RangeKeyspace, Transaction
+from quorate.kernel.errors import UsageError
+from quorate.services import Client
+from quorate.sql import databases, dbapi
+
+
+class AsyncDatabase(dbapi.AsyncConnection):
+    """A connection to a database in the cluster, whose methods are awaited."""
+
+    def _join(self, step: Callable[[Transaction], Awaitable[None]]) -> None:
+        """Add the commands of a service, after the calls so far. `put_in` is not awaited, so this cannot wait."""
+        self._worker.defer(lambda connection: cast("databases.Database", connection)._join(step))
+
+
+class _JoinedDatabase(AsyncDatabase):
+    async def close(self) -> None:
+        """Only wait for the calls so far. The connection ends with its transaction."""
+        await self.run(lambda _: None)
+
+    aclose = close
+
+
+class _Thread:
+    """The participant that makes a transaction wait for the thread of its connection, and then ends that thread."""
+
+    opening: asyncio.Future[None]
+
+    def __init__(self, db: Database) -> None:
+        self._db = db
+        self.connection = _JoinedDatabase()
+
+    async def prepare(self) -> Transaction:
+        if not self.connection._worker.is_stopped and self.connection._worker.is_open:
+            await self.connection.close()
+        return self._db.transaction()
+
+    def finish(self, *, is_applied: bool) -> None:
+        self.connection.close_soon()
+
+
+async def open_async(
+    source: Client | RangeKeyspace | Transaction | databases.Source, name: str | None = None, **options: Any
+) -> AsyncDatabase:
+    """Open a database without blocking the event loop. The keywords are those of `open`.
+
+    Args:
+        source: A client, a keyspace in ranges, a URL, or a transaction with which the rows commit, such as `job.tx`.
+        name: The name of the database; by default the one in the URL.
+        options: See `open`.
+    """
+    loop = asyncio.get_running_loop()
+    if isinstance(source, Transaction) and source.db is not None:
+        key = (_Thread, name)
+        if not isinstance(thread := source.participants.get(key), _Thread):
+            joined = SyncTransaction(BorrowedLoop(loop), source)
+            # Before the participant of the database, which the thread adds, so that it is prepared first.
+            source.enlist(key, thread := _Thread(source.db))
+            thread.opening = thread.connection._open(functools.partial(databases.open, joined, name, **options))
+        await asyncio.shield(thread.opening)
+        return thread.connection
+    if isinstance(source, Client):
+        source = BorrowedDatabase(source, loop)
+    elif isinstance(source, RangeKeyspace):
+        source = SyncRangeKeyspace(BorrowedLoop(loop), source)
+    elif not isinstance(source, databases.Source):
+        raise UsageError(
+            "a database needs a client, its db.ranges(…), a transaction such as job.tx, or a URL; "
+            f"got {type(source).__name__}"
+        )
+    return await AsyncDatabase.opened(functools.partial(databases.open, source, name, **options))
