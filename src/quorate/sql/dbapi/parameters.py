@@ -2,7 +2,6 @@
 
 import sqlite3
 from collections.abc import Iterator, Mapping
-from copy import copy
 from typing import Any
 
 ADAPTERS = sqlite3.adapters
@@ -28,11 +27,11 @@ def bindable(parameters: Any) -> Any:
     return [_adapted(parameters[index], index + 1) for index in range(len(parameters))]
 
 
-def frozen(parameters: Any) -> Any:
-    """Return a copy of what `bindable` returned, which the caller's later changes do not reach."""
-    if isinstance(parameters, _Named):
-        return _Named(copy(parameters._values))
-    return dict(parameters) if type(parameters) is dict else tuple(parameters)
+def kept(parameters: Any) -> Any:
+    """Return a copy of the result of `bindable` that later changes of the caller do not affect."""
+    if type(parameters) is _Named:
+        return _Named(dict(parameters._values))
+    return dict(parameters) if type(parameters) is dict else parameters[:]
 
 
 def _adapted(value: Any, label: int | str) -> Any:
