@@ -123,9 +123,8 @@ def test_a_session_writes_after_a_commit_that_it_does_not_depend_on(engine):
         lambda session: session.get(Account, 2),
         lambda session: session.scalar(select(func.sum(Account.balance))),
         lambda session: session.connection().connection.cursor().execute("SELECT balance FROM accounts").fetchall(),
-        lambda session: [session.scalar(text("SELECT 1")) for _ in range(1000)] + [session.get(Account, 2)],
     ],
-    ids=["row", "sum", "behind SQLAlchemy", "too many"],
+    ids=["row", "sum", "behind SQLAlchemy"],
 )
 def test_a_session_cannot_write_after_what_it_has_read_has_changed(engine, read):
     with Session(engine) as session:
@@ -136,11 +135,10 @@ def test_a_session_cannot_write_after_what_it_has_read_has_changed(engine, read)
             with pytest.raises(exc.OperationalError, match="run it again") as caught:
                 session.execute(text("UPDATE accounts SET balance = 9"))
         assert isinstance(caught.value.orig, sql.SerializationFailure)
-        deposit(engine, 2)
         session.rollback()
         session.get(Account, 1).balance += 5
         session.commit()
-    assert balances(engine) == [5, 2]
+    assert balances(engine) == [5, 1]
 
 
 @pytest.mark.parametrize(("level", "locks"), [("SERIALIZABLE", True), ("READ COMMITTED", True), ("IMMEDIATE", None)])

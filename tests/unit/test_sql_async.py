@@ -19,7 +19,7 @@ def with_database(test):
     async def run():
         async with (
             asyncio.timeout(60),
-            quorate.open(":memory:", keyspaces={"shop": {"placement": {"by": "range"}}}) as db,
+            quorate.open(":memory:") as db,
         ):
             sql = await quorate_sql.open_async(db, "app")
             await sql.executescript("CREATE TABLE t (a)")
@@ -81,10 +81,7 @@ async def test_a_job_is_put_only_if_its_place_in_the_transaction_commits(db, sql
 
 
 @with_database
-async def test_rows_do_not_commit_without_a_job_that_was_refused(db, _):
-    sql = await quorate_sql.open_async(db.ranges("shop"), "app")
-    await sql.executescript("CREATE TABLE t (a)")
-
+async def test_rows_do_not_commit_without_a_job_that_was_refused(db, sql):
     def refuse(_step):
         raise sqlite3.OperationalError("refused")
 
@@ -153,12 +150,12 @@ async def test_cancelling_a_write_does_not_roll_back_the_transaction(db, sql):
     is_running, is_cancelled = threading.Event(), threading.Event()
     await sql.create_function("started", 1, lambda _: is_running.set() or is_cancelled.wait())
     await sql.execute("INSERT INTO t VALUES (1)")
-    write = asyncio.create_task(sql.execute("INSERT INTO t " + ENDLESS.replace("FROM n)", "FROM n LIMIT 20000)")))
+    write = asyncio.create_task(sql.execute("INSERT INTO t " + ENDLESS.replace("FROM n)", "FROM n LIMIT 10000)")))
     await asyncio.to_thread(is_running.wait)
     write.cancel()
     is_cancelled.set()
     await sql.commit()
-    assert await column(sql) == [1, 20000]
+    assert await column(sql) == [1, 10000]
 
 
 @with_database

@@ -3,7 +3,7 @@
 import inspect
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import URL, AdaptedConnection, AsyncAdaptedQueuePool, Pool
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
@@ -11,8 +11,6 @@ from sqlalchemy.util import await_only
 
 from quorate.sql import dbapi, open_async
 from quorate.sql.alchemy.dialect import Dialect
-
-T = TypeVar("T")
 
 
 class _Cursor:
@@ -129,9 +127,8 @@ class AsyncDialect(Dialect):
         """Close a connection whose task was cancelled or that is collected as garbage."""
         dbapi_connection.close_soon()
 
-    def _call(self, connection: Any, function: Callable[[dbapi.Connection], T]) -> T:
-        result: T = await_only(connection.driver_connection.run(function))
-        return result
+    def _database_of(self, connection: Any) -> Any:
+        return connection.driver_connection._worker.connection
 
     def _start(self, cursor: Any, function: Callable[[dbapi.Cursor], object]) -> None:
         cursor.start(function)

@@ -1,7 +1,7 @@
 """The dialect `sqlite+quorate`: that of `sqlite3`, with other URLs and with complete transactions."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 import apsw
@@ -10,10 +10,8 @@ from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
 from quorate.sql import dbapi
-from quorate.sql.alchemy.transactions import FOR_UPDATE, LEVELS, Transactions
+from quorate.sql.alchemy.transactions import FOR_UPDATE, LEVELS, prepare_for
 from quorate.sql.alchemy.urls import arguments_of
-
-T = TypeVar("T")
 
 
 class _Compiler(SQLiteCompiler):
@@ -31,7 +29,7 @@ class Dialect(SQLiteDialect_pysqlite):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self._transactions: WeakKeyDictionary[dbapi.Connection, Transactions] = WeakKeyDictionary()
+        self._levels: WeakKeyDictionary[dbapi.Connection, str] = WeakKeyDictionary()
 
     @classmethod
     def import_dbapi(cls) -> Any:
@@ -66,20 +64,20 @@ class Dialect(SQLiteDialect_pysqlite):
         """Open a connection."""
         return dbapi.connect(*args, **options)
 
-    # The asynchronous dialect replaces these two, to do the work in the thread of the connection.
+    # The asynchronous dialect replaces these two.
 
-    def _call(self, connection: Any, function: Callable[[dbapi.Connection], T]) -> T:
-        return function(getattr(connection, "dbapi_connection", connection))
+    def _database_of(self, connection: Any) -> Any:
+        return getattr(connection, "dbapi_connection", connection)
 
     def _start(self, cursor: Any, function: Callable[[dbapi.Cursor], object]) -> None:
         function(cursor)
 
-    def _transactions_of(self, connection: dbapi.Connection) -> Transactions:
-        found = self._transactions.get(connection)
-        return found or self._transactions.setdefault(connection, Transactions())
-
     def _run(self, cursor: Any, statement: str, execute: Callable[[dbapi.Cursor], object]) -> None:
-        self._start(cursor, lambda inner: self._transactions_of(inner.connection).run(inner, statement, execute))
+        def run(inner: Any) -> None:
+            prepare_for(inner.connection, statement, self._levels.get(inner.connection, LEVELS[0]))
+            execute(inner)
+
+        self._start(cursor, run)
 
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
         """Run a statement inside the transaction."""
@@ -93,23 +91,15 @@ class Dialect(SQLiteDialect_pysqlite):
         """Run a statement for each item, inside the transaction."""
         self._run(cursor, statement, lambda inner: inner.executemany(statement, parameters))
 
-    def do_commit(self, dbapi_connection: Any) -> None:
-        """Commit."""
-        self._call(dbapi_connection, lambda inner: self._transactions_of(inner).end(inner, commits=True))
-
-    def do_rollback(self, dbapi_connection: Any) -> None:
-        """Roll back."""
-        self._call(dbapi_connection, lambda inner: self._transactions_of(inner).end(inner, commits=False))
-
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:
         """Return the levels. READ UNCOMMITTED is accepted as in SQLite, where it is serializable too."""
         return list(LEVELS)
 
     def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
         """Choose how later transactions begin."""
-        self._call(dbapi_connection, lambda inner: self._transactions_of(inner).set_level(inner, level))
+        dbapi_connection.isolation_level = None if level == "AUTOCOMMIT" else ""
+        self._levels[self._database_of(dbapi_connection)] = LEVELS[0] if level == "AUTOCOMMIT" else level
 
     def get_isolation_level(self, dbapi_connection: Any) -> Any:
         """Return the level. As SQLAlchemy requires, that is never AUTOCOMMIT."""
-        level = self._call(dbapi_connection, lambda inner: self._transactions_of(inner).level)
-        return "SERIALIZABLE" if level == "AUTOCOMMIT" else level
+        return self._levels.get(self._database_of(dbapi_connection), LEVELS[0])

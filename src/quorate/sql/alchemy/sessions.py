@@ -9,7 +9,6 @@ from sqlalchemy.orm import Session, scoped_session
 
 from quorate.kernel.errors import UsageError
 from quorate.sql.alchemy.dialect import Dialect
-from quorate.sql.alchemy.transactions import TAKE_TURN
 
 
 @overload
@@ -29,6 +28,6 @@ def connection_of(session: Any) -> Any:
     connection = session.connection() if isinstance(session, Session) else session
     if not isinstance(connection, Connection) or not isinstance(connection.dialect, Dialect):
         raise UsageError(f"expected a session or connection of an engine for sqlite+quorate://, got {session!r}")
-    # This also begins the transaction, without which `commit` of SQLAlchemy would do nothing.
-    connection.exec_driver_sql(TAKE_TURN).close()
+    if not connection.in_transaction():  # without one, `commit` of SQLAlchemy would do nothing
+        connection.begin()
     return connection.connection.driver_connection
