@@ -1,0 +1,27 @@
+"""Runs pytest in the sdist of SQLAlchemy, whose set-up for SQLite then also applies to our dialects."""
+
+import importlib
+import sys
+
+import pytest
+from sqlalchemy import event
+
+from quorate.sql.alchemy import Dialect
+
+
+def load_provisioning(_dialect):
+    provision = importlib.import_module("sqlalchemy.testing.provision")
+    importlib.import_module("sqlalchemy.dialects.sqlite.provision")
+    attach = provision.post_configure_engine.fns["sqlite"]
+
+    @provision.post_configure_engine.for_db("sqlite")
+    def configure(url, engine, follower):
+        attach(url, engine, follower)
+        # The second schema is a local file. Unless it is exempt from syncs, SQLite wants one atomic commit for both.
+        event.listen(engine, "connect", lambda connection, _: connection.execute("PRAGMA test_schema.synchronous=OFF"))
+
+    Dialect.load_provisioning = classmethod(lambda _dialect: None)
+
+
+Dialect.load_provisioning = classmethod(load_provisioning)
+sys.exit(pytest.main(sys.argv[1:]))
