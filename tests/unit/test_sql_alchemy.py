@@ -177,7 +177,11 @@ def test_jobs_commit_with_a_session(db, engine):
 
 def test_a_session_joins_the_transaction_of_a_handler(db, engine, place):
     def write(tx):
-        deposit(create_engine("sqlite+quorate://", connect_args={"source": tx, "name": place["name"]}), 1)
+        joined = create_engine("sqlite+quorate://", connect_args={"source": tx, "name": place["name"]})
+        deposit(joined, 1)
+        with joined.connect() as connection:
+            connection.execute(text("DELETE FROM accounts"))
+            connection.invalidate()
         assert balances(engine) == [0, 0]
 
     with db.transaction() as tx:

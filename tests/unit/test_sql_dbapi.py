@@ -176,3 +176,14 @@ def test_threads_that_share_a_connection_take_turns():
         sql.execute("SELECT hold()")
         other.join()
         assert results == [(1,), (2,)]
+
+
+def test_rows_that_are_read_ahead_keep_their_values_and_their_error(monkeypatch):
+    monkeypatch.setattr("quorate.sql.dbapi.rows._SPOOL_MEMORY_BYTES", 10)
+    with ours() as sql:
+        cursor = sql.execute("SELECT column1, json(column2) FROM (VALUES (1, 1), (2.5, 2), (x'00', 3), (NULL, 4), (5, '{'))")
+        with pytest.raises(apsw.SQLError):
+            cursor._buffer()
+        assert cursor.fetchmany(3) == [(1, "1"), (2.5, "2"), (b"\0", "3")]
+        with pytest.raises(sqlite3.OperationalError, match="malformed JSON"):
+            cursor.fetchall()

@@ -2,12 +2,13 @@
 
 import asyncio
 import functools
+import sqlite3
 from collections.abc import Awaitable, Callable
 from typing import Any, cast
 
 from quorate.api import BorrowedDatabase, BorrowedLoop, SyncRangeKeyspace, SyncTransaction
 from quorate.client import Database, RangeKeyspace, Transaction
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import Refused, UsageError
 from quorate.services import Client
 from quorate.sql import databases, dbapi
 
@@ -27,6 +28,11 @@ class _JoinedDatabase(AsyncDatabase):
 
     aclose = close
 
+    def close_soon(self) -> None:
+        """Only roll back, so that half of a block does not commit with the transaction."""
+        if not self._worker.is_stopped:
+            self._worker.defer(lambda connection: connection.rollback())
+
 
 class _Thread:
     """The participant that makes a transaction wait for the thread of its connection, and then ends that thread."""
@@ -35,15 +41,21 @@ class _Thread:
 
     def __init__(self, db: Database) -> None:
         self._db = db
+        self._failure: Exception | None = None
         self.connection = _JoinedDatabase()
 
     async def prepare(self) -> Transaction:
         if not self.connection._worker.is_stopped and self.connection._worker.is_open:
-            await self.connection.close()
+            try:
+                await self.connection.close()
+            except sqlite3.Error as cause:
+                self._failure = cause
+        if self._failure is not None:
+            raise Refused(f"the SQL transaction failed: {self._failure}; nothing was applied") from self._failure
         return self._db.transaction()
 
     def finish(self, *, is_applied: bool) -> None:
-        self.connection.close_soon()
+        self.connection._stop()
 
 
 async def open_async(

@@ -44,4 +44,4 @@ def test_only_known_tests_of_sqlalchemy_fail(driver: str, tmp_path: Path) -> Non
         if case.find("skipped") is None:
             name = f"{case.attrib['classname'].partition('test_suite.')[2].partition('_sqlite')[0]}.{case.attrib['name']}"
             results[name] = results.get(name, True) and case.find("failure") is None and case.find("error") is None
-    check_results(results, HERE / f"sqlalchemy_{driver}.txt", passed_count_min=1000)
+    check_results(results, HERE / "sqlalchemy.txt", passed_count_min=1600)

@@ -1,6 +1,7 @@
 """The dialect `sqlite+quorate`: that of `sqlite3`, with other URLs and with complete transactions."""
 
 from collections.abc import Callable
+from contextlib import closing, suppress
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -63,6 +64,11 @@ class Dialect(SQLiteDialect_pysqlite):
     def connect(self, *args: Any, **options: Any) -> Any:
         """Open a connection."""
         return dbapi.connect(*args, **options)
+
+    def do_terminate(self, dbapi_connection: Any) -> None:
+        """Close a connection that was interrupted. That of a job stays open, and must not commit half of a session."""
+        with closing(dbapi_connection), suppress(dbapi.Error):
+            dbapi_connection.rollback()
 
     # The asynchronous dialect replaces these two.
 

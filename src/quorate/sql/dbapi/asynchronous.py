@@ -16,6 +16,7 @@ from queue import SimpleQueue
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
+from quorate.client import fork_count
 from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.cursor import Cursor
 from quorate.sql.dbapi.errors import CLOSED
@@ -38,6 +39,7 @@ class _Worker:
     def __init__(self) -> None:
         self.in_transaction = False
         self.is_stopped = False
+        self._fork_count = fork_count()
         self.cursor: Cursor | None = None  # the one that the current call uses, if known
         self._deferred_error: Exception | None = None
         self._waiter: asyncio.Future[Any] | None = None
@@ -66,9 +68,14 @@ class _Worker:
             return False
         return self.cursor._ready is None and hasattr(self.cursor, "_statement") and self.cursor._statement.is_readonly
 
-    def submit(self, function: Callable[[], T]) -> asyncio.Future[T]:
+    def _check(self) -> None:
         if self.is_stopped:
             raise sqlite3.ProgrammingError(CLOSED)
+        if self._fork_count != fork_count():
+            raise sqlite3.ProgrammingError("the thread of this connection stayed in the parent process; open a new one")
+
+    def submit(self, function: Callable[[], T]) -> asyncio.Future[T]:
+        self._check()
         waiter: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._calls.put(functools.partial(contextvars.copy_context().run, self._answer, function, waiter))
         return waiter
@@ -98,8 +105,7 @@ class _Worker:
                 if self.connection.in_transaction:
                     self.connection._run("ROLLBACK")
 
-        if self.is_stopped:
-            raise sqlite3.ProgrammingError(CLOSED)
+        self._check()
         self._calls.put(functools.partial(contextvars.copy_context().run, run))
 
     def call(self, function: Callable[[Connection], T]) -> T:
@@ -237,7 +243,7 @@ class AsyncConnection:
     aclose = close
 
     def close_soon(self) -> None:
-        """Close the connection after the calls in progress, without waiting."""
+        """Roll back and close after the calls in progress, without waiting."""
         self._stop()
 
 

@@ -148,11 +148,14 @@ def progress(handler: Function) -> Callable[[], bool]:
 def tracer(callback: Function) -> Callable[[apsw.Cursor, str, Any], bool]:
     """Wrap a trace callback, which gets each statement with its parameters filled in."""
 
-    def call(cursor: apsw.Cursor, text: str, _parameters: Any) -> bool:
+    def call(cursor: apsw.Cursor, text: str, parameters: Any) -> bool:
         if cursor.has_vdbe:
-            try:
+            # An attempt to expand beyond the limit would make the statement fail. Quoting at most doubles a value.
+            values = parameters.values() if isinstance(parameters, dict) else parameters or ()
+            length = len(text) + 2 * sum(len(value) for value in values if isinstance(value, str | bytes | memoryview))
+            if length <= cursor.connection.limit(apsw.SQLITE_LIMIT_LENGTH):
                 text = cursor.expanded_sql
-            except MemoryError:
+            else:
                 report(callback, sqlite3.DataError("Expanded SQL string exceeds the maximum string length"))
             try:
                 callback(text)

@@ -18,7 +18,7 @@ from quorate.sql.dbapi.callbacks import Function
 from quorate.sql.dbapi.cursor import Cursor
 from quorate.sql.dbapi.errors import CLOSED, translated
 from quorate.sql.dbapi.rows import Scratch
-from quorate.sql.dbapi.statements import Statement
+from quorate.sql.dbapi.statements import Columns, Statement
 
 LEGACY_TRANSACTION_CONTROL = -1
 
@@ -68,6 +68,7 @@ class Connection(sqlite3.Connection):
         self._idle: list[apsw.Cursor] = []
         self._tracer: Callable[[apsw.Cursor, str, Any], bool] | None = None
         self._scratch_database: Scratch | None = None
+        self._row_names: dict[Columns | None, sqlite3.Cursor] = {}
         self._thread, self._refusal = get_ident(), None
         engine.set_busy_timeout(int(min(timeout * 1000, 2**31 - 1)))
         if autocommit is False:

@@ -16,13 +16,14 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 import apsw
 
 from quorate.sql.dbapi.parameters import ADAPTER_KEYS, ADAPTERS, bindable, kept
-from quorate.sql.dbapi.rows import Converters, Description, converted, converters_of, described
+from quorate.sql.dbapi.rows import Converters, Description, Spool, converted, converters_of, described
 from quorate.sql.dbapi.statements import Columns, Statement, check_text
 
 if TYPE_CHECKING:
     from quorate.sql.dbapi.connection import Connection
 
 _NO_CONVERTERS: Converters = []
+_ROW_NAMES_COUNT_MAX = 1024
 _NO_ROWS: Iterator[Any] = iter(())
 
 
@@ -201,9 +202,10 @@ class Cursor(sqlite3.Cursor):
             self.connection._unfinished.add(self)
 
     def _buffer(self) -> None:
-        """Read the remaining rows into memory, which ends the statement."""
-        if self._ready is not None and type(self._rows) is apsw.Cursor:
-            self._rows = iter(self._rows.fetchall())
+        """Read the remaining rows ahead, which ends the statement."""
+        if self._ready is not None and type(rows := self._rows) is apsw.Cursor:
+            spool = self._rows = Spool()
+            spool.fill(rows)
 
     def _abandon(self) -> None:
         rows, self._rows, self._next_row = getattr(self, "_rows", None), _NO_ROWS, None
@@ -293,6 +295,8 @@ class Cursor(sqlite3.Cursor):
             connection._lock.release()
         if self.row_factory is None and not self._converters and connection.text_factory is str:
             return row
+        if self.row_factory is sqlite3.Row and not self._converters and connection.text_factory is str:
+            return sqlite3.Row(connection._row_names.get(self._columns) or self._row_names(), row)
         return self._built([row])[0]
 
     def fetchall(self) -> list[Any]:
@@ -353,12 +357,22 @@ class Cursor(sqlite3.Cursor):
         if factory is None:
             return rows
         if factory is sqlite3.Row:
-            named = connection._scratch().cursor_with(self._columns or (), connection._detect_types)
+            named = connection._row_names.get(self._columns) or self._row_names()
             return [factory(named, row) for row in rows]
         if not self._is_named:
             connection._scratch().name_columns(self, self.description or ())
             self._is_named = True
         return [factory(self, row) for row in rows]
+
+    def _row_names(self) -> sqlite3.Cursor:
+        """Return a real cursor with these columns, from which `sqlite3.Row` takes their names."""
+        known = self.connection._row_names
+        if len(known) >= _ROW_NAMES_COUNT_MAX:
+            known.clear()
+        scratch = self.connection._scratch()
+        named = known[self._columns] = scratch.cursor()
+        scratch.name_columns(named, self.description or ())
+        return named
 
     def __iter__(self) -> Self:
         return self

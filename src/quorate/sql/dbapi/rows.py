@@ -1,8 +1,10 @@
-"""Describes the columns of a result, and applies converters and text factories to its rows."""
+"""Describes the columns of a result, converts its rows, and stores those that are read ahead."""
 
+import marshal
 import re
 import sqlite3
-from collections.abc import Callable
+import tempfile
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any
 
@@ -14,6 +16,7 @@ Converters = list[tuple[int, Callable[[bytes], Any]]]
 _TYPE_IN_NAME = re.compile(r"\[([^\[\]]*)\]")
 _FIRST_WORD = re.compile(r"[^ (]*")
 _CACHED_COUNT = 1024
+_SPOOL_MEMORY_BYTES = 4 << 20
 
 
 @lru_cache(_CACHED_COUNT)
@@ -58,7 +61,6 @@ class Scratch(sqlite3.Connection):
 
     def __init__(self) -> None:
         super().__init__(":memory:", check_same_thread=False)
-        self._named: dict[Columns, sqlite3.Cursor] = {}
 
     def __del__(self) -> None:
         self.close()
@@ -67,15 +69,6 @@ class Scratch(sqlite3.Connection):
         """Make `sqlite3.Row(cursor, values)` work."""
         sqlite3.Cursor.__init__(cursor, self)
         sqlite3.Cursor.execute(cursor, _query_with(description))
-
-    def cursor_with(self, columns: Columns, detect_types: int) -> sqlite3.Cursor:
-        """Return a shared cursor for `sqlite3.Row`."""
-        cursor = self._named.get(columns)
-        if cursor is None:
-            if len(self._named) >= _CACHED_COUNT:
-                self._named.clear()
-            cursor = self._named[columns] = self.execute(_query_with(described(columns, detect_types)))
-        return cursor
 
     def text_of(self, number: float) -> bytes:
         """Return the digits that `sqlite3` gives a converter for a real number."""
@@ -87,6 +80,37 @@ class Scratch(sqlite3.Connection):
 def _query_with(description: Description) -> str:
     names = (column[0].replace('"', '""') for column in description)
     return "SELECT " + ", ".join(f'0 AS "{name}"' for name in names) + " WHERE 0"
+
+
+class Spool:
+    """Rows that were read ahead. Beyond a few megabytes they wait in a temporary file."""
+
+    def __init__(self) -> None:
+        self._file = tempfile.SpooledTemporaryFile(_SPOOL_MEMORY_BYTES, prefix="quorate-sql-")  # noqa: SIM115
+        self._error: BaseException | None = None
+
+    def fill(self, rows: Iterator[Any]) -> None:
+        """Store all rows. An error is raised now, and again after the last stored row."""
+        try:
+            for row in rows:
+                data = marshal.dumps(row)
+                self._file.write(len(data).to_bytes(8) + data)
+        except BaseException as error:
+            self._error = error  # The reader must not take the rows so far for all of them.
+            raise
+        finally:
+            self._file.seek(0)
+
+    def __iter__(self) -> Iterator[Any]:
+        return self
+
+    def __next__(self) -> Any:
+        if length := self._file.read(8):
+            return marshal.loads(self._file.read(int.from_bytes(length)))
+        raise self._error or StopIteration
+
+    def __del__(self) -> None:
+        self._file.close()
 
 
 def converted(
