@@ -1,10 +1,13 @@
 """Databases on an embedded store: they behave as SQLite's files do, and commit with services."""
 
 import itertools
+import lzma
 import random
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
+import msgspec
 import pytest
 
 import quorate.sql
@@ -52,12 +55,19 @@ def page_count(source, name):
 
 
 @pytest.mark.parametrize(("seed", "is_in_ranges"), [(1, False), pytest.param(2, True, marks=pytest.mark.soak)])
-def test_random_statements_leave_the_same_rows_as_in_sqlite3_and_no_garbage(db, name, seed, is_in_ranges, monkeypatch, tmp_path):
+def test_random_statements_leave_the_same_rows_as_in_sqlite3_and_no_garbage(
+    db, name, seed, is_in_ranges, monkeypatch, tmp_path
+):
     monkeypatch.setattr(changes, "MEMORY_BLOCK_COUNT_MAX", 20)
     rng, source = random.Random(seed), db.ranges("shop") if is_in_ranges else db
     ours = quorate.sql.open(source, name, isolation_level=None)
     theirs = sqlite3.connect(tmp_path / "theirs.db", isolation_level=None)
-    script = ["PRAGMA synchronous = OFF", "PRAGMA cache_size = 5", "PRAGMA auto_vacuum = 1", "CREATE TABLE t (id INTEGER PRIMARY KEY, n)"]
+    script = [
+        "PRAGMA synchronous = OFF",
+        "PRAGMA cache_size = 5",
+        "PRAGMA auto_vacuum = 1",
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, n)",
+    ]
     for page_bytes in (512, 65536, 4096):
         for _ in range(6):
             script += ["BEGIN"]
@@ -313,3 +323,28 @@ def test_bad_sources_names_and_urls_are_refused(db):
     found = quorate.sql.parse_url("quorate://ann:p%40w@a:1,b:2/app?keyspace=shop&request_timeout=3")
     assert found == ("quorate://a:1,b:2", {"user": "ann", "password": "p@w", "timeout": 3}, "", "shop", "app")
     assert "p@w" not in repr(found)
+
+
+def test_a_database_of_format_1_opens_and_its_replaced_pages_are_removed(db):
+    """The fixture has all keys of a database with staged parts, an index, recent writes and records."""
+    stored = msgspec.msgpack.decode(
+        lzma.decompress((Path(__file__).parents[1] / "releases/sql-database-1.xz").read_bytes())
+    )
+    db.execute("MSET", *itertools.chain(*stored.items()))
+    sql = quorate.sql.open(db, "app")
+    collect(sql)
+    assert page_count(db, "app") == rows(sql, "PRAGMA page_count")[0][0] + 3 < sum(b":page:" in key for key in stored)
+    assert rows(sql) == [(1, "x" * 1_100_000), (2, "new")]
+    quorate.sql.drop(db, "app")
+
+
+def test_an_export_of_ranges_restores_a_database_as_of_an_earlier_time(db, name, tmp_path):
+    shop = db.ranges("shop")
+    sql = quorate.sql.open(shop, name)
+    sql.executescript("CREATE TABLE t AS SELECT 1")
+    earlier = shop.now()
+    sql.executescript("DROP TABLE t")
+    quorate.sync.save_backup(shop, tmp_path / "backup", as_of=earlier)
+    with quorate.sync.open(":memory:", keyspaces={"shop": {"placement": {"by": "range"}}}) as other:
+        quorate.sync.restore_backup(other.ranges("shop"), [tmp_path / "backup"])
+        assert rows(quorate.sql.open(other.ranges("shop"), name)) == [(1,)]

@@ -32,7 +32,9 @@ class Bed:
         keyspaces = {keyspace: Keyspace(Placement("range", split_at=splits))} if keyspace else {}
         storage = Storage(checkpoint_entry_count=2_000, reserve_bytes=0, segment_bytes_max=1 << 20, free_bytes_min=1)
         self.world, self.keyspace, self.env = world, keyspace, make_env(world.lab)
-        self.cluster = SimCluster(world, node_count=node_count, keyspaces=keyspaces, group_count=group_count, storage=storage)
+        self.cluster = SimCluster(
+            world, node_count=node_count, keyspaces=keyspaces, group_count=group_count, storage=storage
+        )
         self.cluster.start()
 
     def client(self, env=None, timeout_s=10):
@@ -96,14 +98,14 @@ class Campaign(Bed):
             host = self.host_of.get(asyncio.get_running_loop())
             is_after_parts = len(what.expected) > 1 and what.puts
             if host and not self.is_calm and self.rng.random() < (0.12 if is_after_parts else 0.025):
-                self.later(self.rng.choice([0, 0, 0.001, 0.003]), lambda: self.strike_client(host))
-                await asyncio.sleep(self.rng.choice([0, 0.0001]))
+                self.later(self.rng.choice([0, 0, 0.001]), lambda: self.strike_client(host))
+                await asyncio.sleep(self.rng.choice([0, 0.002]))
             await write(own, what, steps)
 
         return struck
 
     def strike_client(self, host):
-        kind, span_s = self.rng.choice(["crash", "pause", "deaf", "deaf"]), self.rng.choice([1.5, 4.5])
+        kind, span_s = self.rng.choice(["crash", "pause", "deaf", "deaf"]), self.rng.choice([1.5, 4.5, 4.5])
         if not host.is_running or host.is_paused or self.is_calm:
             return
         if kind == "crash":
@@ -145,11 +147,15 @@ class Campaign(Bed):
                 await self.in_thread(db, work)
 
     def note(self, process, kind, steps):
-        self.events.append(Event(index=len(self.events), time=self.world.now, process=process, type=kind, f="txn", value=steps))
+        self.events.append(
+            Event(index=len(self.events), time=self.world.now, process=process, type=kind, f="txn", value=steps)
+        )
 
     def transact(self, sql):
         rng, process = self.rng, next(self.numbers)
-        how = rng.choice(["read", "read", "BEGIN", "BEGIN IMMEDIATE", "BEGIN IMMEDIATE", "joined" * (not self.keyspace)])
+        how = rng.choice(
+            ["read", "read", "BEGIN", "BEGIN IMMEDIATE", "BEGIN IMMEDIATE", "joined" * (not self.keyspace)]
+        )
         steps = [
             ["r", key, None] if how == "read" or rng.random() < 0.5 else ["append", key, next(self.numbers)]
             for key in rng.choices(range(4), k=rng.randint(1, 4))

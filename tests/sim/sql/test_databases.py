@@ -181,6 +181,40 @@ async def test_a_writer_that_dies_while_it_stages_blocks_others_briefly_and_leav
 
 
 @simulated
+async def test_a_writer_that_was_paused_does_not_overwrite_a_later_commit(bed, db):
+    def write(sql):
+        sql.executescript("BEGIN; UPDATE t SET n = n + 1")
+        time.sleep(1)
+        with pytest.raises(quorate.sql.SerializationFailure, match="did not commit"):
+            sql.commit()
+
+    (host := bed.world.host("client")).start(lambda env: bed.in_thread(bed.client(env), write))
+    await asyncio.sleep(0.5)
+    host.pause()
+    await bed.query(db, "UPDATE t SET n = n + 10")
+    host.resume()
+    await asyncio.sleep(2)
+    assert host.task.done()
+    assert await bed.query(db, "SELECT n FROM t") == [(10,)]
+
+
+@simulated
+async def test_many_busy_clients_get_fair_shares_without_an_error(bed, db):
+    def write(sql):
+        end, count = time.monotonic() + 2, 0
+        while time.monotonic() < end:
+            count += sql.execute("UPDATE t SET n = n + 1").rowcount
+            time.sleep(0.002)
+        return count
+
+    clients = [bed.client() for _ in range(4)]
+    counts = await asyncio.gather(*(bed.in_thread(one, write) for one in clients))
+    await asyncio.gather(*(one.close() for one in clients))
+    assert await bed.query(db, "SELECT n FROM t") == [(sum(counts),)]
+    assert max(counts) < 2 * min(counts)
+
+
+@simulated
 async def test_a_writer_whose_staged_pages_were_removed_does_not_commit(bed, db):
     async def stall(write, send):
         if LAYOUT.head in write.puts:
@@ -217,6 +251,7 @@ async def test_a_slow_reader_keeps_its_pages_until_it_ends(bed, db):
     def read(sql):
         sql.executescript("BEGIN; SELECT * FROM sqlite_master; PRAGMA shrink_memory")
         time.sleep(150)
+        cache_of(other).__init__()
         return sql.execute("SELECT n FROM t").fetchall()
 
     async with bed.client() as other:
@@ -306,9 +341,11 @@ async def test_a_handler_is_not_repeated_because_other_rows_have_changed(bed, db
         sent.append(sql.execute("SELECT n FROM t WHERE rowid = ?", [job.payload]).fetchall())
         time.sleep(1)
         sql.execute("UPDATE t SET n = 1 WHERE rowid = ?", [job.payload])
+        later.put_in(sql, job.payload)
 
-    sent, queue = [], BorrowedDatabase(db, asyncio.get_running_loop()).queue("mail")
+    sent, (queue, later) = [], map(BorrowedDatabase(db, asyncio.get_running_loop()).queue, ("mail", "later"))
     await bed.query(db, "INSERT INTO t VALUES (0), (0), (0)")
     await asyncio.to_thread(lambda: (queue.put_many([1, 2, 3, 4]), queue.worker()(send)))
     await asyncio.sleep(1.5)
     assert (await bed.query(db, "SELECT sum(n) FROM t"), len(sent)) == ([(4,)], 4)
+    assert (await db.queue("later").counts()).ready == 4

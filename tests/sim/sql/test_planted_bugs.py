@@ -16,7 +16,12 @@ pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("patched_once")]
 
 # Name → the function, its right and its wrong text, and the first seed of the campaign or a test that finds it.
 BUGS = {
-    "a commit does not compare the head": (commits.Commit.send, "write(self.write,", "write(Write({}, self.write.puts),", 1),
+    "a commit does not compare the head": (
+        commits.Commit.send,
+        "write(self.write,",
+        "write(Write({}, self.write.puts),",
+        directed.test_a_writer_that_was_paused_does_not_overwrite_a_later_commit,
+    ),
     "a commit in doubt is reported as failed": (commits.Commit.send, "if await self._has_happened():", "if False:", 1),
     "a commit in doubt is reported as done": (
         commits.Commit._has_happened,
@@ -32,10 +37,15 @@ BUGS = {
     ),
     "the index misses the recent writes": (commits.Commit._rewrite_leaf, "== run:", "== -1:", 1),
     "pages that were cut off stay": (commits.Commit._rewrite_leaf, "max(changes.floor, run * FANOUT), end", "0", 1),
-    "staged pages of a commit are removed": (collector.Collector._remove, " or await keys.get(last_key) is not None", "", 1),
+    "staged pages of a commit are removed": (
+        collector.Collector._remove,
+        "row.record.replaced",
+        "row.record.added + row.record.replaced",
+        1,
+    ),
     "a removal ignores a restore": (
         collector.Collector._remove,
-        "write.expected = {last_key: FORMAT}",
+        "write.expected = {row.last_key: FORMAT}",
         "pass",
         directed.test_a_collector_removes_nothing_after_a_restore_to_an_earlier_time,
     ),
@@ -59,7 +69,12 @@ BUGS = {
         "False",
         directed.test_transactions_that_were_built_on_a_failed_commit_fail_too,
     ),
-    "a handler commits without its jobs": (joined.JoinedSession.commit, "self._steps += steps", "pass", 1),
+    "a handler commits without its jobs": (
+        joined.JoinedSession.commit,
+        "self._steps += steps",
+        "pass",
+        directed.test_a_handler_is_not_repeated_because_other_rows_have_changed,
+    ),
 }
 
 

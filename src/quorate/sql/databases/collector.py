@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from quorate.kernel import SECOND, marks
 from quorate.kernel.errors import Denied, QuorateError
 from quorate.sql.databases.keys import Unexpected, Write, span_of
-from quorate.sql.databases.layout import FORMAT, LAST_PART, NAME_BYTES, Head, ReaderNote, Record, decode, encode
+from quorate.sql.databases.layout import FORMAT, NAME_BYTES, Head, ReaderNote, Record, decode, encode
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.turn import turn_name
 
@@ -33,9 +33,10 @@ _NOTE_COUNT_MAX: Final = 10_000
 class _Row(NamedTuple):
     key: bytes
     sequence: int
-    tag: bytes
-    part: int
     record: Record
+    # The key of the last part, and its record if the commit has happened.
+    last_key: bytes
+    last: Record | None
 
 
 class Collector:
@@ -103,13 +104,14 @@ class Collector:
         """Remove what was replaced or abandoned more than `keep_s` ago. Return whether records are left."""
         pages = self._pages
         head = await pages.read_head()
-        if self._now() - self._seen[1] >= keep_s * SECOND:
+        if head.sequence < self._seen[0]:  # a restore
+            self._due_sequence, self._seen = 0, (0, self._now())
+        elif self._now() - self._seen[1] >= keep_s * SECOND:
             self._due_sequence, self._seen = self._seen[0], (head.sequence, self._now())
         start, end = span_of(pages.layout.records)
         needed = await self._oldest_needed(head, keep_s)
-        while found := await pages.keys.scan(start, end, _RECORD_COUNT):
-            rows = [_Row(key, *pages.layout.parse_record(key), decode(value, Record)) for key, value in found]
-            due = list(itertools.takewhile(lambda row: self._is_due(row, head, needed, keep_s), rows))
+        while rows := await self._read_rows(start, end):
+            due = list(itertools.takewhile(lambda row: self._is_due(row, needed, keep_s), rows))
             if any(row.sequence > head.sequence for row in due) and await self._is_written():
                 due = [row for row in due if row.sequence <= head.sequence]
             try:
@@ -122,13 +124,23 @@ class Collector:
             start = rows[-1].key + b"\0"
         return False
 
-    def _is_due(self, row: _Row, head: Head, needed: int, keep_s: float) -> bool:
-        is_old = not keep_s or row.sequence <= self._due_sequence or self._is_older(row.record.wall_ms, keep_s)
-        # The pages that commit n has replaced belong to the versions before n.
-        return is_old and (row.sequence <= needed or (needed == head.sequence and row.part != LAST_PART))
+    async def _read_rows(self, start: bytes, end: bytes) -> list[_Row]:
+        layout, keys, rows = self._pages.layout, self._pages.keys, []
+        found = await keys.scan(start, end, _RECORD_COUNT)
+        values: dict[bytes, bytes | None] = dict(found)
+        for key, value in found:
+            sequence, tag, _part = layout.parse_record(key)
+            if (last_key := layout.record(sequence, tag)) not in values:
+                values[last_key] = await keys.get(last_key)
+            last = values[last_key]
+            rows.append(_Row(key, sequence, decode(value, Record), last_key, decode(last, Record) if last else None))
+        return rows
 
-    def _is_older(self, wall_ms: int, span_s: float) -> bool:
-        return self._pages.wall_ms() - wall_ms >= span_s * 1000
+    def _is_due(self, row: _Row, needed: int, keep_s: float) -> bool:
+        age_ms = self._pages.wall_ms() - (row.last or row.record).wall_ms
+        is_old = not keep_s or row.sequence <= self._due_sequence or age_ms >= keep_s * 1000
+        # The pages that commit n has replaced belong to the versions before n.
+        return is_old and (row.sequence <= needed or row.last is None)
 
     async def _is_written(self) -> bool:
         return bool(await self._pages.db.executor.read([b"QUORATE.HOLDERS", turn_name(self._pages)], "linearizable"))
@@ -145,20 +157,18 @@ class Collector:
 
     async def _remove(self, rows: list[_Row]) -> None:
         """Remove records, oldest first. So the last part of a commit goes after its other parts."""
-        layout, keys = self._pages.layout, self._pages.keys
-        write = Write()
+        keys, write = self._pages.keys, Write()
         for row in rows:
-            last_key = layout.record(row.sequence, row.tag)
-            if row.part == LAST_PART or await keys.get(last_key) is not None:
+            if row.last is not None:
                 # If the latest of these commits is a part of the history, then so are the earlier ones.
-                write.expected = {last_key: FORMAT}
+                write.expected = {row.last_key: FORMAT}
                 write.deletes += [*self._page_keys(row.record.replaced), row.key]
             else:
                 # While this record exists, an absent last part means that the commit has not happened. Without the
                 # record, it can no longer happen.
                 marks.hit("sql: staged pages were removed")
                 deletes = [*self._page_keys(row.record.added), row.key]
-                await keys.write(Write({row.key: FORMAT, last_key: b""}, deletes=deletes))
+                await keys.write(Write({row.key: FORMAT, row.last_key: b""}, deletes=deletes))
             if write.deletes and (len(write.deletes) >= _DELETE_COUNT or row is rows[-1]):
                 marks.hit("sql: replaced pages were removed")
                 await keys.write(write)

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 import apsw
 
 from quorate import client
-from quorate.api import SyncDatabase, SyncRangeKeyspace, SyncTransaction
+from quorate.api import SyncDatabase, SyncRangeKeyspace, SyncRangeTransaction, SyncTransaction
 from quorate.kernel.errors import OperationError, QuorateError, UsageError
 from quorate.sql import dbapi
 from quorate.sql.databases.errors import to_sqlite
@@ -28,7 +28,8 @@ Source: TypeAlias = SyncDatabase | SyncRangeKeyspace | SyncTransaction | str
 
 # For statements that SQLite has marked as not read-only.
 _WRITE: Final = re.compile(r"\s*(?:begin|with)\b", re.IGNORECASE)
-_SCHEMA_CHANGE: Final = re.compile(r"\s*(?:create|drop|alter)\b", re.IGNORECASE)
+_SCHEMA_CHANGE: Final = re.compile(r"\s*(?:create(?!\s+temp)|drop|alter)\b", re.IGNORECASE)
+_TEMPORARY: Final = "SELECT 1 FROM temp.sqlite_schema LIMIT 1"
 
 
 class Database(dbapi.Connection):
@@ -69,10 +70,10 @@ class Database(dbapi.Connection):
         super()._before_write(statement)
 
     def _expect_write(self, *, is_certain: bool) -> None:
-        file, engine = self._file, self.engine
+        file = self._file
         if file.level > apsw.SQLITE_LOCK_SHARED:
             return
-        if len(engine.db_names()) > 2 or engine.db_filename("temp") is not None:
+        if self._has_local_tables():
             file.reads.append(UNREPEATABLE)  # the statement may write only an attached or temporary table
             return
         if file.level == apsw.SQLITE_LOCK_SHARED or (
@@ -80,6 +81,15 @@ class Database(dbapi.Connection):
         ):
             self._catch_up()
         file.expects_write = is_certain and file.level == apsw.SQLITE_LOCK_NONE
+
+    def _has_local_tables(self) -> bool:
+        engine = self.engine
+        if len(engine.db_names()) > 2:
+            return True
+        try:
+            return engine.db_filename("temp") is not None and bool(engine.execute(_TEMPORARY).fetchall())
+        except apsw.Error:  # an authorizer may refuse it
+            return True
 
     def _catch_up(self) -> None:
         def finish_cursors() -> None:
@@ -159,6 +169,8 @@ def _place_of(source: Source, name: str | None) -> _Place:
     if isinstance(source, SyncRangeKeyspace | SyncTransaction) and (db := source._inner.db) is not None:
         keyspace = source._inner.name if isinstance(source, SyncRangeKeyspace) else ""
         return _Place(source._loop, db, keyspace, name or "")
+    if isinstance(source, SyncRangeTransaction):
+        raise UsageError("a database cannot join a transaction over ranges; open it on the keyspace itself")
     raise UsageError(
         "a database needs a client of quorate.sync, its db.ranges(…), a transaction such as job.tx, or a URL; got "
         f"{type(source).__name__}. In asyncio programs, use quorate.sql.open_async"

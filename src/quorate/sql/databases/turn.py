@@ -20,6 +20,8 @@ LEASE_MS: Final = 3_000
 """How long a dead writer blocks the others. It is below the default `busy_timeout`."""
 _RENEW_S: Final = 0.5
 _RELEASE_S_MAX: Final = 2.0
+# Another client keeps the turn for a moment after its commit. That must not fail a writer without a timeout.
+_WAIT_S_MIN: Final = 0.2
 
 
 class Busy(Overloaded):
@@ -35,7 +37,6 @@ class Turn:
     """One tenure, from the request for it until `end`."""
 
     def __init__(self, pages: Pages) -> None:
-        self.taken_ns = 0
         self._pages = pages
         self._db = pages.db
         # A new name each time, so that a late release cannot end a later turn.
@@ -55,12 +56,11 @@ class Turn:
                 previous.end()
         if not is_held:
             await self._wait(timeout_s)
-        self.taken_ns = self._db.executor.env.clock.now()
         return head if is_held and head is not None else await self._pages.read_head()
 
     async def _ask(self, previous: "Turn | None") -> tuple[bool, Head | None]:
         tx, is_here = self._db.transaction(), not self._pages.keys.name
-        if previous is not None:
+        if previous is not None and not previous._is_released:
             await previous.release_in(tx)
         tx.execute(*self._take)
         if is_here:
@@ -76,7 +76,7 @@ class Turn:
 
     async def _wait(self, timeout_s: float) -> None:
         try:
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(max(timeout_s, _WAIT_S_MIN)):
                 while True:
                     with contextlib.suppress(*PASSING):
                         async with self._db.watch(GRANTED_PREFIX + self._holder) as grants:

@@ -1,6 +1,7 @@
 """URLs of databases, and the client that all connections with the same URL share."""
 
 import atexit
+import contextlib
 import os
 import threading
 from pathlib import Path
@@ -72,6 +73,9 @@ def shared_client(url: str) -> SyncDatabase:
                 open_sync(location.directory) if is_embedded else connect_sync(location.cluster, **location.options)
             )
             _clients[key] = client
+            if is_embedded:  # its node needs a thread pool, and those have ended when `atexit` calls its functions
+                with contextlib.suppress(RuntimeError):  # the program is ending already
+                    threading._register_atexit(client.close)  # type: ignore[attr-defined]
         return client
 
 

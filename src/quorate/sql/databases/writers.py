@@ -21,10 +21,13 @@ from quorate.sql.databases.layout import Head
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.turn import Busy, Turn
 
-_TURN_NS: Final = 50_000_000
-"""After this time a client queues again, behind the clients that wait."""
-_PAUSE_NS: Final = 3_000_000
-"""A client whose next transaction does not begin within this time gives up the turn."""
+# A busy client queues again after about 50 commits, within these bounds; sooner if a round of all writers is long.
+_TURN_COMMIT_COUNT: Final = 50
+_TURN_NS_MIN: Final = 50_000_000
+_TURN_NS_MAX: Final = 150_000_000
+_ROUND_NS: Final = 1_500_000_000
+# A client gives up the turn if its next transaction does not begin within half of the time of a commit, or this time.
+_PAUSE_NS_MIN: Final = 3_000_000
 _SHARING_COUNT_MAX: Final = 32
 _EARLIER_FAILED: Final = "it was built on an earlier transaction of this client, whose commit has failed"
 LOST_TURN: Final = (
@@ -72,6 +75,12 @@ class Writers:
         self._user_count = 0
         self._owner: Ticket | None = None
         self._turn: Turn | None = None
+        # The latest turn. If its release is still in progress, the request for the next one includes it.
+        self._last_turn: Turn | None = None
+        self._turn_ends_ns = 0
+        self._turn_ns = _TURN_NS_MIN
+        # The time that the last commit took, up to a limit.
+        self._commit_ns = 0
         # The current version while the client has the turn, and the commits that will follow it.
         self._head = Head()
         self._batches: deque[_Batch] = deque()
@@ -83,7 +92,7 @@ class Writers:
     async def begin(self, timeout_s: float, *, is_alone: bool = False) -> Ticket:
         """Wait until a transaction may write. With `is_alone`, also until earlier commits have ended. Raise Busy."""
         began = self._now()
-        self._is_busy = self._idle_since is not None and began - self._idle_since < _PAUSE_NS
+        self._is_busy = self._idle_since is not None and began - self._idle_since < self._pause_ns
         if self._timer is not None:
             self._timer.cancel()
         self._user_count += 1
@@ -104,23 +113,32 @@ class Writers:
             raise
         return self._owner
 
+    @property
+    def _pause_ns(self) -> int:
+        return max(_PAUSE_NS_MIN, self._commit_ns // 2)
+
     def _has_time(self) -> bool:
-        return self._turn is not None and self._now() - self._turn.taken_ns < _TURN_NS
+        return self._turn is not None and self._now() < self._turn_ends_ns
 
     async def _next_ticket(self, timeout_s: float, *, is_alone: bool) -> Ticket:
-        if self._batches and (is_alone or not self._has_time()):
+        has_time = self._has_time()
+        if self._batches and (is_alone or not has_time):
             await self._batches[-1].done.wait()
-        if self._has_time():
+            has_time = self._has_time()
+        if has_time:
             layers = tuple(changes for batch in reversed(self._batches) for changes in reversed(batch.members))
             last = self._batches[-1] if self._batches else None
             return Ticket(View(self._head, layers), self._failure_count, is_confirmed=False, after=last)
-        previous, self._turn, turn = self._turn, None, Turn(self._pages)
+        previous, self._turn, turn, asked_ns = self._last_turn, None, Turn(self._pages), self._now()
+        self._last_turn = turn
         try:
             self._head = await turn.take(previous, timeout_s)
         except BaseException:
             turn.end()
             raise
-        self._turn = turn
+        wanted_ns = min(max(_TURN_COMMIT_COUNT * self._commit_ns, _TURN_NS_MIN), _TURN_NS_MAX)
+        self._turn_ns = min(wanted_ns, 1_000_000 + self._turn_ns * _ROUND_NS // max(1, self._now() - asked_ns))
+        self._turn, self._turn_ends_ns = turn, self._now() + self._turn_ns
         return Ticket(View(self._head), self._failure_count, is_confirmed=True, after=None)
 
     def end(self, ticket: Ticket) -> None:
@@ -147,7 +165,7 @@ class Writers:
             if self._timer is not None:
                 self._timer.cancel()
             if self._turn is not None:
-                self._timer = asyncio.get_running_loop().call_later(_PAUSE_NS / 1e9, self._drop_turn)
+                self._timer = asyncio.get_running_loop().call_later(self._pause_ns / 1e9, self._drop_turn)
 
     def _drop_turn(self) -> None:
         if self._turn is not None:
@@ -189,8 +207,7 @@ class Writers:
                 self.end(ticket)
             await batch.done.wait()
         except asyncio.CancelledError:
-            if self._turn is not None:  # so that the next transaction waits for this commit
-                self._turn.taken_ns -= _TURN_NS
+            self._turn_ends_ns = 0  # so that the next transaction waits for this commit
             raise
         finally:
             self.end(ticket)
@@ -202,7 +219,9 @@ class Writers:
     async def _send_all(self) -> None:
         try:
             while self._batches:
+                began = self._now()
                 self._head = await self._send(self._batches[0])
+                self._commit_ns = min(self._now() - began, _TURN_NS_MIN)
                 self._batches.popleft().finish(self._head)
                 self._on_commit()
         except Exception as error:  # noqa: BLE001  (the callers raise it)
@@ -220,6 +239,7 @@ class Writers:
             error = Conflict(_EARLIER_FAILED)
 
     async def _send(self, batch: _Batch) -> Head:
+        waiting_count = 0 if batch.is_open else 1  # the writer of a commit that is not shared is still a user
         batch.is_open, changes = False, batch.members[0]
         if len(batch.members) > 1:
             changes = Changes(self._head.size_bytes, self._head.header)
@@ -227,7 +247,9 @@ class Writers:
                 changes.absorb(member)
         commit = Commit(self._pages, self._head, changes)
         await commit.prepare()
-        is_last = len(self._batches) == 1 and not self._user_count and not self._is_busy
+        is_idle = self._user_count <= waiting_count and not self._is_busy
+        has_follower = self._owner is not None and self._owner.after is batch
+        is_last = len(self._batches) == 1 and not has_follower and (is_idle or not self._has_time())
         if not is_last or self._turn is None or self._pages.keys.name:
             await commit.send(batch.steps)
             return commit.head
