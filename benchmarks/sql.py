@@ -70,7 +70,11 @@ class _Bench:
         return self.timer(lambda: connection.execute(text).fetchall())
 
     def insert(self, connection: sqlite3.Connection, pause_s: float = 0.0) -> Timer:
-        return self.timer(lambda: (connection.execute(INSERT), connection.commit()), pause_s)
+        def insert() -> None:
+            connection.execute(INSERT)
+            connection.commit()
+
+        return self.timer(insert, pause_s)
 
     async def compare(self, what: str, ours: Timer, others: dict[str, Timer]) -> str:
         """Measure in alternation, and return the medians of the times and of their ratios."""

@@ -114,7 +114,7 @@ def test_a_writer_fails_after_its_busy_timeout_and_can_continue(two):
     first.execute("BEGIN IMMEDIATE")
     second.execute("PRAGMA busy_timeout = 10")
     for text in ("UPDATE t SET n = 1", "CREATE TABLE u (a)", "BEGIN EXCLUSIVE"):
-        with pytest.raises(sqlite3.OperationalError, match="^database is locked$") as raised:
+        with pytest.raises(sqlite3.OperationalError, match=r"^database is locked$") as raised:
             second.execute(text)
         assert raised.value.sqlite_errorname == "SQLITE_BUSY"
     first.close()
@@ -271,7 +271,7 @@ def test_jobs_and_runs_follow_savepoints_and_rollbacks(db, name, two):
 
 
 def test_a_transaction_of_the_store_commits_rows_and_keys_together(db, name, two):
-    with pytest.raises(KeyError), db.transaction() as tx:  # noqa: PT012
+    with pytest.raises(KeyError), db.transaction() as tx:
         quorate.sql.open(tx, name).executescript("DELETE FROM t")
         raise KeyError
     with db.transaction() as tx:
@@ -292,7 +292,7 @@ def test_a_transaction_of_the_store_commits_rows_and_keys_together(db, name, two
 
 @pytest.mark.parametrize("does_write", [False, True])
 def test_a_transaction_of_the_store_conflicts_if_a_row_that_it_read_has_changed(db, name, two, does_write):
-    with pytest.raises(Conflict), db.transaction() as tx:  # noqa: PT012
+    with pytest.raises(Conflict), db.transaction() as tx:
         sql = quorate.sql.open(tx, name)
         tx.put(name, rows(sql)[0][1])
         two[0].execute("UPDATE t SET n = 7")

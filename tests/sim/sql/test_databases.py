@@ -171,7 +171,7 @@ async def test_a_writer_that_dies_while_it_stages_blocks_others_briefly_and_leav
         await bed.query(own, LARGE)
 
     (host := bed.world.host("client")).start(write)
-    while host.is_running:  # noqa: ASYNC110
+    while host.is_running:
         await asyncio.sleep(0.1)
     await bed.query(db, "UPDATE t SET n = 1")
     assert len([_ async for _ in db.scan(LAYOUT.pages)]) > 250

@@ -82,7 +82,7 @@ def plant(monkeypatch, function, right, wrong):
     source = textwrap.dedent(inspect.getsource(function))
     assert source.count(right) == 1
     planted = {}
-    exec(source.replace(right, wrong), vars(sys.modules[function.__module__]), planted)  # noqa: S102
+    exec(source.replace(right, wrong), vars(sys.modules[function.__module__]), planted)
     monkeypatch.setattr(function, "__code__", planted[function.__name__].__code__)
 
 
@@ -90,11 +90,11 @@ def plant(monkeypatch, function, right, wrong):
 def test_the_bug_is_found(name, monkeypatch):
     *change, finder = BUGS[name]
     plant(monkeypatch, *change)
-    with pytest.raises((AssertionError, sqlite3.DatabaseError, ProgramFailed, pytest.fail.Exception)) as found:  # noqa: PT012
+    with pytest.raises((AssertionError, sqlite3.DatabaseError, ProgramFailed, pytest.fail.Exception)) as found:
         if callable(finder):
             finder()
         else:
             for seed in range(finder, finder + 4):
-                print("seed", seed)  # noqa: T201
+                print("seed", seed)
                 run_campaign(seed, monkeypatch, span_s=10)
-    print(name, "→", repr(found.value)[:200])  # noqa: T201
+    print(name, "→", repr(found.value)[:200])
