@@ -181,7 +181,9 @@ def test_threads_that_share_a_connection_take_turns():
 def test_rows_that_are_read_ahead_keep_their_values_and_their_error(monkeypatch):
     monkeypatch.setattr("quorate.sql.dbapi.rows._SPOOL_MEMORY_BYTES", 10)
     with ours() as sql:
-        cursor = sql.execute("SELECT column1, json(column2) FROM (VALUES (1, 1), (2.5, 2), (x'00', 3), (NULL, 4), (5, '{'))")
+        cursor = sql.execute(
+            "SELECT column1, json(column2) FROM (VALUES (1, 1), (2.5, 2), (x'00', 3), (NULL, 4), (5, '{'))"
+        )
         with pytest.raises(apsw.SQLError):
             cursor._buffer()
         assert cursor.fetchmany(3) == [(1, "1"), (2.5, "2"), (b"\0", "3")]

@@ -43,7 +43,7 @@ def sql(
 ) -> None:
     """Run SQL and print CSV, or import or export an SQLite file. A script stops at its first error."""
     from quorate.api import connect_sync
-    from quorate.cli.sql_databases import copy_file, is_in_ranges, opened, warn_if_new
+    from quorate.cli.sql_databases import copy_file, is_in_ranges, opened, refuse_file_as_input, warn_if_new
     from quorate.sql import DatabaseScript, Script, Shell, connect
 
     copies = [one for one in (source, target) if one is not None]
@@ -66,6 +66,8 @@ def sql(
         if copies:
             copy_file(database, copies[0], imports=source is not None, replace=replace)
         else:
+            if script is None:
+                refuse_file_as_input()
             warn_if_new(database)
             shell = Shell(database, show)
             _run(shell, database.name, script, show, lambda name: DatabaseScript(shell, name, batch))

@@ -1,6 +1,8 @@
 """What `quorate sql` does only for databases: finds them, and copies files."""
 
+import io
 import sqlite3
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -40,6 +42,13 @@ def opened(db: api.SyncDatabase | None, name: str, keyspace: str | None, access:
             yield stack.enter_context(closing(sql.open(source, name, isolation_level=None)))
         except sqlite3.Error as cause:
             raise sql.reported(cause) from cause
+
+
+def refuse_file_as_input() -> None:
+    """Raise UsageError if standard input is an SQLite file, which would be reported as text in a wrong encoding."""
+    stream = sys.stdin.buffer
+    if isinstance(stream, io.BufferedReader) and not stream.isatty() and stream.peek().startswith(b"SQLite format 3\0"):
+        raise UsageError("standard input is an SQLite file, not a script; give it with --import FILE")
 
 
 def warn_if_new(database: sql.Database) -> None:

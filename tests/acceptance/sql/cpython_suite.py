@@ -49,7 +49,9 @@ vars(stand_in).update(connect=connect, Connection=Connection, __getattr__=lambda
 
 PASSED = {}
 with quorate.sync.open(":memory:") as DB:
-    results = unittest.TextTestRunner(resultclass=Results).run(unittest.defaultTestLoader.loadTestsFromName(sys.argv[1]))
+    results = unittest.TextTestRunner(resultclass=Results).run(
+        unittest.defaultTestLoader.loadTestsFromName(sys.argv[1])
+    )
 for test, _ in results.skipped:
     PASSED.pop(test.id(), None)
 for test, _ in results.errors + results.failures:

@@ -36,12 +36,19 @@ def test_only_known_tests_of_sqlalchemy_fail(driver: str, tmp_path: Path) -> Non
     suite, report = from_index(*SDIST, sdist=True, is_isolated=True), tmp_path / "report.xml"
     # With -s, the suite uses the installed package.
     command = [sys.executable, "-s", HERE / "alchemy_suite.py", suite / "test/dialect/test_suite.py", "-qq"]
-    command += [f"--dburi=sqlite+{driver}:///suite?directory=:memory:", f"--junitxml={report}", "-p", "no:cacheprovider"]
+    command += [
+        f"--dburi=sqlite+{driver}:///suite?directory=:memory:",
+        f"--junitxml={report}",
+        "-p",
+        "no:cacheprovider",
+    ]
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     subprocess.run(command, cwd=tmp_path, env=environment, timeout=3600, check=False)
     results: dict[str, bool] = {}
     for case in ET.parse(report).iter("testcase"):
         if case.find("skipped") is None:
-            name = f"{case.attrib['classname'].partition('test_suite.')[2].partition('_sqlite')[0]}.{case.attrib['name']}"
+            name = (
+                f"{case.attrib['classname'].partition('test_suite.')[2].partition('_sqlite')[0]}.{case.attrib['name']}"
+            )
             results[name] = results.get(name, True) and case.find("failure") is None and case.find("error") is None
     check_results(results, HERE / "sqlalchemy.txt", passed_count_min=1600)
