@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from fnmatch import fnmatch
 from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path
@@ -12,7 +13,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from quorate.lab.processes.programs import NotInstalled
-from tests.acceptance.suites import check_results, from_index
+from tests.acceptance.suites import check_results, from_index, known_failures
 
 pytestmark = [pytest.mark.real, pytest.mark.soak]
 
@@ -27,7 +28,11 @@ def test_only_known_tests_of_cpython_fail(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     command = [sys.executable, HERE / "cpython_suite.py", "test.test_sqlite3", report]
     subprocess.run(command, cwd=tmp_path, timeout=1800, check=True)
-    check_results(json.loads(report.read_text()), HERE / "cpython.txt", passed_count_min=400)
+    # Which of these fail depends on the version.
+    unchecked = known_failures(HERE / "cpython_newer.txt") if sys.version_info >= (3, 12) else {}
+    results = json.loads(report.read_text())
+    results = {name: ok for name, ok in results.items() if not any(fnmatch(name, one) for one in unchecked)}
+    check_results(results, HERE / "cpython.txt", passed_count_min=400)
 
 
 @pytest.mark.parametrize("driver", ["quorate", "quorate_async"])

@@ -21,7 +21,7 @@ def copy(
             try:
                 status = apsw.SQLITE_DONE if backup.step(pages or -1) else apsw.SQLITE_OK
             except (apsw.BusyError, apsw.LockedError) as error:
-                status = error.result
+                status = apsw.SQLITE_BUSY if isinstance(error, apsw.BusyError) else apsw.SQLITE_LOCKED
             if progress is not None:
                 progress(status, backup.remaining, backup.page_count)
             if status in (apsw.SQLITE_BUSY, apsw.SQLITE_LOCKED):

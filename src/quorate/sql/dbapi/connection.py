@@ -394,7 +394,7 @@ class Connection(sqlite3.Connection):
 
     def iterdump(self, **options: Any) -> Any:
         """Yield the statements that would create this database again."""
-        from sqlite3.dump import _iterdump  # type: ignore[import-not-found]
+        from sqlite3.dump import _iterdump  # type: ignore[attr-defined]
 
         self._opened()
         return _iterdump(self, **options)
