@@ -79,6 +79,10 @@ def copy_file(database: sql.Database, path: Path, *, imports: bool, replace: boo
                 shown_tenths = tenths
                 typer.echo(f"copied {done_bytes:,} of {total:,} bytes", err=True)
 
-        (sql.import_file if imports else sql.export_file)(database, path, replace=replace, progress=report)
+        try:
+            (sql.import_file if imports else sql.export_file)(database, path, replace=replace, progress=report)
+        except KeyboardInterrupt as cause:
+            typer.echo(f"interrupted: {database.name if imports else path} is either unchanged or complete", err=True)
+            raise typer.Exit(130) from cause
     places = f"from {path} into {database.name}" if imports else f"from {database.name} into {path}"
     typer.echo(f"copied {total:,} bytes {places}")
