@@ -1,6 +1,8 @@
 """What `quorate sql` does only for databases: finds them, and copies files."""
 
+import io
 import sqlite3
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -42,6 +44,13 @@ def opened(db: api.SyncDatabase | None, name: str, keyspace: str | None, access:
             raise sql.reported(cause) from cause
 
 
+def refuse_file_as_input() -> None:
+    """Raise UsageError if standard input is an SQLite file, which would be reported as text in a wrong encoding."""
+    stream = sys.stdin.buffer
+    if isinstance(stream, io.BufferedReader) and not stream.isatty() and stream.peek().startswith(b"SQLite format 3\0"):
+        raise UsageError("standard input is an SQLite file, not a script; give it with --import FILE")
+
+
 def warn_if_new(database: sql.Database) -> None:
     """Report a database that does not exist yet, because its name may be mistyped."""
     if not _size_bytes(database):
@@ -70,6 +79,10 @@ def copy_file(database: sql.Database, path: Path, *, imports: bool, replace: boo
                 shown_tenths = tenths
                 typer.echo(f"copied {done_bytes:,} of {total:,} bytes", err=True)
 
-        (sql.import_file if imports else sql.export_file)(database, path, replace=replace, progress=report)
+        try:
+            (sql.import_file if imports else sql.export_file)(database, path, replace=replace, progress=report)
+        except KeyboardInterrupt as cause:
+            typer.echo(f"interrupted: {database.name if imports else path} is either unchanged or complete", err=True)
+            raise typer.Exit(130) from cause
     places = f"from {path} into {database.name}" if imports else f"from {database.name} into {path}"
     typer.echo(f"copied {total:,} bytes {places}")
