@@ -54,6 +54,8 @@ class Collector:
         # A sequence and when it was seen. Its records become due even if their writer's clock was far ahead.
         self._seen = (0, self._now())
         self._due_sequence = 0
+        # Two rounds at once would refuse each other's removals, and `drop` would stop early.
+        self._collecting = asyncio.Lock()
 
     def start(self, *, has_work: bool = True) -> None:
         """Run until no record and no reader is left."""
@@ -102,6 +104,10 @@ class Collector:
 
     async def collect(self, keep_s: float) -> bool:
         """Remove what was replaced or abandoned more than `keep_s` ago. Return whether records are left."""
+        async with self._collecting:
+            return await self._collect(keep_s)
+
+    async def _collect(self, keep_s: float) -> bool:
         pages = self._pages
         head = await pages.read_head()
         if head.sequence < self._seen[0]:  # a restore
