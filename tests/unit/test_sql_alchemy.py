@@ -149,6 +149,15 @@ def test_writers_of_one_row_take_turns(engine, level, locks):
     assert balances(engine) == [12, 0]
 
 
+def test_for_update_takes_the_turn_also_after_other_queries(engine, place):
+    with Session(engine) as session, closing(sql.open(**place | {"timeout": 0})) as other:
+        session.get(Account, 1)
+        deposit(engine, 2)
+        assert session.get(Account, 2, with_for_update=True).balance == 1
+        with pytest.raises(other.OperationalError, match="database is locked"):
+            other.execute("DELETE FROM accounts")
+
+
 def test_read_committed_sees_each_commit(engine):
     with engine.connect().execution_options(isolation_level="READ COMMITTED") as connection:
         query = text("WITH one AS (SELECT * FROM accounts WHERE id = 1) SELECT balance FROM one")

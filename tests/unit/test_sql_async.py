@@ -1,8 +1,10 @@
 """`quorate.sql.open_async`. The store runs on the loop of the test, so a call that blocked that loop would never return."""
 
 import asyncio
+import contextlib
 import sqlite3
 import threading
+import time
 
 import pytest
 
@@ -103,7 +105,9 @@ async def test_the_rows_and_jobs_of_a_handler_commit_with_its_acknowledgement(db
         inner = await quorate_sql.open_async(job.tx, "app")
         assert inner is await quorate_sql.open_async(job.tx, "app")
         await inner.execute("INSERT INTO t VALUES (?)", [job.attempt])
-        db.queue("mail").put_in(inner, job.attempt)  # nothing is awaited after it
+        with contextlib.suppress(TimeoutError):  # the thread is still busy when the handler ends
+            await asyncio.wait_for(inner.run(lambda _: time.sleep(0.1)), 0.001)
+        db.queue("mail").put_in(inner, job.attempt)
         if job.attempt == 1:
             raise RuntimeError("the first attempt fails")
 

@@ -97,6 +97,7 @@ def adapters_apply_to_subclasses_and_to_plain_types(sql):
         patch.setitem(sqlite3.adapters, (bool, sqlite3.PrepareProtocol), str)
         yield sql.execute("SELECT ?, ?, ?", [1, color.red, bytearray(b"a")]).fetchall()
         yield sql.execute("SELECT :a, :b", {"a": None, "b": True}).fetchall()
+        yield sql.execute("SELECT ?", [True]).fetchall()
     yield sql.execute("SELECT ?", [True]).fetchall()
 
 
