@@ -142,7 +142,7 @@ function runActions(run) {
 }
 
 function timelineRow(run, item) {
-  const hasEnded = Boolean(run.ended_at), open = hasEnded ? "unfinished" : ["step", "undo", "child", "branch"].includes(item.kind) ? "running" : "waiting";
+  const hasEnded = Boolean(run.ended_at), open = hasEnded ? "unfinished" : ["step", "undo", "child", "branch", "update"].includes(item.kind) ? "running" : "waiting";
   const state = !item.path ? item.status : { started: open, retried: open, delayed: hasEnded ? open : "retrying" }[item.status] ?? item.status;
   const attempts = item.attempts.length > 1 || item.status === "delayed" ? item.attempts : [];
   const name = item.path ? [item.child ? runLink(item.child, item.name) : make("b", {}, item.name || item.kind), element("small", "", ` ${item.kind} ${item.path}`)]
@@ -165,6 +165,7 @@ async function runView(fields, get) {
   return [`Run ${id}`, card([`Run ${id} `, pill(run.status)],
     run.error && warning(run.error, run.status === "paused" ? "warning" : "error"),
     run.status === "running" && !run.workers && warning("No worker runs this workflow, so the run cannot continue."),
+    run.workers > 0 && run.reason && warning(`The run waits: ${run.reason}.`),
     facts([["Workflow", link(workflow, "runs", { workflow })], ["Started", moment(run.started_at)], ["Ended", run.ended_at && moment(run.ended_at)],
       ["Took", took(run)], ["Parent", run.parent && runLink(run.parent, `${run.parent.workflow} ${run.parent.id}`)],
       ["Restarts", run.restart_count], ["Inputs that wait for a worker", run.unread_count]]), runActions(run)),
@@ -185,12 +186,14 @@ async function queuesView(fields, get) {
 }
 
 function jobActions(queue, { id, state }, then) {
-  const offer = (label, path, text, isDestructive) => action(label, `job/${path}`, () => ({ queue, id }),
+  const offer = (label, path, text, isDestructive, more) => action(label, `job/${path}`, () => ({ queue, id, ...more }),
     { title: `${label.split(" ")[0]} job ${id} of ${queue}?`, text, isDestructive, then });
   if (state === "failed") return [offer("Retry", "retry", "It goes to the end of the queue with all its attempts."),
     offer("Delete", "discard", "The dead letter and its payload are deleted. This cannot be undone.", true)];
+  if (state === "running") return [offer("Cancel job", "cancel",
+    "Its handler is cancelled, its transaction is not applied, and it is not repeated. Its other effects remain.", true, { running: true })];
   return [state === "delayed" && offer("Run now", "run-now", "Its delay ends now."),
-    !["running", "done"].includes(state) && offer("Cancel job", "cancel", "The job is removed and does not run. This cannot be undone.", true)];
+    state !== "done" && offer("Cancel job", "cancel", "The job is removed and does not run. This cannot be undone.", true)];
 }
 
 async function jobsView(fields, get) {
