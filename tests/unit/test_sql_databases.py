@@ -348,3 +348,13 @@ def test_an_export_of_ranges_restores_a_database_as_of_an_earlier_time(db, name,
     with quorate.sync.open(":memory:", keyspaces={"shop": {"placement": {"by": "range"}}}) as other:
         quorate.sync.restore_backup(other.ranges("shop"), [tmp_path / "backup"])
         assert rows(quorate.sql.open(other.ranges("shop"), name)) == [(1,)]
+
+
+def test_a_transaction_that_was_left_or_dropped_does_not_keep_the_turn(db, name, two):
+    left, dropped = db.transaction(), db.transaction()
+    left._inner.leave()
+    with pytest.raises(UsageError, match="has ended"):
+        quorate.sql.open(left, name)
+    quorate.sql.open(dropped, name).execute("DELETE FROM t")
+    del dropped
+    assert two[0].execute("UPDATE t SET n = 1").rowcount == 2

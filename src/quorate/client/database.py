@@ -347,7 +347,7 @@ class Transaction:
         self._values: dict[bytes, bytes | None] = {}
         self._commands: list[Command] = []
         self._holds = [while_held.hold] if while_held is not None else []
-        self._has_ended = self._is_applied = False
+        self._has_ended = self._is_applied = self._is_left = False
         # Whether a commit was refused, because a key had changed.
         self.has_conflict = False
 
@@ -395,13 +395,14 @@ class Transaction:
 
     def enlist(self, name: object, participant: Participant) -> None:
         """Add a participant, which adds its commands at the commit."""
-        if self._has_ended:
+        if self._has_ended or self._is_left:
             raise UsageError("the transaction has ended; write to it inside its block or handler")
         self.participants[name] = participant
 
     def leave(self) -> None:
         """Release what the participants hold. The owner of a transaction calls it when it will send no more commits."""
-        for participant in self.participants.values():
+        self._is_left = True
+        for participant in list(self.participants.values()):
             participant.finish(is_applied=self._is_applied)
 
     @property

@@ -89,7 +89,8 @@ async def test_a_warm_read_and_a_commit_in_a_row_of_commits_are_one_request_each
 
     assert await bed.in_thread(db, lambda sql: count(sql, "SELECT * FROM t")) == (1, 0)
     assert await bed.in_thread(db, lambda sql: count(sql, "INSERT INTO t VALUES (1)")) == (1, 4)
-    await bed.query(db, LARGE)
+    with marks.expect("sql: a commit staged pages"):
+        await bed.query(db, LARGE)
     cache_of(db).__init__()
     requests.clear()
     await bed.query(db, "SELECT max(n) = 1 FROM t")
@@ -122,6 +123,7 @@ async def test_a_commit_whose_reply_is_lost_reports_what_has_happened(bed, db, o
         sql.commit()
 
     around_writes(db, lose)
+    marks.reset()
     async with bed.client() as other:
         result = (await asyncio.gather(bed.in_thread(db, write), return_exceptions=True))[0]
         found = await bed.query(other, "SELECT n FROM t")
@@ -131,6 +133,7 @@ async def test_a_commit_whose_reply_is_lost_reports_what_has_happened(bed, db, o
         "silent": ([(0,)], "the transaction may have commit"),
     }[outcome]
     assert isinstance(result, quorate.sql.CommitUnknown) == (outcome == "silent")
+    assert marks.counts["sql: a commit in doubt had happened"] == (outcome == "applied")
 
 
 @simulated
@@ -199,6 +202,14 @@ async def test_a_writer_that_was_paused_does_not_overwrite_a_later_commit(bed, d
 
 
 @simulated
+async def test_threads_of_one_client_share_commits(bed, db):
+    with marks.expect("sql: transactions shared a commit"):
+        await asyncio.gather(*(bed.query(db, "UPDATE t SET n = n + 1") for _ in range(16)))
+    assert await bed.query(db, "SELECT n FROM t") == [(16,)]
+    assert (await store_of(db, "", "app").pages.read_head()).sequence < 8
+
+
+@simulated
 async def test_many_busy_clients_get_fair_shares_without_an_error(bed, db):
     def write(sql):
         end, count = time.monotonic() + 2, 0
@@ -242,7 +253,8 @@ async def test_a_collector_removes_nothing_after_a_restore_to_an_earlier_time(be
     await bed.query(db, "UPDATE t SET n = 1")
     async with bed.client() as other:
         around_writes(other, restore)
-        await store_of(other, "", "app").collector.collect(0)
+        with marks.expect("sql: a removal was refused"):
+            await store_of(other, "", "app").collector.collect(0)
     await bed.assert_sound()
 
 
@@ -258,8 +270,10 @@ async def test_a_slow_reader_keeps_its_pages_until_it_ends(bed, db):
         reading = asyncio.ensure_future(bed.in_thread(other, read))
         await asyncio.sleep(1)
         await bed.query(db, "UPDATE t SET n = 1")
-        assert await reading == [(0,)]
-        await asyncio.sleep(15)
+        with marks.expect("sql: a slow reader left a note"):
+            assert await reading == [(0,)]
+        with marks.expect("sql: replaced pages were removed"):
+            await asyncio.sleep(15)
     assert len([_ async for _ in db.scan(LAYOUT.prefix)]) == 3
 
 
@@ -327,11 +341,12 @@ async def test_rows_commit_once_with_a_handler_and_conflicts_use_no_attempt(bed,
                 blocking.start(adding)
 
     _seen.clear()
+    marks.reset()
     await asyncio.to_thread(start)
     await asyncio.gather(*(asyncio.to_thread(once, number) for number in range(5 * (service == "once"))))
     await asyncio.sleep(4)
     assert await bed.query(db, "SELECT n FROM t") == [(number,) for number in range(6)]
-    assert len(_seen) > 6 or service == "stream"
+    assert marks.counts["sql: a handler had a conflict"] or service == "stream"
 
 
 @simulated
@@ -346,6 +361,7 @@ async def test_a_handler_is_not_repeated_because_other_rows_have_changed(bed, db
     sent, (queue, later) = [], map(BorrowedDatabase(db, asyncio.get_running_loop()).queue, ("mail", "later"))
     await bed.query(db, "INSERT INTO t VALUES (0), (0), (0)")
     await asyncio.to_thread(lambda: (queue.put_many([1, 2, 3, 4]), queue.worker()(send)))
-    await asyncio.sleep(1.5)
+    with marks.expect("sql: a transaction moved to a newer version"):
+        await asyncio.sleep(1.5)
     assert (await bed.query(db, "SELECT sum(n) FROM t"), len(sent)) == ([(4,)], 4)
     assert (await db.queue("later").counts()).ready == 4

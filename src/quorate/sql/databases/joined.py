@@ -7,6 +7,7 @@ Otherwise the handler continues on its old version, and its transaction ends wit
 
 import contextlib
 import sqlite3
+import weakref
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -139,6 +140,8 @@ class Participant:
         self._end = end
         self._session = session
         self._part: Transaction | None = None
+        # A transaction that is dropped without an end must not keep the turn.
+        weakref.finalize(self, session.finish, is_applied=False).atexit = False
 
     async def prepare(self) -> Transaction:
         """End the open transaction of SQLite, and return the commands for the database."""
