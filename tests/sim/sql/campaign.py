@@ -13,7 +13,7 @@ from quorate.check.history import Event, History
 from quorate.check.txn import check_list_append
 from quorate.client import RemoteExecutor
 from quorate.kernel import seconds
-from quorate.kernel.errors import IndefiniteError, OperationError
+from quorate.kernel.errors import IndefiniteError, OperationError, TimedOut
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.server import Keyspace, Placement, Storage
 from quorate.services import Client
@@ -101,6 +101,8 @@ class Campaign(Bed):
                 self.later(self.rng.choice([0, 0, 0.001]), lambda: self.strike_client(host))
                 await asyncio.sleep(self.rng.choice([0, 0.002]))
             await write(own, what, steps)
+            if host and not self.is_calm and self.rng.random() < 0.05:  # sessions hide most of the real ones
+                raise TimedOut("the reply was lost")
 
         return struck
 

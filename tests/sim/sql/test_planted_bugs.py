@@ -7,6 +7,7 @@ import textwrap
 
 import pytest
 
+from quorate.kernel.errors import HistoryCollected
 from quorate.sim.failures import ProgramFailed
 from quorate.sql.databases import collector, commits, file, joined, reads, sessions, writers
 from tests.sim.sql import test_databases as directed
@@ -90,7 +91,9 @@ def plant(monkeypatch, function, right, wrong):
 def test_the_bug_is_found(name, monkeypatch):
     *change, finder = BUGS[name]
     plant(monkeypatch, *change)
-    with pytest.raises((AssertionError, sqlite3.DatabaseError, ProgramFailed, pytest.fail.Exception)) as found:
+    with pytest.raises(
+        (AssertionError, sqlite3.DatabaseError, HistoryCollected, ProgramFailed, pytest.fail.Exception)
+    ) as found:
         if callable(finder):
             finder()
         else:
