@@ -1,4 +1,4 @@
-"""SQL on a keyspace in ranges, through PEP 249 (DB-API). SQLite runs the statements on virtual tables."""
+"""SQL through PEP 249 (DB-API): `open` for whole SQLite databases, `connect` for tables in a keyspace in ranges."""
 
 from importlib.util import find_spec
 
@@ -7,7 +7,10 @@ from quorate.kernel.errors import UsageError
 if find_spec("apsw") is None:
     raise UsageError("SQL needs the package apsw: pip install 'quorate-db[sql]'")
 
+from quorate.sql.asynchronous import AsyncDatabase, open_async
 from quorate.sql.connection import Connection, Cursor
+from quorate.sql.database_script import DatabaseScript, Shell, reported
+from quorate.sql.databases import Database, drop, names, open, parse_url, shared_client  # noqa: A004
 from quorate.sql.errors import (
     CommitUnknown,
     DatabaseError,
@@ -22,6 +25,7 @@ from quorate.sql.errors import (
     SerializationFailure,
     Warning,  # noqa: A004  (PEP 249 requires the name)
 )
+from quorate.sql.files import export_file, import_file
 from quorate.sql.output import OUTPUT_FORMATS
 from quorate.sql.script import Script
 from quorate.sql.text import split_statements
@@ -31,11 +35,14 @@ connect = Connection
 
 __all__ = [
     "OUTPUT_FORMATS",
+    "AsyncDatabase",
     "CommitUnknown",
     "Connection",
     "Cursor",
     "DataError",
+    "Database",
     "DatabaseError",
+    "DatabaseScript",
     "Error",
     "IntegrityError",
     "InterfaceError",
@@ -45,10 +52,20 @@ __all__ = [
     "ProgrammingError",
     "Script",
     "SerializationFailure",
+    "Shell",
     "Warning",
     "apilevel",
     "connect",
+    "drop",
+    "export_file",
+    "import_file",
+    "names",
+    "open",
+    "open_async",
     "paramstyle",
+    "parse_url",
+    "reported",
+    "shared_client",
     "split_statements",
     "threadsafety",
 ]

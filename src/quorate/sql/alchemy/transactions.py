@@ -1,0 +1,42 @@
+"""Begins the transactions of SQLAlchemy.
+
+`sqlite3` begins a transaction only before INSERT, UPDATE and DELETE, so queries, savepoints and DDL run outside of it.
+Here it begins before the first statement that can be part of one.
+"""
+
+import re
+from typing import Final
+
+from quorate.sql.databases import Database
+
+LEVELS: Final = ("SERIALIZABLE", "IMMEDIATE", "READ COMMITTED", "READ UNCOMMITTED", "AUTOCOMMIT")
+FOR_UPDATE: Final = " /* FOR UPDATE */"
+
+_WORDS: Final = re.compile(r"(?:\s+|--[^\n]*|/\*.*?(?:\*/|\Z))*+(\w*+)\s*+(?:\w++\.)?(\w*)", re.DOTALL)
+# SQLite refuses or ignores these inside a transaction.
+_OUTSIDE: Final = frozenset(["BEGIN", "COMMIT", "END", "ROLLBACK", "VACUUM", "ATTACH", "DETACH", "PRAGMA"])
+_PRAGMAS_INSIDE: Final = frozenset(["USER_VERSION", "APPLICATION_ID", "DEFER_FOREIGN_KEYS"])
+_QUERIES: Final = frozenset(["SELECT", "VALUES", "EXPLAIN"])
+
+
+def prepare_for(connection: Database, statement: str, level: str) -> None:
+    """Begin a transaction if the statement needs one, and make it the writer before a query with FOR UPDATE."""
+    # As with `sqlite3`, None means AUTOCOMMIT, or that an event handler sends BEGIN.
+    if connection.isolation_level is not None and not connection.in_transaction:
+        _begin(connection, statement, level)
+    elif FOR_UPDATE in statement and connection.in_transaction:
+        connection._expect_write(is_certain=True)
+        connection.execute("PRAGMA main.incremental_vacuum(1)").fetchall()  # a write that changes no row
+
+
+def _begin(connection: Database, statement: str, level: str) -> None:
+    words = _WORDS.match(statement)
+    verb, second = (words[1].upper(), words[2].upper()) if words else ("", "")
+    if verb in _OUTSIDE and not (verb == "PRAGMA" and second in _PRAGMAS_INSIDE):
+        return
+    if level == "IMMEDIATE" or FOR_UPDATE in statement:
+        connection._run("BEGIN IMMEDIATE")
+    elif level != "READ COMMITTED":
+        connection._run("BEGIN")
+    elif verb not in _QUERIES and not (verb == "WITH" and connection(statement).is_readonly):
+        connection._run("BEGIN IMMEDIATE")
