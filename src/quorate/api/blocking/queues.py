@@ -112,6 +112,7 @@ class SyncQueue(Twin[Queue]):
     discard = blocking(Queue.discard)
     delete = blocking(Queue.delete)
     job = blocking(Queue.job)
+    id_of = blocking(Queue.id_of)
     jobs = blocking(Queue.jobs)
     run_now = blocking(Queue.run_now)
     worker = threaded(Queue.worker)

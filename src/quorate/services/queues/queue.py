@@ -230,6 +230,11 @@ class Queue:
         """Return a job in any state; None if it has ended and nothing of it is kept."""
         return await find_job(self, job_id)
 
+    async def id_of(self, key: str) -> int | None:
+        """Return the id of the job that was put with a key; None if there is none, or `keep_keys` has passed."""
+        found = await self.db.get(messages.parts_prefix(self.key) + b"key:" + _digest(key, "key"))
+        return None if found is None else int.from_bytes(found)
+
     async def jobs(self, state: messages.JobState, *, limit: int = 100, cursor: str | None = None) -> JobPage:
         """Return a page of the jobs in a state other than "done". Pass its `cursor` to get the next one."""
         return await list_jobs(self, state, check_integer(limit, "limit", 1, messages.BATCH_COUNT_MAX), cursor)
