@@ -12,7 +12,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.apps.declared import AppQueue, AppStream
     from quorate.api.apps.skipping import SkippingDatabase, SyncSkippingDatabase, open_skipping, open_skipping_sync
     from quorate.api.apps.supervisor import WorkerOptions, run_workers
-    from quorate.api.asynchronous import Member, connect, join, open_
+    from quorate.api.asynchronous import Member, connect, join, open_, open_member
     from quorate.api.backup import restore_snapshot, save_snapshot
     from quorate.api.blocking.database import SyncDatabase, connect_sync, join_sync, open_sync
     from quorate.api.blocking.queues import SyncJob
@@ -59,6 +59,7 @@ __all__ = [
     "load_config",
     "member_addresses",
     "open_",
+    "open_member",
     "open_skipping",
     "open_skipping_sync",
     "open_sync",

@@ -79,8 +79,9 @@ async def open_member(
     *,
     keyspaces: Mapping[str, Any] | None = None,
     allow_hidden_keys: Sequence[str] = (),
+    password: str = "",
 ) -> AsyncIterator[M]:
-    """Open an embedded store as `Member` or a subclass."""
+    """Open an embedded store as `Member` or a subclass. With a password, it serves clients on a free loopback port."""
     from quorate.api.migration import finalize_alone, with_first_meaning
     from quorate.api.process import serve_real
     from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
@@ -96,7 +97,8 @@ async def open_member(
             data=str(directory),
             peers={1: "127.0.0.1:1"},
             cluster="embedded",
-            listen=Listen(peer="", redis="", http=""),
+            listen=Listen(peer="", redis="127.0.0.1:0" if password else "", http=""),
+            password=password,
             keyspaces=to_keyspaces(keyspaces or {}),
             allow_hidden_keys=_names(allow_hidden_keys),
         )

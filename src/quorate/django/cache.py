@@ -1,0 +1,218 @@
+"""The cache backend. All keys of a cache have one prefix, whose hash tag keeps them in one Raft group."""
+
+import hashlib
+import pickle
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+from urllib.parse import quote
+
+from asgiref.sync import sync_to_async
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+
+from quorate.api import SyncDatabase, SyncTransaction
+from quorate.django.locations import Location, locate_service
+from quorate.kernel.errors import Refused
+
+_KEY_BYTES_MAX: Final = 480
+_LABEL_BYTES_MAX: Final = 64
+_BATCH_COUNT_MAX: Final = 256
+_BATCH_BYTES_MAX: Final = 1 << 20
+_TIMEOUT_S_MAX: Final = 100 * 365 * 86_400
+
+
+def _digest(data: bytes) -> bytes:
+    return hashlib.sha256(data).hexdigest().encode()
+
+
+def _label(text: str) -> bytes:
+    label = quote(text, safe="").encode()
+    return label if len(label) < _LABEL_BYTES_MAX else _digest(label)
+
+
+def _prefix_of_all(location: Location) -> bytes:
+    return b"django:{%b:" % _label(location.name)
+
+
+def _is_counter(value: object) -> bool:
+    return type(value) is int and -(1 << 63) <= value < 1 << 63
+
+
+def _encode(value: object) -> bytes:
+    return b"%d" % value if _is_counter(value) else pickle.dumps(value, pickle.HIGHEST_PROTOCOL)  # type: ignore[str-format]
+
+
+def _decode(data: bytes) -> Any:
+    return pickle.loads(data) if data.startswith(pickle.PROTO) else int(data)
+
+
+def _read(db: SyncDatabase, *args: bytes) -> Any:
+    return db._loop.run(db._inner.executor.read(list(args), "linearizable"))
+
+
+def _batches(keys: list[bytes]) -> Iterator[list[bytes]]:
+    return (keys[start : start + _BATCH_COUNT_MAX] for start in range(0, len(keys), _BATCH_COUNT_MAX))
+
+
+def _remove_prefix(db: SyncDatabase, prefix: bytes) -> None:
+    start, end = prefix, prefix[:-1] + bytes([prefix[-1] + 1])
+    # A page also contains the values, so it is short.
+    while keys := [key for key, _, _ in _read(db, b"QUORATE.SCAN", start, end, b"64")]:
+        db.execute("DEL", *keys)
+        start = keys[-1] + b"\0"
+
+
+def remove_caches(location: Location) -> None:
+    """Remove the entries of all caches at a location, whatever their KEY_PREFIX."""
+    _remove_prefix(location.client, _prefix_of_all(location))
+
+
+class QuorateCache(BaseCache):
+    """A linearizable cache. Values are pickled, except for integers, to which the cluster can add."""
+
+    def __init__(self, location: str, params: dict[str, Any]) -> None:
+        super().__init__(params)
+        self._location = location
+
+    def _open(self) -> tuple[SyncDatabase, bytes]:
+        """Return the client and the prefix. They are not kept, because the test runner changes the location."""
+        location = locate_service(self._location)
+        return location.client, b"%b%b}:" % (_prefix_of_all(location), _label(str(self.key_prefix)))
+
+    def _key(self, prefix: bytes, key: Any, version: int | None) -> bytes:
+        name = self.make_and_validate_key(key, version=version).encode(errors="surrogatepass")
+        # The byte 0xff is not part of any text.
+        return prefix + (name if len(prefix) + len(name) <= _KEY_BYTES_MAX else b"\xff" + _digest(name))
+
+    def _find(self, key: Any, version: int | None) -> tuple[SyncDatabase, bytes]:
+        db, prefix = self._open()
+        return db, self._key(prefix, key, version)
+
+    def _to_ms(self, timeout: Any) -> int | None:
+        """Return None for no expiry, and 0 for an entry that has already expired."""
+        timeout = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
+        if timeout is None:
+            return None
+        return 0 if timeout <= 0 else max(1, round(min(timeout, _TIMEOUT_S_MAX) * 1000))
+
+    def _set_command(self, key: bytes, value: object, timeout: Any) -> list[bytes]:
+        data, ms = _encode(value), self._to_ms(timeout)
+        if ms == 0:
+            return [b"DEL", key]
+        return [b"SET", key, data] if ms is None else [b"SET", key, data, b"PX", b"%d" % ms]
+
+    def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        """Return a value, or the default."""
+        db, name = self._find(key, version)
+        return default if (data := db.get(name)) is None else _decode(data)
+
+    def has_key(self, key: Any, version: int | None = None) -> bool:
+        """Return whether a key has a value."""
+        db, name = self._find(key, version)
+        return bool(_read(db, b"EXISTS", name))
+
+    def set(self, key: Any, value: object, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
+        """Store a value."""
+        db, name = self._find(key, version)
+        db.execute(*self._set_command(name, value, timeout))
+
+    def add(self, key: Any, value: object, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """Store a value unless the key has one, atomically. Return whether it had none."""
+        db, name = self._find(key, version)
+        if self._to_ms(timeout) == 0:
+            return not _read(db, b"EXISTS", name)
+        return db.execute(*self._set_command(name, value, timeout), b"NX") is not None
+
+    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """Replace the timeout of a key. Return whether it existed."""
+        db, name = self._find(key, version)
+        if (ms := self._to_ms(timeout)) is not None:
+            return bool(db.execute("PEXPIRE", name, ms))
+        return bool(_commit(db, [[b"EXISTS", name], [b"PERSIST", name]])[0])
+
+    def delete(self, key: Any, version: int | None = None) -> bool:
+        """Remove a key. Return whether it existed."""
+        db, name = self._find(key, version)
+        return db.delete(name)
+
+    def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        """Add to a value atomically, and return the sum. It keeps its timeout. Raise ValueError if it is absent."""
+        db, name = self._find(key, version)
+
+        def add_here(tx: SyncTransaction) -> Any:
+            if (data := tx.get(name)) is None:
+                raise ValueError(f"Key '{key}' not found")
+            total = _decode(data) + delta
+            tx.execute("SET", name, _encode(total), "KEEPTTL")
+            return total
+
+        # Reading first avoids commands that fail, each of which costs the client a session.
+        if _is_counter(delta) and (data := db.get(name)) is not None and not data.startswith(pickle.PROTO):
+            try:
+                # INCRBY would create a key that has just expired. Renaming it to itself fails in that case.
+                return _commit(db, [[b"RENAME", name, name], [b"INCRBY", name, b"%d" % delta]])[1]
+            except Refused:
+                return db.run(add_here)  # it is gone, is no longer an integer, or the sum needs more than 64 bits
+        return db.run(add_here)
+
+    def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        """Return the values of the keys that exist."""
+        db, prefix = self._open()
+        names = {key: self._key(prefix, key, version) for key in keys}
+        found = [data for batch in _batches(list(names.values())) for data in _read(db, b"MGET", *batch)]
+        return {key: _decode(data) for key, data in zip(names, found, strict=True) if data is not None}
+
+    def set_many(
+        self, data: Mapping[Any, object], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        """Store values. Return the keys that failed, which are none, because a failure raises an error."""
+        db, prefix = self._open()
+        commands = [self._set_command(self._key(prefix, key, version), value, timeout) for key, value in data.items()]
+        batch: list[list[bytes]] = []
+        size_bytes = 0
+        for command in commands:
+            size_bytes += (command_bytes := sum(map(len, command)))
+            if batch and (len(batch) == _BATCH_COUNT_MAX or size_bytes > _BATCH_BYTES_MAX):
+                _commit(db, batch)
+                batch, size_bytes = [], command_bytes
+            batch.append(command)
+        if batch:
+            _commit(db, batch)
+        return []
+
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        """Remove keys."""
+        db, prefix = self._open()
+        for batch in _batches([self._key(prefix, key, version) for key in keys]):
+            db.execute("DEL", *batch)
+
+    def clear(self) -> None:
+        """Remove the entries with this LOCATION and KEY_PREFIX, of all versions."""
+        _remove_prefix(*self._open())
+
+    # The base class builds these from `aget` and `aset`, which is neither atomic nor one request.
+
+    async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        """See `incr`."""
+        return await sync_to_async(self.incr)(key, delta, version)
+
+    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> Any:
+        """See `get_many`."""
+        return await sync_to_async(self.get_many)(keys, version)
+
+    async def aset_many(
+        self, data: Mapping[Any, object], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
+        """See `set_many`."""
+        return await sync_to_async(self.set_many)(data, timeout, version)
+
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        """See `delete_many`."""
+        await sync_to_async(self.delete_many)(keys, version)
+
+
+def _commit(db: SyncDatabase, commands: list[list[bytes]]) -> list[Any]:
+    """Apply all commands or none, and return their replies."""
+    tx = db._inner.transaction()
+    for command in commands:
+        tx.execute(*command)
+    return db._loop.run(tx.commit())

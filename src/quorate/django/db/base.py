@@ -1,0 +1,97 @@
+"""The connection. Django loads a backend from the module with this name."""
+
+import weakref
+from typing import Any, Final
+
+from django.db.backends.sqlite3 import base as sqlite
+from django.db.backends.sqlite3.features import DatabaseFeatures as SQLiteFeatures
+from django.utils.asyncio import async_unsafe
+
+import quorate.sql
+from quorate.django.db.client import DatabaseClient
+from quorate.django.db.creation import DatabaseCreation
+from quorate.django.db.cursor import Cursor
+from quorate.django.locations import Location, locate_database
+from quorate.sql import dbapi
+
+_TIMEOUT_S: Final = 30
+"""How long a writer waits for its turn. That includes an election, and the lease of a writer that has died."""
+
+
+class DatabaseFeatures(SQLiteFeatures):
+    """Django asks the standard library for the version of SQLite, but the one in apsw runs the statements."""
+
+    can_alter_table_drop_column = True
+    can_return_columns_from_insert = True
+    can_return_rows_from_update = True
+    supports_aggregate_order_by_clause = True
+    # Django would try it in a transaction, for which each new thread would wait.
+    supports_json_field = True
+
+
+class DatabaseWrapper(sqlite.DatabaseWrapper):
+    """A connection to a database in a cluster. Its `vendor` stays "sqlite", which selects the dialect."""
+
+    display_name = "Quorate"
+    Database = dbapi
+    client_class = DatabaseClient
+    creation_class = DatabaseCreation
+    features_class = DatabaseFeatures
+    transaction_mode: str | None
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        # What the open transaction has enqueued, so that it can read it; and how much of that precedes each savepoint.
+        self.uncommitted_tasks: list[tuple[str, Any]] = []
+        self._task_counts: dict[str, int] = {}
+
+    @property
+    def location(self) -> Location:
+        """Where the database is."""
+        return locate_database(self.settings_dict)
+
+    def get_connection_params(self) -> dict[str, Any]:
+        """Return the keywords of `quorate.sql.open`."""
+        params: dict[str, Any] = super().get_connection_params()
+        del params["database"], params["uri"]
+        # A block that begins by reading could not write once another one has committed. So blocks take turns.
+        self.transaction_mode = self.transaction_mode or "IMMEDIATE"
+        return {"timeout": _TIMEOUT_S, **params}
+
+    @async_unsafe  # type: ignore[untyped-decorator]
+    def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
+        """Open the database. All connections of a process share one client and one cache of pages."""
+        connection = quorate.sql.open(self.location.url, **conn_params)
+        self._readers: weakref.WeakSet[Cursor] = weakref.WeakSet()
+        self._forget_tasks()
+        sqlite.register_functions(connection)
+        for command in ("PRAGMA foreign_keys = ON", *filter(str.strip, self.init_commands)):
+            connection.execute(command).close()
+        return connection
+
+    def create_cursor(self, name: str | None = None) -> Cursor:
+        """Return a new cursor."""
+        cursor: Cursor = self.connection.cursor(factory=Cursor)
+        cursor.readers = self._readers
+        return cursor
+
+    def _forget_tasks(self) -> None:
+        self.uncommitted_tasks.clear()
+        self._task_counts.clear()
+
+    def _commit(self) -> None:
+        super()._commit()
+        self._forget_tasks()
+
+    def _rollback(self) -> None:
+        self._forget_tasks()
+        super()._rollback()
+
+    def _savepoint(self, sid: str) -> None:
+        super()._savepoint(sid)
+        if self.uncommitted_tasks:
+            self._task_counts[sid] = len(self.uncommitted_tasks)
+
+    def _savepoint_rollback(self, sid: str) -> None:
+        super()._savepoint_rollback(sid)
+        del self.uncommitted_tasks[self._task_counts.get(sid, 0) :]

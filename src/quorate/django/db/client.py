@@ -1,0 +1,26 @@
+"""`manage.py dbshell`."""
+
+import sys
+from collections.abc import Sequence
+from typing import Any, Final
+
+from django.db.backends.base.client import BaseDatabaseClient
+
+from quorate.django.locations import locate_database
+
+_LOGIN: Final = ("user", "password")
+
+
+class DatabaseClient(BaseDatabaseClient):
+    """Runs `quorate sql`."""
+
+    executable_name = "quorate"
+
+    @classmethod
+    def settings_to_cmd_args_env(
+        cls, settings_dict: dict[str, Any], parameters: Sequence[str]
+    ) -> tuple[list[str], dict[str, str]]:
+        """Return the command and its environment, which has the password, because all users can read arguments."""
+        location = locate_database(settings_dict)
+        login = {f"QUORATE_{word.upper()}": text for word, text in location.options.items() if word in _LOGIN}
+        return [sys.executable, "-P", "-m", "quorate", "sql", location.url_without(*_LOGIN), *parameters], login

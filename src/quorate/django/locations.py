@@ -1,0 +1,150 @@
+"""Finds the cluster and the name of a database, a cache or a task backend in the settings."""
+
+import atexit
+import functools
+import itertools
+import json
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+from urllib.parse import quote, urlencode
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.backends.base.creation import TEST_DATABASE_PREFIX
+
+from quorate.api import SyncDatabase
+from quorate.django.shared_store import address_of
+from quorate.kernel.errors import UsageError
+from quorate.sql import parse_url, shared_client
+from quorate.store import place_of
+
+REAL_NAME: Final = "QUORATE_REAL_NAME"
+"""Under this key the settings of a database keep the URL that the test runner has replaced."""
+
+_SCHEME: Final = "quorate://"
+
+
+@dataclass(frozen=True)
+class Location:
+    """A name in a cluster. An embedded store appears as a cluster on the loopback interface."""
+
+    # The arguments of `quorate.connect`.
+    cluster: str
+    options: Mapping[str, Any] = field(repr=False)
+    keyspace: str
+    name: str
+
+    def url_without(self, *hidden: str) -> str:
+        """Return the URL of the database, without some options."""
+        options = {**self.options, "keyspace": self.keyspace}
+        options["request_timeout"] = options.pop("timeout", "")
+        query = urlencode({word: value for word, value in options.items() if value != "" and word not in hidden})
+        return f"{self.cluster}/{quote(self.name, safe='')}?{query}".removesuffix("?")
+
+    @functools.cached_property
+    def url(self) -> str:
+        """The URL of the database, with the login."""
+        return self.url_without()
+
+    @property
+    def client(self) -> SyncDatabase:
+        """The client that the process shares."""
+        return shared_client(self.url)
+
+    @functools.cached_property
+    def _group_count(self) -> int:
+        db = self.client
+        return int(json.loads(db._loop.run(db._inner.executor.admin([b"STATUS"])))["counters"].get("groups", 1))
+
+    def queue_name(self, name: str) -> str:
+        """Return the full name of a queue: NAME:QUEUE, with a number if that puts it into the group of the database.
+
+        A commit cannot span Raft groups. Their number never changes, so neither does this name.
+        """
+        first, count = f"{self.name}:{name}", self._group_count
+        names = itertools.chain([first], (f"{first}#{number}" for number in itertools.count(1)))
+        return next(one for one in names if _place_of(one, count) == _place_of(self.name, count))
+
+    def can_commit_queues_of(self, other: "Location") -> bool:
+        """Return whether a transaction of this database can put jobs into the queues of a location."""
+        if self.keyspace or self.cluster != other.cluster:
+            return False
+        return _place_of(self.name, self._group_count) == _place_of(other.name, self._group_count)
+
+
+def _place_of(name: str, group_count: int) -> int:
+    return place_of(b"{%b}" % name.encode(), group_count)
+
+
+def is_url(text: object) -> bool:
+    """Return whether a setting is a URL of Quorate."""
+    return isinstance(text, str) and text.startswith(_SCHEME)
+
+
+def _parse(url: object) -> Any:
+    try:
+        if not isinstance(url, str):
+            raise UsageError(f"expected a URL like {_SCHEME}host:port/name, got {url!r}")
+        if not (parts := parse_url(url)).name:
+            raise UsageError(f"the URL must have a name after the addresses, as in {_SCHEME}host:port/name")
+    except UsageError as cause:
+        raise ImproperlyConfigured(f"a NAME or LOCATION for Quorate is invalid: {cause}") from None
+    return parts
+
+
+def name_in(url: str) -> str:
+    """Return the name in a URL."""
+    return str(_parse(url).name)
+
+
+def renamed(url: str, name: str) -> str:
+    """Return a URL with another name."""
+    place, mark, query = url.removeprefix(_SCHEME).partition("?")
+    return f"{_SCHEME}{place.partition('/')[0]}/{quote(name, safe='')}{mark}{query}"
+
+
+@functools.lru_cache(maxsize=1024)
+def _locate(url: str, user: str, password: str, *, is_for_tests: bool = False) -> Location:
+    parts = _parse(url)
+    name = TEST_DATABASE_PREFIX + parts.name if is_for_tests else parts.name
+    if not parts.directory:
+        login = {word: text for word, text in (("user", user), ("password", password)) if text}
+        return Location(parts.cluster, parts.options | login, parts.keyspace, name)
+    try:
+        address, password = address_of(parts.directory)
+    except UsageError as cause:
+        raise ImproperlyConfigured(str(cause)) from None
+    location = Location(_SCHEME + address, {"user": "default", "password": password}, "", name)
+    atexit.register(location.client.close)  # before the store stops
+    return location
+
+
+def locate_database(settings: Mapping[str, Any]) -> Location:
+    """Return the location of an entry in DATABASES. This starts an embedded store."""
+    return _locate(settings["NAME"], settings["USER"], settings["PASSWORD"])
+
+
+def _is_testing() -> bool:
+    """Return whether a runner has called `setup_test_environment`, as that of Django and pytest-django do."""
+    return hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
+
+
+def locate_service(url: str) -> Location:
+    """Return the location of a cache or a task backend; without a URL, that of the database.
+
+    Tests get another name, so they neither read nor clear real data. It is that of their database if they have one.
+    """
+    for alias in sorted(connections.settings, key=lambda alias: alias != DEFAULT_DB_ALIAS):
+        settings = connections.settings[alias]
+        real = settings.get(REAL_NAME, settings["NAME"])
+        if is_url(real) and (not url or url == real):
+            if settings["NAME"] == real and _is_testing():
+                return _locate(real, settings["USER"], settings["PASSWORD"], is_for_tests=True)
+            return locate_database(settings)
+    if not url:
+        raise ImproperlyConfigured(
+            f"no entry of DATABASES is in Quorate, so the cache or task backend needs a LOCATION: {_SCHEME}host:port/name"
+        )
+    return _locate(url, "", "", is_for_tests=_is_testing())

@@ -1,0 +1,49 @@
+"""`manage.py quorate_worker`: runs the tasks of the project under the supervisor of `quorate worker`."""
+
+import json
+import logging
+import os
+import sys
+from argparse import ArgumentParser
+from typing import Any
+
+from django.core.management.base import BaseCommand, CommandError
+
+from quorate.api import WorkerOptions, run_workers
+from quorate.kernel.errors import QuorateError
+
+
+class Command(BaseCommand):
+    """Runs tasks until SIGTERM or Ctrl-C."""
+
+    help = "Run tasks. SIGTERM and Ctrl-C wait for those that have started."
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        """Declare the options."""
+        parser.add_argument("--backend", default="default", help="The alias in TASKS.")
+        parser.add_argument("--queue", action="append", default=[], help="Run only this queue; may be repeated.")
+        parser.add_argument("--processes", type=int, default=1, help="How many processes run tasks.")
+        parser.add_argument("--grace", type=float, default=20, help="Seconds that running tasks get at a stop.")
+        parser.add_argument("--reload", action="store_true", help="Restart when a Python file below here changes.")
+
+    def handle(
+        self, *, backend: str, queue: list[str], processes: int, grace: float, reload: bool, **_options: Any
+    ) -> None:
+        """Supervise the worker processes."""
+        from quorate.django.tasks.runner import create_app
+
+        if not 1 <= processes <= 1_000:
+            raise CommandError(f"--processes must be from 1 to 1,000, got {processes}")
+        if not 0 <= grace <= 86_400:
+            raise CommandError(f"--grace must be from 0 to 86,400 seconds, got {grace:g}")
+        logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+        logging.getLogger("quorate.worker").setLevel(logging.INFO)
+        os.environ["QUORATE_DJANGO_WORKER"] = json.dumps([backend, queue])
+        os.environ["PYTHONPATH"] = os.pathsep.join(sys.path)  # manage.py may be in another directory, or extend it
+        try:
+            create_app(backend, queue)  # reports wrong settings without a traceback
+            status = run_workers(WorkerOptions("quorate.django.worker:app", processes, grace, is_reloading=reload))
+        except QuorateError as cause:
+            raise CommandError(str(cause)) from cause
+        if status:
+            raise CommandError("a task outlasted --grace, so its process was killed; the task will run again")

@@ -1,0 +1,155 @@
+"""Enqueues tasks, and finds their results."""
+
+import functools
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.utils.crypto import get_random_string
+
+from quorate.django.db.base import DatabaseWrapper
+from quorate.django.locations import Location, locate_service
+from quorate.django.tasks.framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, normalize_json, signals
+from quorate.django.tasks.records import Call, Progress, find_task, progress_key, read_progress, to_result
+from quorate.kernel.errors import UsageError
+from quorate.services import Queue, to_seconds
+
+_DEFAULTS: Final = {
+    "LOCATION": "",
+    "ATTEMPTS": 1,
+    "BACKOFF": (1, 600),
+    "KEEP_RESULTS": "7d",
+    "CONCURRENCY": 8,
+    "LEASE": 15,
+}
+# The id of a result is random characters, "-" and the name of the queue. Django promises fewer than 64 characters.
+_RANDOM_COUNT: Final = 22
+_QUEUE_NAME_COUNT_MAX: Final = 40
+
+
+def _is_queue_name(name: object) -> bool:
+    return isinstance(name, str) and 0 < len(name) <= _QUEUE_NAME_COUNT_MAX and name.isprintable() and "}" not in name
+
+
+def _open_transactions() -> list[Any]:
+    """Return the connections of this thread that are in a transaction, the default one first."""
+    found = [
+        one
+        for one in connections.all(initialized_only=True)
+        if one.in_atomic_block or (isinstance(one, DatabaseWrapper) and one.connection and not one.autocommit)
+    ]
+    return sorted(found, key=lambda one: one.alias != DEFAULT_DB_ALIAS)
+
+
+class QuorateBackend(BaseTaskBackend):  # type: ignore[misc]
+    """Puts each task as a job into the queue NAME:QUEUE, where NAME is that of the database."""
+
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        if unknown := sorted(self.options.keys() - _DEFAULTS.keys()):
+            raise ImproperlyConfigured(
+                f"the OPTIONS of TASKS[{alias!r}] are {', '.join(_DEFAULTS)}, got {unknown[0]!r}"
+            )
+        self.options: dict[str, Any] = _DEFAULTS | self.options
+        try:
+            self.keep_s = to_seconds(self.options["KEEP_RESULTS"], "KEEP_RESULTS", least=1)
+            self.queue_options: dict[str, Any] = {
+                "attempts": self.options["ATTEMPTS"],
+                "backoff": self.options["BACKOFF"],
+                "keep_failed": self.keep_s,
+                "keep_keys": self.keep_s,
+            }
+            no_client: Any = None
+            Queue(no_client, "check", **self.queue_options)
+        except UsageError as cause:
+            raise ImproperlyConfigured(f"the OPTIONS of TASKS[{alias!r}] are invalid: {cause}") from cause
+
+    @property
+    def location(self) -> Location:
+        """Where the queues are. The test runner changes it."""
+        return locate_service(self.options["LOCATION"])
+
+    def validate_task(self, task: Any) -> None:
+        """Raise InvalidTask if this backend cannot run a task."""
+        super().validate_task(task)
+        if not _is_queue_name(task.queue_name):
+            raise InvalidTask(
+                f"the name of a queue must have 1 to {_QUEUE_NAME_COUNT_MAX} printable characters without '}}', "
+                f"got {task.queue_name!r}"
+            )
+
+    def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Put a task. Inside a transaction, it is put if and when that commits."""
+        self.validate_task(task)
+        find_task(task.module_path)
+        call = Call(
+            id=f"{get_random_string(_RANDOM_COUNT)}-{task.queue_name}",
+            path=task.module_path,
+            args=normalize_json(args),
+            kwargs=normalize_json(kwargs),
+            queue_name=task.queue_name,
+            priority=int(task.priority),
+            run_after=task.run_after and task.run_after.timestamp(),
+            enqueued_at=time.time(),
+        )
+        progress = Progress.of(call)
+        result = to_result(progress, "READY", self.alias)
+        self._put(call, progress)
+        signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def _put(self, call: Call, progress: Progress) -> None:
+        location = self.location
+        queue = location.client.queue(location.queue_name(call.queue_name))
+        delay_s = max(0.0, (call.run_after or 0) - time.time())
+        options: dict[str, Any] = {"key": call.id, "priority": call.priority, "delay": delay_s}
+        transactions = _open_transactions()
+        for connection in transactions:
+            if isinstance(connection, DatabaseWrapper) and connection.location.can_commit_queues_of(location):
+                connection.validate_no_broken_transaction()
+                with connection.wrap_database_errors:
+                    queue.put_in(connection.connection, call, **options)
+                connection.uncommitted_tasks.append((call.id, progress))
+                return
+        if blocks := [one for one in transactions if one.in_atomic_block]:  # no commit can include both
+            blocks[0].on_commit(functools.partial(queue.put, call, **options))
+        else:
+            queue.put(call, **options)
+
+    def get_result(self, result_id: str) -> Any:
+        """Return the state of a task. Raise TaskResultDoesNotExist if it was never committed, or is no longer kept."""
+        random, _, queue_name = str(result_id).partition("-")
+        is_valid = len(random) == _RANDOM_COUNT and random.isascii() and _is_queue_name(queue_name)
+        if not is_valid or (found := self._find(result_id, queue_name)) is None:
+            raise TaskResultDoesNotExist(result_id)
+        return to_result(*found, self.alias)
+
+    def _find(self, result_id: str, queue_name: str) -> tuple[Progress, str] | None:
+        """Return the progress and the status of a task."""
+        for connection in _open_transactions():
+            if own := dict(getattr(connection, "uncommitted_tasks", ())).get(result_id):
+                return own, "READY"
+        location = self.location
+        db, name = location.client, location.queue_name(queue_name)
+        # In this order, because a worker stores the outcome before the job ends.
+        job = None if (job_id := db.queue(name).id_of(result_id)) is None else db.queue(name).job(job_id)
+        progress = read_progress(db.get(progress_key(name, result_id)))
+        if progress is not None and progress.outcome and (job is None or progress.outcome == "SUCCESSFUL"):
+            return progress, progress.outcome
+        if job is None:
+            return None
+        progress = progress or Progress.of(msgspec.convert(job.payload, Call))
+        if job.state != "failed":
+            return progress, "RUNNING" if job.state == "running" else "READY"
+        if not progress.outcome:  # its workers have died
+            progress.errors.append(("quorate.services.JobFailed", job.error))
+            progress.outcome, progress.finished_at = "FAILED", progress.last_attempted_at
+        return progress, "FAILED"

@@ -1,0 +1,97 @@
+"""What is stored of a task, and the `TaskResult` that shows it.
+
+The payload of the job is a `Call`, and its key is the id of the result. So `enqueue` is one put, which can join a SQL
+transaction, and the queue alone knows whether a task waits or runs. Workers add a `Progress`, which outlasts the job.
+"""
+
+from datetime import UTC, datetime
+from typing import Any
+
+import msgspec
+from django.conf import settings
+from django.utils.module_loading import import_string
+
+from quorate.django.tasks.framework import InvalidTask, base
+from quorate.services import decode, encode
+
+
+class Call(msgspec.Struct, kw_only=True):
+    """A task with its arguments. Times are seconds since 1970."""
+
+    id: str
+    path: str
+    args: list[Any]
+    kwargs: dict[Any, Any]
+    queue_name: str
+    priority: int
+    run_after: float | None
+    enqueued_at: float
+
+
+class Progress(msgspec.Struct, kw_only=True):
+    """The attempts of a call. The call and the value are encoded separately, so each may have the size of a payload."""
+
+    call: bytes
+    # "SUCCESSFUL" or "FAILED" after the last attempt; before that, "".
+    outcome: str = ""
+    value: bytes = b"null"
+    worker_ids: list[str] = []
+    # The path of the class, and the traceback.
+    errors: list[tuple[str, str]] = []
+    started_at: float | None = None
+    last_attempted_at: float | None = None
+    finished_at: float | None = None
+
+    @classmethod
+    def of(cls, call: Call) -> "Progress":
+        """Return the progress of a call that has not started."""
+        return cls(call=encode(call, "the arguments of the task"))
+
+
+def progress_key(queue_name: str, result_id: str) -> str:
+    """Return the key of a `Progress`. It is in the Raft group of the queue, which fences its writers."""
+    return f"quorate:django:{{{queue_name}}}:{result_id}"
+
+
+def read_progress(data: bytes | None) -> Progress | None:
+    """Return the content of a key, if it exists."""
+    return None if data is None else msgspec.msgpack.decode(data, type=Progress)
+
+
+def find_task(path: str) -> Any:
+    """Return the task with a dotted path. A payload cannot name any other function."""
+    try:
+        task = import_string(path)
+    except ImportError as cause:
+        raise InvalidTask(f"the task {path} cannot be imported: {cause}") from cause
+    if not isinstance(task, base.Task):
+        raise InvalidTask(f"{path} is not a task; workers find a task by its name, so use @task as a decorator")
+    return task
+
+
+def _to_datetime(seconds: float | None) -> datetime | None:
+    return None if seconds is None else datetime.fromtimestamp(seconds, UTC if settings.USE_TZ else None)
+
+
+def to_result(progress: Progress, status: str, backend: str) -> Any:
+    """Return a `TaskResult`."""
+    call = decode(progress.call, Call, "the arguments of the task")
+    task = find_task(call.path).using(
+        priority=call.priority, queue_name=call.queue_name, run_after=_to_datetime(call.run_after), backend=backend
+    )
+    result = base.TaskResult(
+        task=task,
+        id=call.id,
+        status=base.TaskResultStatus(status),
+        enqueued_at=_to_datetime(call.enqueued_at),
+        started_at=_to_datetime(progress.started_at),
+        last_attempted_at=_to_datetime(progress.last_attempted_at),
+        finished_at=_to_datetime(progress.finished_at) if status == progress.outcome else None,
+        args=call.args,
+        kwargs=call.kwargs,
+        backend=backend,
+        errors=[base.TaskError(exception_class_path=path, traceback=text) for path, text in progress.errors],
+        worker_ids=list(progress.worker_ids),
+    )
+    object.__setattr__(result, "_return_value", decode(progress.value, Any, "the result of the task"))
+    return result
