@@ -3,8 +3,9 @@
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Literal
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
@@ -13,15 +14,18 @@ from quorate.kernel import BYTE_ORDER_MARK, decode_lines
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
-    from quorate.sql import Connection, Cursor
+    from quorate.sql import Connection, Script, Shell
 
 _ARGUMENT = "the argument"
+_Show = Callable[[Any], None]
 
 
 @for_clients
 def sql(
     access: Access,
-    keyspace: Annotated[str, typer.Argument(help="The name of a keyspace in ranges.")],
+    keyspace: Annotated[
+        str, typer.Argument(metavar="NAME", help="A database, its URL, or a keyspace in ranges with its tables.")
+    ],
     script: Annotated[str | None, typer.Argument(help="Statements. Default: read them from standard input.")] = None,
     notation: Annotated[
         Literal["csv", "exact-csv", "jsonl", "spreadsheet"],
@@ -30,39 +34,69 @@ def sql(
     batch: Annotated[
         int, typer.Option(help="For large dumps: ignore BEGIN and COMMIT, and commit every N statements.", min=0)
     ] = 0,
+    place: Annotated[
+        str | None, typer.Option("--keyspace", help="The keyspace that holds the database: one in ranges, or default.")
+    ] = None,
+    source: Annotated[Path | None, typer.Option("--import", help="Copy this SQLite file into the database.")] = None,
+    target: Annotated[Path | None, typer.Option("--export", help="Copy the database into this SQLite file.")] = None,
+    replace: Annotated[bool, typer.Option("--replace", help="Overwrite the tables or the file that exist.")] = False,
 ) -> None:
-    """Run SQL on a keyspace in ranges and print CSV. A script stops at its first error."""
+    """Run SQL and print CSV, or import or export an SQLite file. A script stops at its first error."""
     from quorate.api import connect_sync
-    from quorate.runtime import STANDARD_INPUT, input_lines
-    from quorate.sql import Script, connect
+    from quorate.cli.sql_databases import copy_file, is_in_ranges, opened
+    from quorate.sql import DatabaseScript, Script, Shell, connect
 
+    copies = [one for one in (source, target) if one is not None]
+    if len(copies) + (script is not None or batch > 0) > 1:
+        raise UsageError("give only one of these: statements, --import, --export")
+    if replace and not copies:
+        raise UsageError("--replace needs --import or --export")
     show = _printer(notation)
-    with connect_sync(f"quorate://{access.at}", **access.login) as db:
-        connection = connect(db.ranges(keyspace), autocommit=True)
-        if script is not None:
-            name, lines = _ARGUMENT, decode_lines([os.fsencode(script)], _ARGUMENT, keeps_ends=True)
-        elif sys.stdin.isatty():
-            _converse(connection, keyspace, show)
+    with ExitStack() as stack:
+        db = None if "://" in keyspace else stack.enter_context(connect_sync(f"quorate://{access.at}", **access.login))
+        if db is not None and place is None and is_in_ranges(db, keyspace):
+            if copies:
+                raise UsageError(f"{keyspace} is a keyspace in ranges, but files need a database: NAME --keyspace {keyspace}")
+            tables = connect(db.ranges(keyspace), autocommit=True)
+            _run(tables, keyspace, script, show, lambda name: Script(tables, name, batch))
             return
+        name, database = stack.enter_context(opened(db, keyspace, place, access.login))
+        if copies:
+            copy_file(database, name, copies[0], imports=source is not None, replace=replace)
         else:
-            name, lines = STANDARD_INPUT, input_lines(keeps_ends=True)
-        running = Script(connection, name, batch)
-        try:
-            for cursor in running.run(lines):
-                show(cursor)
-        except (KeyboardInterrupt, OSError, UnicodeEncodeError) as cause:
-            typer.echo(f"stopped: {str(cause) or 'interrupted'}. {running.outcome()}", err=True)
-            raise typer.Exit(130 if isinstance(cause, KeyboardInterrupt) else 1) from cause
+            shell = Shell(database, show)
+            _run(shell, name, script, show, lambda name: DatabaseScript(shell, name, batch))
 
 
-def _printer(notation: str) -> Callable[["Cursor"], None]:
+def _run(
+    connection: "Connection | Shell", title: str, script: str | None, show: _Show, make: Callable[[str], "Script"]
+) -> None:
+    from quorate.runtime import STANDARD_INPUT, input_lines
+
+    if script is not None:
+        name, lines = _ARGUMENT, decode_lines([os.fsencode(script)], _ARGUMENT, keeps_ends=True)
+    elif sys.stdin.isatty():
+        _converse(connection, title, show)
+        return
+    else:
+        name, lines = STANDARD_INPUT, input_lines(keeps_ends=True)
+    running = make(name)
+    try:
+        for cursor in running.run(lines):
+            show(cursor)
+    except (KeyboardInterrupt, OSError, UnicodeEncodeError) as cause:
+        typer.echo(f"stopped: {str(cause) or 'interrupted'}. {running.outcome()}", err=True)
+        raise typer.Exit(130 if isinstance(cause, KeyboardInterrupt) else 1) from cause
+
+
+def _printer(notation: str) -> _Show:
     from quorate.sql import OUTPUT_FORMATS
 
     # Without the mark, Excel reads the file as Windows-1252.
     start = BYTE_ORDER_MARK if notation == "spreadsheet" else ""
     encoding = sys.stdout.encoding if notation == "csv" else "utf-8"
 
-    def show(cursor: "Cursor") -> None:
+    def show(cursor: Any) -> None:
         nonlocal start
         if cursor.description:
             for line in OUTPUT_FORMATS[notation]([column[0] for column in cursor.description], cursor):
@@ -73,12 +107,13 @@ def _printer(notation: str) -> Callable[["Cursor"], None]:
     return show
 
 
-def _converse(connection: "Connection", keyspace: str, show: Callable[["Cursor"], None]) -> None:
+def _converse(connection: "Connection | Shell", keyspace: str, show: _Show) -> None:
     from quorate.sql import Error, split_statements
 
     for statement in split_statements(_prompt(keyspace)):
         try:
-            show(connection.execute(statement))
+            if cursor := connection.execute(statement):
+                show(cursor)
         except Error as cause:
             typer.echo(f"error: {cause}", err=True)
     if connection.in_transaction:

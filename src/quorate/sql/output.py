@@ -5,6 +5,7 @@ import io
 import json
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 from typing import Any, Final
 
 from quorate.sql.schema import Row
@@ -16,7 +17,7 @@ def _csv(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
     line = io.StringIO()
     # Before Python 3.13, the writer quotes a line end only if its terminator contains that character.
     writer = csv.writer(line, lineterminator="\r\n")
-    for row in (names, *rows):
+    for row in chain([names], rows):
         writer.writerow(row)
         yield line.getvalue().removesuffix("\r\n") + "\n"
         line.seek(0)
@@ -24,12 +25,12 @@ def _csv(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
 
 
 def _exact_csv(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
-    for row in (names, *rows):
+    for row in chain([names], rows):
         yield ",".join("NULL" if value is None else _field(value) for value in row) + "\n"
 
 
 def _spreadsheet(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
-    for row in (names, *rows):
+    for row in chain([names], rows):
         # Readers skip an empty line, so a row of one NULL gets quotes.
         yield (",".join(map(_cell, row)) or '""') + "\r\n"
 

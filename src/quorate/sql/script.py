@@ -130,7 +130,7 @@ class Script:
         self._current = statement
         if is_unfinished(statement.text):
             raise ProgrammingError("the input ends within this statement: a quote or a comment is not closed")
-        words = words_of(statement.text)
+        words = self._words_of(statement.text)
         is_skipped = bool(_STATISTICS.fullmatch(" ".join(words[:3])))
         if self._batch_count:
             is_skipped |= words[0] in ("BEGIN", "COMMIT", "END")
@@ -142,6 +142,9 @@ class Script:
         self._current = None
         self._settle()
         return cursor
+
+    def _words_of(self, text: str) -> list[str]:
+        return words_of(text)
 
     def _prepare_batch(self, statement: Statement, verb: str) -> None:
         if verb in ("ROLLBACK", "SAVEPOINT", "RELEASE"):

@@ -26,6 +26,7 @@ from typing import Any
 
 import apsw
 
+from quorate.sql.dbapi.asynchronous import AsyncConnection, AsyncCursor
 from quorate.sql.dbapi.blob import Blob
 from quorate.sql.dbapi.connection import LEGACY_TRANSACTION_CONTROL, Connection
 from quorate.sql.dbapi.cursor import Cursor
@@ -47,6 +48,8 @@ __all__ = [
     "LEGACY_TRANSACTION_CONTROL",
     "PARSE_COLNAMES",
     "PARSE_DECLTYPES",
+    "AsyncConnection",
+    "AsyncCursor",
     "Binary",
     "Blob",
     "Connection",

@@ -15,12 +15,14 @@ from quorate.sql.dbapi.blob import Blob
 from quorate.sql.dbapi.callbacks import Function
 from quorate.sql.dbapi.cursor import Cursor
 from quorate.sql.dbapi.errors import CLOSED, translated
+from quorate.sql.dbapi.parameters import frozen
 from quorate.sql.dbapi.rows import Scratch
 from quorate.sql.dbapi.statements import Statement
 
 LEGACY_TRANSACTION_CONTROL = -1
 
 _LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
+_RECORDED_COUNT_MAX = 1000
 _REMEMBERED_COUNT = 512
 _REMEMBERED_LENGTH_MAX = 16384
 _new_cursor = partial(Cursor.__new__, Cursor)
@@ -63,6 +65,8 @@ class Connection(sqlite3.Connection):
         self._idle: list[apsw.Cursor] = []
         self._tracer: Callable[[apsw.Cursor, str, Any], bool] | None = None
         self._scratch_database: Scratch | None = None
+        # A caller that sets a list gets the statements that run. It becomes None again if it would be incomplete.
+        self._recorded: list[tuple[Statement, Any]] | None = None
         self._thread, self._refusal = get_ident(), None
         engine.set_busy_timeout(int(min(timeout * 1000, 2**31 - 1)))
         if autocommit is False:
@@ -108,6 +112,12 @@ class Connection(sqlite3.Connection):
                 del self._statements[next(iter(self._statements))]
             self._statements[sql] = statement
         return statement
+
+    def _record(self, statement: Statement, parameters: Any) -> None:
+        if self._recorded is None or len(self._recorded) >= _RECORDED_COUNT_MAX:
+            self._recorded = None
+        else:
+            self._recorded.append((statement, frozen(parameters)))
 
     def _engine_cursor(self) -> apsw.Cursor:
         cursor = self.engine.cursor()
@@ -353,6 +363,7 @@ class Connection(sqlite3.Connection):
     def blobopen(self, table: str, column: str, row: int, /, *, readonly: bool = False, name: str = "main") -> Any:
         """Open one value, to read or write it in pieces."""
         with self._using() as engine:
+            self._recorded = None
             return Blob(self._using, engine.blob_open(name, table, column, row, not readonly))
 
     def backup(

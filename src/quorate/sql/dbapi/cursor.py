@@ -123,6 +123,8 @@ class Cursor(sqlite3.Cursor):
                         break
             else:
                 parameters = bindable(parameters)
+            if connection._recorded is not None:
+                connection._record(statement, parameters)
             idle = connection._idle
             rows = self._rows = idle.pop() if idle else connection._engine_cursor()
             if not statement.is_prepared:
@@ -246,6 +248,7 @@ class Cursor(sqlite3.Cursor):
         with connection._using() as engine:
             check_text(engine, sql_script, ValueError)
             self._abandon()
+            connection._recorded = None
             connection._commit_before_script()
             for _ in connection._engine_cursor().execute(sql_script, can_cache=False):
                 pass

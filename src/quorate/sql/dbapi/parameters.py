@@ -2,6 +2,7 @@
 
 import sqlite3
 from collections.abc import Iterator, Mapping
+from copy import copy
 from typing import Any
 
 ADAPTERS = sqlite3.adapters
@@ -25,6 +26,13 @@ def bindable(parameters: Any) -> Any:
         if not hasattr(kind, "__getitem__"):
             raise sqlite3.ProgrammingError("parameters are of unsupported type")
     return [_adapted(parameters[index], index + 1) for index in range(len(parameters))]
+
+
+def frozen(parameters: Any) -> Any:
+    """Return a copy of what `bindable` returned, which the caller's later changes do not reach."""
+    if isinstance(parameters, _Named):
+        return _Named(copy(parameters._values))
+    return dict(parameters) if type(parameters) is dict else tuple(parameters)
 
 
 def _adapted(value: Any, label: int | str) -> Any:

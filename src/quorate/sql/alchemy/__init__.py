@@ -1,0 +1,7 @@
+"""SQLAlchemy on a database: `create_engine("sqlite+quorate://host:port/app")`, and `create_async_engine` likewise."""
+
+from quorate.sql.alchemy.asynchronous import AsyncDialect
+from quorate.sql.alchemy.dialect import Dialect
+from quorate.sql.alchemy.sessions import connection_of
+
+__all__ = ["AsyncDialect", "Dialect", "connection_of"]

@@ -1,0 +1,34 @@
+"""Gives jobs and workflows access to the transaction of a session."""
+
+from collections.abc import Awaitable
+from typing import Any, overload
+
+from sqlalchemy import Connection
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
+from sqlalchemy.orm import Session, scoped_session
+
+from quorate.kernel.errors import UsageError
+from quorate.sql.alchemy.dialect import Dialect
+from quorate.sql.alchemy.transactions import TAKE_TURN
+
+
+@overload
+def connection_of(session: Session | scoped_session[Any] | Connection) -> Any: ...
+@overload
+def connection_of(session: AsyncSession | async_scoped_session[Any] | AsyncConnection) -> Awaitable[Any]: ...
+def connection_of(session: Any) -> Any:
+    """Return the database connection of a session or connection: `mail.put_in(connection_of(session), order.id)`.
+
+    What is put there commits and rolls back with the session. Await the result for an asynchronous one. It is valid
+    until the transaction ends, because the connection then returns to the pool.
+    """
+    if isinstance(session, async_scoped_session | scoped_session):
+        session = session()
+    if isinstance(session, AsyncSession | AsyncConnection):
+        return session.run_sync(connection_of)
+    connection = session.connection() if isinstance(session, Session) else session
+    if not isinstance(connection, Connection) or not isinstance(connection.dialect, Dialect):
+        raise UsageError(f"expected a session or connection of an engine for sqlite+quorate://, got {session!r}")
+    # This also begins the transaction, without which `commit` of SQLAlchemy would do nothing.
+    connection.exec_driver_sql(TAKE_TURN).close()
+    return connection.connection.driver_connection

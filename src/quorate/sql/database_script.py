@@ -1,0 +1,60 @@
+"""Runs a script on a database, with the reports of `Script`."""
+
+import sqlite3
+from collections.abc import Callable
+from typing import Any, cast
+
+from quorate.kernel.errors import IndefiniteError
+from quorate.sql import dbapi
+from quorate.sql.errors import CommitUnknown, DatabaseError, ProgrammingError
+from quorate.sql.script import Script
+from quorate.sql.text import tokens_of
+
+
+def reported(error: sqlite3.Error) -> DatabaseError:
+    """Return the error as one of Quorate, whose exit status says whether the commit may have happened."""
+    is_unknown = isinstance(error, CommitUnknown | IndefiniteError) or isinstance(error.__cause__, IndefiniteError)
+    return (CommitUnknown if is_unknown else DatabaseError)(str(error))
+
+
+class Shell:
+    """Runs statements and shows their rows. SQLite computes rows while they are read, so both can fail."""
+
+    def __init__(self, connection: dbapi.Connection, show: Callable[[dbapi.Cursor], None]) -> None:
+        self._connection, self._show = connection, show
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+        return self._connection.in_transaction
+
+    def execute(self, statement: str) -> None:
+        """Run one statement."""
+        changed_count, commits = self._connection.total_changes, not self.in_transaction
+        try:
+            self._show(self._connection.execute(statement))
+        except sqlite3.Error as cause:
+            if commits and isinstance(cause, sqlite3.IntegrityError) and self._connection.total_changes > changed_count:
+                # With FAIL, SQLite keeps the earlier rows. It also counts the rows of triggers that it has undone.
+                raise CommitUnknown(str(cause)) from cause
+            raise reported(cause) from cause
+
+    def commit(self) -> None:
+        """Commit the open transaction, if there is one."""
+        if self.in_transaction:
+            self.execute("COMMIT")
+
+
+class DatabaseScript(Script):
+    """Runs any statement of SQLite, also those that tables in ranges refuse or skip."""
+
+    def __init__(self, shell: Shell, name: str, batch_count: int = 0) -> None:
+        super().__init__(cast(Any, shell), name, batch_count)
+
+    def _words_of(self, text: str) -> list[str]:
+        if "\0" in text:
+            raise ProgrammingError("the statement has a zero byte; use UTF-8 for a script, and --import for an SQLite file")
+        first = next(token[0] for token in tokens_of(text) if token[0] != ";")
+        if first == ".":
+            raise ProgrammingError("commands that begin with a dot belong to the program sqlite3; give only SQL")
+        return [first.upper()]

@@ -1,0 +1,185 @@
+"""Copies SQLite files into databases and out of them. Pages move in steps, so memory does not grow with the file."""
+
+import os
+import sqlite3
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Final
+
+import apsw
+
+from quorate.kernel.errors import UsageError
+from quorate.sql import dbapi
+
+Progress = Callable[[int, int], object]
+"""Gets the number of bytes that are copied, and their total."""
+
+_MAGIC: Final = b"SQLite format 3\0"
+_HEADER_BYTES: Final = 100
+_STEP_PAGE_COUNT: Final = 1024
+_LOCK_TIMEOUT_MS: Final = 5000
+_ARCHIVES: Final = {b"\x1f\x8b": "gzip", b"PK\3\4": "zip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ": "xz", b"BZh": "bzip2"}
+
+
+def import_file(
+    sql: dbapi.Connection, path: str | os.PathLike[str], *, replace: bool = False, progress: Progress | None = None
+) -> None:
+    """Make the database a copy of an SQLite file, in one transaction. The file is checked first.
+
+    Raises:
+        UsageError: the file is not a sound SQLite database, or the database has tables and `replace` is not set.
+    """
+    path = Path(path)
+    _check_header(path)
+    _check_no_transaction(sql)
+    if not replace and not is_empty(sql):
+        raise UsageError("the database is not empty; give --replace (replace=True) to overwrite it")
+    page_bytes = sql.engine.pragma("page_size")
+    with ExitStack() as stack:
+        with _reading(path):
+            source = _opened(stack, path)
+            _check_pages(source, path)
+            if source.pragma("page_size") != page_bytes or source.pragma("journal_mode") == "wal":
+                source = _rewritten(stack, source, page_bytes)
+        _copy(dbapi.Connection(source), sql, progress)
+
+
+def export_file(
+    sql: dbapi.Connection, path: str | os.PathLike[str], *, replace: bool = False, progress: Progress | None = None
+) -> None:
+    """Write one snapshot of the database to an SQLite file, which appears only when it is complete.
+
+    Raises:
+        UsageError: the file exists and `replace` is not set, or it cannot be written.
+    """
+    path = Path(path)
+    _check_no_transaction(sql)
+    _check_target(path, replace=replace)
+    target = path.resolve()
+    try:
+        with tempfile.TemporaryDirectory(prefix=f".{target.name[:100]}.", dir=target.parent) as directory:
+            partial = Path(directory, "partial")
+            with closing(dbapi.Connection(apsw.Connection(str(partial)))) as copy:
+                _copy(sql, copy, progress)
+            _check_target(path, replace=replace)
+            if target.exists():
+                partial.chmod(target.stat().st_mode)
+            partial.replace(target)
+    except OSError as cause:
+        raise UsageError(f"{path} cannot be written: {cause.strerror}") from cause
+
+
+def is_empty(sql: dbapi.Connection) -> bool:
+    """Return whether the database has no table, view or trigger."""
+    return not sql.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()
+
+
+def _check_no_transaction(sql: dbapi.Connection) -> None:
+    if sql.in_transaction:
+        raise UsageError("the connection has an open transaction; commit it or roll it back first")
+
+
+def _check_target(path: Path, *, replace: bool) -> None:
+    if path.exists() and not path.is_file():
+        raise UsageError(f"{path} is not a regular file; give the name of a file")
+    if path.exists() and not replace:
+        raise UsageError(f"{path} exists; give --replace (replace=True) to overwrite it")
+    for suffix in ("-wal", "-journal"):
+        journal = Path(f"{path.resolve()}{suffix}")
+        if journal.exists() and journal.stat().st_size:
+            raise UsageError(f"{journal} exists, and SQLite would apply it to the new file; choose another name")
+
+
+def _check_header(path: Path) -> None:
+    try:
+        if path.exists() and not path.is_file():
+            raise UsageError(f"{path} is not a regular file; SQLite cannot read a directory or a pipe")
+        with path.open("rb") as file:
+            header, size = file.read(_HEADER_BYTES), os.fstat(file.fileno()).st_size
+    except OSError as cause:
+        raise UsageError(f"{path} cannot be read: {cause.strerror}") from cause
+    if not header.startswith(_MAGIC):
+        raise UsageError(f"{path} is not an SQLite database: {_kind_of(header)}. Nothing was changed")
+    # SQLite would read the missing end of the last page as zeros. The value 1 stands for 65536.
+    page_bytes = int.from_bytes(header[16:18])
+    if size < 512 or size % (65536 if page_bytes == 1 else page_bytes or 1):
+        raise UsageError(
+            f"{path} is damaged: its {size} bytes are not a whole number of pages. "
+            "It may be cut off, or have been copied as text. Nothing was changed"
+        )
+
+
+def _kind_of(header: bytes) -> str:
+    if not header:
+        return "it is empty"
+    for start, name in _ARCHIVES.items():
+        if header.startswith(start):
+            return f"it is compressed with {name}; unpack it first"
+    if header[:3] == b"\x37\x7f\x06":
+        return "it is a write-ahead log; give the file without -wal in its name"
+    if header.startswith((b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")) or min(header) >= ord("\t") and b"\n" in header:
+        return "it is text; run an SQL script with `quorate sql NAME < FILE`"
+    return "its header is unknown; it may be encrypted"
+
+
+@contextmanager
+def _reading(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except (apsw.CorruptError, apsw.NotADBError) as cause:
+        raise UsageError(f"{path} is damaged: {cause}. Nothing was changed") from cause
+    except apsw.Error as cause:
+        raise UsageError(f"{path} cannot be imported: {cause}. Nothing was changed") from cause
+
+
+def _opened(stack: ExitStack, path: Path) -> apsw.Connection:
+    source = stack.enter_context(closing(apsw.Connection(str(path.resolve()), flags=apsw.SQLITE_OPEN_READONLY)))
+    source.set_busy_timeout(_LOCK_TIMEOUT_MS)
+    return source
+
+
+def _check_pages(source: apsw.Connection, path: Path) -> None:
+    """Check the structure of all pages. The application's own collations and functions are not available for more."""
+    source.pragma("ignore_check_constraints", "on")
+    source.collation_needed(lambda _, name: source.create_collation(name, lambda left, right: 0))
+    try:
+        problem = source.execute("PRAGMA quick_check(1)").fetchall()[0][0]
+    finally:
+        source.collation_needed(None)
+    if problem != "ok":
+        raise UsageError(f"{path} is damaged: {str(problem).splitlines()[-1]}. Nothing was changed")
+
+
+def _rewritten(stack: ExitStack, source: apsw.Connection, page_bytes: int) -> apsw.Connection:
+    """Return a temporary copy with this size of pages and without a write-ahead log. Rows keep their ids and order."""
+    path = Path(stack.enter_context(tempfile.TemporaryDirectory()), "rewritten")
+    source.pragma("page_size", page_bytes)
+    source.execute("VACUUM INTO ?", (str(path),))
+    return _opened(stack, path)
+
+
+@contextmanager
+def _snapshot(sql: dbapi.Connection) -> Iterator[None]:
+    """Hold one snapshot. Without it, each commit of another client would start the copy again."""
+    sql.execute("BEGIN")
+    try:
+        is_empty(sql)
+        yield
+    finally:
+        if sql.in_transaction:
+            sql.execute("ROLLBACK")
+
+
+def _copy(source: dbapi.Connection, target: dbapi.Connection, progress: Progress | None) -> None:
+    page_bytes = source.engine.pragma("page_size")
+
+    def report(status: int, remaining_count: int, page_count: int) -> None:
+        if status in (apsw.SQLITE_BUSY, apsw.SQLITE_LOCKED):
+            raise dbapi.with_code(sqlite3.OperationalError("database is locked"), status)
+        if progress is not None:
+            progress((page_count - remaining_count) * page_bytes, page_count * page_bytes)
+
+    with _snapshot(source):
+        source.backup(target, pages=_STEP_PAGE_COUNT, progress=report)
