@@ -35,8 +35,11 @@ def unpacked(sha256: str, download: Callable[[Path], Path]) -> Path:
     return target
 
 
-def from_index(requirement: str, sha256: str, *, sdist: bool = False) -> Path:
-    """Return the unpacked wheel or sdist of `name==version` from pip's index. Without network the test is left out."""
+def from_index(requirement: str, sha256: str, *, sdist: bool = False, is_isolated: bool = False) -> Path:
+    """Return the unpacked wheel or sdist of `name==version` from pip's index. Without network the test is left out.
+
+    This environment has hatchling, which reads the metadata of an sdist. For another build system, set `is_isolated`.
+    """
 
     def download(directory: Path) -> Path:
         # With the hash in the requirement, pip checks an sdist before it runs any code of it.
@@ -44,7 +47,7 @@ def from_index(requirement: str, sha256: str, *, sdist: bool = False) -> Path:
         form = f"--{'no' if sdist else 'only'}-binary={requirement.partition('==')[0]}"
         options = [
             "--no-deps",
-            "--no-build-isolation",  # this environment has hatchling, which reads the metadata
+            *([] if is_isolated else ["--no-build-isolation"]),
             "--disable-pip-version-check",
             "--ignore-requires-python",
             "--retries=1",

@@ -138,10 +138,10 @@ class QuorateBackend(BaseTaskBackend):  # type: ignore[misc]
             if own := dict(getattr(connection, "uncommitted_tasks", ())).get(result_id):
                 return own, "READY"
         location = self.location
-        db, name = location.client, location.queue_name(queue_name)
+        queue = location.client.queue(location.queue_name(queue_name))
         # In this order, because a worker stores the outcome before the job ends.
-        job = None if (job_id := db.queue(name).id_of(result_id)) is None else db.queue(name).job(job_id)
-        progress = read_progress(db.get(progress_key(name, result_id)))
+        job = None if (job_id := queue.id_of(result_id)) is None else queue.job(job_id)
+        progress = read_progress(location.client.get(progress_key(queue._inner, result_id)))
         if progress is not None and progress.outcome and (job is None or progress.outcome == "SUCCESSFUL"):
             return progress, progress.outcome
         if job is None:

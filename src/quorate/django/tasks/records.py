@@ -12,7 +12,8 @@ from django.conf import settings
 from django.utils.module_loading import import_string
 
 from quorate.django.tasks.framework import InvalidTask, base
-from quorate.services import decode, encode
+from quorate.services import Queue, decode, encode
+from quorate.store import queue_messages
 
 
 class Call(msgspec.Struct, kw_only=True):
@@ -48,9 +49,9 @@ class Progress(msgspec.Struct, kw_only=True):
         return cls(call=encode(call, "the arguments of the task"))
 
 
-def progress_key(queue_name: str, result_id: str) -> str:
-    """Return the key of a `Progress`. It is in the Raft group of the queue, which fences its writers."""
-    return f"quorate:django:{{{queue_name}}}:{result_id}"
+def progress_key(queue: Queue, result_id: str) -> bytes:
+    """Return the key of a `Progress`. As a part of the queue, it shares its Raft group, permissions and deletion."""
+    return b"%bdjango:%b" % (queue_messages.parts_prefix(queue.key), result_id.encode())
 
 
 def read_progress(data: bytes | None) -> Progress | None:

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 from django.db import close_old_connections, reset_queries
 
-from quorate.api import App, SyncJob
+from quorate.api import App, AppQueue, SyncJob
 from quorate.django.tasks.backend import QuorateBackend
 from quorate.django.tasks.framework import InvalidTask, base, normalize_json, signals, task_backends
 from quorate.django.tasks.records import Call, Progress, progress_key, read_progress, to_result
@@ -33,31 +33,30 @@ def create_app(alias: str, queue_names: Sequence[str] = ()) -> App:
         raise UsageError(f"the QUEUES of TASKS[{alias!r}] are {', '.join(sorted(backend.queues))}, got {unknown[0]!r}")
     location = backend.location
     app = App(location.cluster, **location.options)
-    for name in map(location.queue_name, names):
-        declare = app.queue(name, **backend.queue_options).worker(
-            concurrency=backend.options["CONCURRENCY"], lease=backend.options["LEASE"]
-        )
-
-        @declare
-        def run(job: SyncJob[Call], name: str = name) -> None:
-            try:
-                _Attempt(app, backend, name, job).run()
-            finally:
-                # As at the end of a request.
-                reset_queries()
-                close_old_connections()
-
+    for name in names:
+        _declare(app.queue(location.queue_name(name), **backend.queue_options), backend)
     return app
+
+
+def _declare(queue: AppQueue, backend: QuorateBackend) -> None:
+    @queue.worker(concurrency=backend.options["CONCURRENCY"], lease=backend.options["LEASE"])
+    def run(job: SyncJob[Call]) -> None:
+        try:
+            _Attempt(queue, backend, job).run()
+        finally:
+            # As at the end of a request.
+            reset_queries()
+            close_old_connections()
 
 
 class _Attempt:
     """One delivery of a job. It stores its outcome before the job ends, so a task that has succeeded is not repeated."""
 
-    def __init__(self, app: App, backend: QuorateBackend, queue_name: str, job: SyncJob[Call]) -> None:
-        self._db = app.sync
+    def __init__(self, queue: AppQueue, backend: QuorateBackend, job: SyncJob[Call]) -> None:
+        self._db = queue.app.sync
         self._backend = backend
         self._job = job
-        self._key = progress_key(queue_name, job.payload.id)
+        self._key = progress_key(queue, job.payload.id)
         self._progress = self._load() or Progress.of(job.payload)
 
     def run(self) -> None:

@@ -1,0 +1,1 @@
+"""A shop whose database, cache, sessions and tasks are in one cluster."""

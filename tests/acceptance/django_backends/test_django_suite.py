@@ -1,0 +1,46 @@
+"""Django's own tests, from its sdist, on an embedded store."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.acceptance.suites import check_results, from_index
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
+
+SDIST = ("django==5.2.20", "37a2895b4039ad388ffc8fb62603aba497b0c2fe884eb40ead3e8ad7a3ccad57")
+HERE = Path(__file__).parent
+# The directories of Django's tests, and how many of them pass.
+PARTS = {
+    "queries": (
+        "queries basic lookup expressions expressions_case expressions_window aggregation aggregation_regress "
+        "annotations db_functions model_fields bulk_create update delete get_or_create raw_query prefetch_related "
+        "select_related timezones",
+        1,
+    ),
+    "transactions": ("transactions transaction_hooks backends select_for_update multiple_database servers", 1),
+    "migrations": ("migrations migrate_signals migration_test_data_persistence", 1),
+    "schema": ("schema constraints indexes introspection inspectdb", 1),
+    "cache": ("cache_cases", 1),
+}
+
+
+@pytest.mark.parametrize("part", PARTS)
+def test_only_known_tests_of_django_fail(part, tmp_path):
+    source, (labels, passed_count) = from_index(*SDIST, sdist=True, is_isolated=True), PARTS[part]
+    environment = {
+        **os.environ,
+        "PYTHONPATH": os.pathsep.join([str(HERE), str(source)]),
+        "SUITE_DIRECTORY": str(tmp_path),
+        "TMPDIR": str(tmp_path),
+    }
+    command = [sys.executable, "runtests.py", "--settings=suite_settings", "--parallel=1", "--noinput", *labels.split()]
+
+    subprocess.run(command, cwd=source / "tests", env=environment, timeout=3_000, check=False)
+
+    results = json.loads((tmp_path / "results.json").read_text())
+    check_results(results, HERE / "django.txt", passed_count_min=passed_count)

@@ -1,0 +1,1 @@
+"""A Django app whose own tests check the backends. `test_django.py` runs them with the runner of Django."""
