@@ -43,7 +43,7 @@ def sql(
 ) -> None:
     """Run SQL and print CSV, or import or export an SQLite file. A script stops at its first error."""
     from quorate.api import connect_sync
-    from quorate.cli.sql_databases import copy_file, is_in_ranges, opened
+    from quorate.cli.sql_databases import copy_file, is_in_ranges, opened, warn_if_new
     from quorate.sql import DatabaseScript, Script, Shell, connect
 
     copies = [one for one in (source, target) if one is not None]
@@ -56,16 +56,19 @@ def sql(
         db = None if "://" in keyspace else stack.enter_context(connect_sync(f"quorate://{access.at}", **access.login))
         if db is not None and place is None and is_in_ranges(db, keyspace):
             if copies:
-                raise UsageError(f"{keyspace} is a keyspace in ranges, but files need a database: NAME --keyspace {keyspace}")
+                raise UsageError(
+                    f"{keyspace} is a keyspace in ranges, but files need a database: NAME --keyspace {keyspace}"
+                )
             tables = connect(db.ranges(keyspace), autocommit=True)
             _run(tables, keyspace, script, show, lambda name: Script(tables, name, batch))
             return
-        name, database = stack.enter_context(opened(db, keyspace, place, access.login))
+        database = stack.enter_context(opened(db, keyspace, place, access))
         if copies:
-            copy_file(database, name, copies[0], imports=source is not None, replace=replace)
+            copy_file(database, copies[0], imports=source is not None, replace=replace)
         else:
+            warn_if_new(database)
             shell = Shell(database, show)
-            _run(shell, name, script, show, lambda name: DatabaseScript(shell, name, batch))
+            _run(shell, database.name, script, show, lambda name: DatabaseScript(shell, name, batch))
 
 
 def _run(

@@ -4,7 +4,6 @@ import sqlite3
 from collections.abc import Callable
 from typing import Any, cast
 
-from quorate.kernel.errors import IndefiniteError
 from quorate.sql import dbapi
 from quorate.sql.errors import CommitUnknown, DatabaseError, ProgrammingError
 from quorate.sql.script import Script
@@ -13,8 +12,7 @@ from quorate.sql.text import tokens_of
 
 def reported(error: sqlite3.Error) -> DatabaseError:
     """Return the error as one of Quorate, whose exit status says whether the commit may have happened."""
-    is_unknown = isinstance(error, CommitUnknown | IndefiniteError) or isinstance(error.__cause__, IndefiniteError)
-    return (CommitUnknown if is_unknown else DatabaseError)(str(error))
+    return (CommitUnknown if isinstance(error, CommitUnknown) else DatabaseError)(str(error))
 
 
 class Shell:
@@ -49,11 +47,13 @@ class DatabaseScript(Script):
     """Runs any statement of SQLite, also those that tables in ranges refuse or skip."""
 
     def __init__(self, shell: Shell, name: str, batch_count: int = 0) -> None:
-        super().__init__(cast(Any, shell), name, batch_count)
+        super().__init__(cast("Any", shell), name, batch_count)
 
     def _words_of(self, text: str) -> list[str]:
         if "\0" in text:
-            raise ProgrammingError("the statement has a zero byte; use UTF-8 for a script, and --import for an SQLite file")
+            raise ProgrammingError(
+                "the statement has a zero byte; use UTF-8 for a script, and --import for an SQLite file"
+            )
         first = next(token[0] for token in tokens_of(text) if token[0] != ";")
         if first == ".":
             raise ProgrammingError("commands that begin with a dot belong to the program sqlite3; give only SQL")

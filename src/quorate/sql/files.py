@@ -20,7 +20,13 @@ _MAGIC: Final = b"SQLite format 3\0"
 _HEADER_BYTES: Final = 100
 _STEP_PAGE_COUNT: Final = 1024
 _LOCK_TIMEOUT_MS: Final = 5000
-_ARCHIVES: Final = {b"\x1f\x8b": "gzip", b"PK\3\4": "zip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ": "xz", b"BZh": "bzip2"}
+_ARCHIVES: Final = {
+    b"\x1f\x8b": "gzip",
+    b"PK\3\4": "zip",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"\xfd7zXZ": "xz",
+    b"BZh": "bzip2",
+}
 
 
 def import_file(
@@ -36,13 +42,10 @@ def import_file(
     _check_no_transaction(sql)
     if not replace and not is_empty(sql):
         raise UsageError("the database is not empty; give --replace (replace=True) to overwrite it")
-    page_bytes = sql.engine.pragma("page_size")
     with ExitStack() as stack:
         with _reading(path):
             source = _opened(stack, path)
             _check_pages(source, path)
-            if source.pragma("page_size") != page_bytes or source.pragma("journal_mode") == "wal":
-                source = _rewritten(stack, source, page_bytes)
         _copy(dbapi.Connection(source), sql, progress)
 
 
@@ -119,7 +122,7 @@ def _kind_of(header: bytes) -> str:
             return f"it is compressed with {name}; unpack it first"
     if header[:3] == b"\x37\x7f\x06":
         return "it is a write-ahead log; give the file without -wal in its name"
-    if header.startswith((b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")) or min(header) >= ord("\t") and b"\n" in header:
+    if header.startswith((b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")) or (min(header) >= ord("\t") and b"\n" in header):
         return "it is text; run an SQL script with `quorate sql NAME < FILE`"
     return "its header is unknown; it may be encrypted"
 
@@ -152,14 +155,6 @@ def _check_pages(source: apsw.Connection, path: Path) -> None:
         raise UsageError(f"{path} is damaged: {str(problem).splitlines()[-1]}. Nothing was changed")
 
 
-def _rewritten(stack: ExitStack, source: apsw.Connection, page_bytes: int) -> apsw.Connection:
-    """Return a temporary copy with this size of pages and without a write-ahead log. Rows keep their ids and order."""
-    path = Path(stack.enter_context(tempfile.TemporaryDirectory()), "rewritten")
-    source.pragma("page_size", page_bytes)
-    source.execute("VACUUM INTO ?", (str(path),))
-    return _opened(stack, path)
-
-
 @contextmanager
 def _snapshot(sql: dbapi.Connection) -> Iterator[None]:
     """Hold one snapshot. Without it, each commit of another client would start the copy again."""
@@ -173,8 +168,6 @@ def _snapshot(sql: dbapi.Connection) -> Iterator[None]:
 
 
 def _copy(source: dbapi.Connection, target: dbapi.Connection, progress: Progress | None) -> None:
-    page_bytes = source.engine.pragma("page_size")
-
     def report(status: int, remaining_count: int, page_count: int) -> None:
         if status in (apsw.SQLITE_BUSY, apsw.SQLITE_LOCKED):
             raise dbapi.with_code(sqlite3.OperationalError("database is locked"), status)
@@ -182,4 +175,5 @@ def _copy(source: dbapi.Connection, target: dbapi.Connection, progress: Progress
             progress((page_count - remaining_count) * page_bytes, page_count * page_bytes)
 
     with _snapshot(source):
+        page_bytes = source.engine.pragma("page_size")
         source.backup(target, pages=_STEP_PAGE_COUNT, progress=report)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import functools
+import logging
 import sqlite3
 import threading
 import weakref
@@ -23,6 +24,8 @@ from quorate.sql.dbapi.rows import Description
 P = ParamSpec("P")
 T = TypeVar("T")
 
+log = logging.getLogger("quorate.sql")
+
 _AHEAD_ROW_COUNT = 100
 _CANCEL_CHECK_STEP_COUNT = 100_000
 
@@ -36,15 +39,22 @@ class _Worker:
         self.in_transaction = False
         self.is_stopped = False
         self.cursor: Cursor | None = None  # the one that the current call uses, if known
+        self._deferred_error: Exception | None = None
         self._waiter: asyncio.Future[Any] | None = None
         self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         threading.Thread(target=self._work, name="quorate sql", daemon=True).start()
 
     def _work(self) -> None:
         while call := self._calls.get():
-            with suppress(sqlite3.Error):  # from the cleanup of a connection that is closed already
+            try:
                 call()
+            except Exception:
+                log.exception("an SQL connection has failed in work that no caller awaits")
             del call
+
+    @property
+    def is_open(self) -> bool:
+        return hasattr(self, "connection")
 
     def open(self, connect: Callable[[], Connection]) -> None:
         self.connection = connect()
@@ -77,12 +87,37 @@ class _Worker:
         with suppress(RuntimeError):  # the loop is closed
             waiter.get_loop().call_soon_threadsafe(_settle, waiter, result, error)
 
-    def clean_up(self, function: Callable[[], object]) -> None:
-        self._calls.put(function)
+    def defer(self, function: Callable[[Connection], object]) -> None:
+        """Run a part of the transaction that no caller awaits. If it fails, so do the transaction and the next call."""
+
+        def run() -> None:
+            try:
+                self.call(function)
+            except Exception as cause:  # noqa: BLE001
+                self._deferred_error = cause
+                if self.connection.in_transaction:
+                    self.connection._run("ROLLBACK")
+
+        if self.is_stopped:
+            raise sqlite3.ProgrammingError(CLOSED)
+        self._calls.put(functools.partial(contextvars.copy_context().run, run))
+
+    def call(self, function: Callable[[Connection], T]) -> T:
+        self._raise_deferred()
+        return function(self.connection)
+
+    def _raise_deferred(self) -> None:
+        error, self._deferred_error = self._deferred_error, None
+        if error is not None:
+            raise error
+
+    def close_cursor(self, cursor: Cursor) -> None:
+        self._calls.put(cursor._abandon)
 
     def close(self) -> None:
-        if hasattr(self, "connection"):
+        if self.is_open:
             self.connection.close()
+        self._raise_deferred()
 
     def stop(self) -> None:
         self.is_stopped = True
@@ -125,15 +160,19 @@ class AsyncConnection:
         """Call a function that connects, in the thread of the new connection."""
         self = cls()
         try:
-            await self._worker.submit(functools.partial(self._worker.open, connect))
+            await self._open(connect)
         except BaseException:
             self._stop()
             raise
         return self
 
+    def _open(self, connect: Callable[[], Connection]) -> asyncio.Future[None]:
+        return self._worker.submit(functools.partial(self._worker.open, connect))
+
     async def run(self, function: Callable[Concatenate[Connection, P], T], /, *args: P.args, **options: P.kwargs) -> T:
         """Call a plain function with the synchronous connection, in its thread. This serves blobs and pandas."""
-        return await self._worker.submit(functools.partial(function, self._worker.connection, *args, **options))
+        worker = self._worker
+        return await worker.submit(lambda: worker.call(lambda connection: function(connection, *args, **options)))
 
     async def execute(self, sql: str, parameters: Any = (), /) -> AsyncCursor:
         """Run one statement."""
@@ -268,7 +307,7 @@ class AsyncCursor:
         cursor, self._cursor = self._cursor, None
         self._rows.clear()
         if cursor is not None:
-            self.connection._worker.clean_up(cursor.close)
+            self.connection._worker.close_cursor(cursor)
 
     # To end a statement may need the cluster, so the event loop must not do it.
     __del__ = close_soon
