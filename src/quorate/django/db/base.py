@@ -1,6 +1,5 @@
 """The connection. Django loads a backend from the module with this name."""
 
-import weakref
 from typing import Any, Final
 
 from django.db.backends.sqlite3 import base as sqlite
@@ -10,12 +9,15 @@ from django.utils.asyncio import async_unsafe
 import quorate.sql
 from quorate.django.db.client import DatabaseClient
 from quorate.django.db.creation import DatabaseCreation
-from quorate.django.db.cursor import Cursor
 from quorate.django.locations import Location, locate_database
 from quorate.sql import dbapi
 
 _TIMEOUT_S: Final = 30
 """How long a writer waits for its turn. That includes an election, and the lease of a writer that has died."""
+
+
+class Cursor(sqlite.SQLiteCursorWrapper, dbapi.Cursor):
+    """Converts Django's placeholders, and passes the statement to the cursor of Quorate."""
 
 
 class DatabaseFeatures(SQLiteFeatures):
@@ -62,7 +64,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         """Open the database. All connections of a process share one client and one cache of pages."""
         connection = quorate.sql.open(self.location.url, **conn_params)
-        self._readers: weakref.WeakSet[Cursor] = weakref.WeakSet()
         self._forget_tasks()
         sqlite.register_functions(connection)
         for command in ("PRAGMA foreign_keys = ON", *filter(str.strip, self.init_commands)):
@@ -72,7 +73,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def create_cursor(self, name: str | None = None) -> Cursor:
         """Return a new cursor."""
         cursor: Cursor = self.connection.cursor(factory=Cursor)
-        cursor.readers = self._readers
         return cursor
 
     def _forget_tasks(self) -> None:
