@@ -25,7 +25,11 @@ PARTS = {
     "transactions": ("transactions transaction_hooks backends select_for_update multiple_database servers", 1),
     "migrations": ("migrations migrate_signals migration_test_data_persistence", 1),
     "schema": ("schema constraints indexes introspection inspectdb", 1),
-    "cache": ("cache_cases", 1),
+    "cache": (
+        "cache_cases cache.tests.CreateCacheTableForDBCacheTests "
+        "sessions_tests.tests.CacheSessionTests sessions_tests.tests.CacheDBSessionTests",
+        1,
+    ),
 }
 
 

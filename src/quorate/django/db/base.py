@@ -34,7 +34,6 @@ class DatabaseFeatures(SQLiteFeatures):
 class DatabaseWrapper(sqlite.DatabaseWrapper):
     """A connection to a database in a cluster. Its `vendor` stays "sqlite", which selects the dialect."""
 
-    display_name = "Quorate"
     Database = dbapi
     client_class = DatabaseClient
     creation_class = DatabaseCreation
