@@ -5,6 +5,7 @@ import http.cookiejar
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -237,3 +238,23 @@ def test_a_task_that_kills_every_worker_is_repeated_and_then_fails(probe):
 
     with probe.start("django", "quorate_worker", "--backend=hasty"):
         assert probe.shell(code) == "FAILED 3 JobFailed"
+
+
+@pytest.mark.soak
+def test_the_permissions_in_the_documentation_are_enough(make_cluster, quorate_command, tmp_path):
+    (cluster := make_cluster(1)).start()
+    line = re.search(r"--new-password (.*)", (SHOP.parents[1] / "docs" / "django.md").read_text())[1]
+    done = quorate_command("users", "set", "--at", cluster.at, "web", ">secret", *shlex.split(line))
+    assert done.returncode == 0, done.stderr
+    probe = Project(PROBE, "settings", f"quorate://web:secret@{cluster.at}/app", tmp_path)
+    code = """if True:
+        from django.core.cache import cache
+        from django.core.management import call_command
+        from django.db import transaction
+        from probe import check_tasks, tasks
+        call_command("migrate", run_syncdb=True, verbosity=0)
+        with check_tasks.working():
+            cache.set_many({"id": check_tasks.finished(transaction.atomic(tasks.add_row.enqueue)(1)).return_value})
+        print(cache.incr("id"), cache.touch("id", None), cache.clear(), cache.get_many(["id"]))"""
+
+    assert probe.shell(code) == "2 True None {}"

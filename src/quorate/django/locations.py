@@ -145,6 +145,6 @@ def locate_service(url: str) -> Location:
             return locate_database(settings)
     if not url:
         raise ImproperlyConfigured(
-            f"no entry of DATABASES is in Quorate, so the cache or task backend needs a LOCATION: {_SCHEME}host:port/name"
+            f"no entry of DATABASES is in Quorate, so a cache or task backend needs a LOCATION: {_SCHEME}host:port/name"
         )
     return _locate(url, "", "", is_for_tests=_is_testing())

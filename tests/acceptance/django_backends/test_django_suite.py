@@ -14,20 +14,20 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
 
 SDIST = ("django==5.2.20", "37a2895b4039ad388ffc8fb62603aba497b0c2fe884eb40ead3e8ad7a3ccad57")
 HERE = Path(__file__).parent
-# The directories of Django's tests, and how many of them pass.
+# The labels of Django's tests, and how many of them pass.
 PARTS = {
     "queries": (
-        "queries basic lookup expressions expressions_case expressions_window aggregation aggregation_regress "
-        "annotations db_functions model_fields bulk_create update delete get_or_create raw_query prefetch_related "
-        "select_related timezones",
+        """queries basic lookup expressions expressions_case expressions_window aggregation aggregation_regress
+        annotations db_functions model_fields bulk_create update delete get_or_create raw_query prefetch_related
+        select_related timezones""",
         1,
     ),
-    "transactions": ("transactions transaction_hooks backends select_for_update multiple_database servers", 1),
+    "transactions": ("transactions transaction_hooks backends select_for_update multiple_database servers", 408),
     "migrations": ("migrations migrate_signals migration_test_data_persistence", 1),
     "schema": ("schema constraints indexes introspection inspectdb", 1),
     "cache": (
-        "cache_cases cache.tests.CreateCacheTableForDBCacheTests "
-        "sessions_tests.tests.CacheSessionTests sessions_tests.tests.CacheDBSessionTests",
+        """cache_cases cache.tests.CreateCacheTableForDBCacheTests
+        sessions_tests.tests.CacheSessionTests sessions_tests.tests.CacheDBSessionTests""",
         1,
     ),
 }

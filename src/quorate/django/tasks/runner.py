@@ -50,7 +50,7 @@ def _declare(queue: AppQueue, backend: QuorateBackend) -> None:
 
 
 class _Attempt:
-    """One delivery of a job. It stores its outcome before the job ends, so a task that has succeeded is not repeated."""
+    """One delivery of a job. It stores its outcome before the job ends, so a successful task is not repeated."""
 
     def __init__(self, queue: AppQueue, backend: QuorateBackend, job: SyncJob[Call]) -> None:
         self._db = queue.app.sync

@@ -32,10 +32,10 @@ class Writers(TransactionTestCase):
         rows = Row.objects.bulk_create(Row(value=number) for number in range(250))
         for write in (lambda row: row.save(), transaction.atomic(lambda row: row.save())):
             seen = []
-            for row in Row.objects.filter(value__gte=0).order_by("id").iterator(chunk_size=10):
+            for row in Row.objects.order_by("id").iterator(chunk_size=10):
                 seen.append(row)
-                if row.value in (0, 125):
-                    in_threads(lambda: Row.objects.create(value=-1))
+                if len(seen) in (1, 125):
+                    in_threads(lambda: Row.objects.update(value=F("value") + 1))
                     write(row)
             assert seen == rows
 
