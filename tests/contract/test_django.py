@@ -16,6 +16,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import httpx
 import pytest
 
 import quorate.sql
@@ -185,22 +186,23 @@ def test_commands_share_an_embedded_store_with_a_server_that_reloads(probe, data
     address, urls = free_address(), probe.directory / "probe" / "urls.py"
 
     def ask(path):
-        with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{address}/{path}", timeout=60) as answer:
-            return answer.read()
+        with contextlib.suppress(httpx.TransportError):
+            return httpx.get(f"http://{address}/{path}", timeout=60, trust_env=False).text
 
     def is_reloaded():
         answer = ask("total")
-        if answer is None and "reloading" not in server.text():
+        if answer and "Not Found" in answer:
             urls.touch()  # the reloader may not have seen the old file yet
+            return None
         return answer
 
     with probe.start("django", "runserver", str(address)) as server:
         wait_until(lambda: "Starting" in server.text())
         probe.run("migrate", "--run-syncdb")
         assert probe.run("dbshell", "--", "INSERT INTO probe_row (value) VALUES (7) RETURNING value") == "value\n7\n"
-        assert ask("count") == b"1"
+        assert wait_until(lambda: ask("count")) == "1"
         urls.write_text(urls.read_text().replace('"count"', '"total"'))
-        assert wait_until(is_reloaded) == b"1"
+        assert wait_until(is_reloaded) == "1"
     wait_until(lambda: not is_directory_in_use(data))  # also if its users are killed
 
 

@@ -6,7 +6,8 @@ on the loopback interface, and it ends with the last one. They coordinate throug
 which the kernel releases when a process dies:
 
 - `shared.users`: each user holds a shared lock. The store waits for the exclusive lock, and keeps it while it stops.
-- `shared.start`: a user holds it while it looks for the store and starts it.
+- `shared.start`: a user holds it while it looks for the store and starts it. The store shares it until it is ready,
+  because the autoreloader may end that user meanwhile.
 - `shared.address`: the store holds it while it runs. It contains the password, so only its owner can read it.
 """
 
@@ -73,7 +74,7 @@ def address_of(directory_name: str) -> tuple[str, str]:
             fcntl.flock(start, fcntl.LOCK_EX)
             try:
                 if not _is_running(directory):
-                    _start(directory)
+                    _start(directory, start)
             finally:
                 fcntl.flock(start, fcntl.LOCK_UN)  # another thread may have forked
             atexit.register(_leave, directory, os.dup(users))
@@ -83,9 +84,9 @@ def address_of(directory_name: str) -> tuple[str, str]:
         raise UsageError(f"the store in {directory} cannot be opened: {cause}") from cause
 
 
-def _start(directory: Path) -> None:
+def _start(directory: Path, start: int) -> None:
     log = directory / "shared.log"
-    command = [sys.executable, "-P", "-m", __name__, str(directory)]
+    command = [sys.executable, "-P", "-m", __name__, str(directory), str(start)]
     with log.open("wb") as errors:
         # In a session of its own, so that it outlives Ctrl-C until the workers have drained.
         subprocess.run(
@@ -93,6 +94,7 @@ def _start(directory: Path) -> None:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=errors,
+            pass_fds=[start],
             start_new_session=True,
             check=False,
         )
@@ -112,7 +114,7 @@ def _leave(directory: Path, users: int) -> None:
             time.sleep(0.01)
 
 
-async def _serve(directory: Path) -> None:
+async def _serve(directory: Path, start: int) -> None:
     from quorate.api import Member, open_member
 
     loop, is_unused, password = asyncio.get_running_loop(), asyncio.Event(), secrets.token_hex(16)
@@ -126,6 +128,7 @@ async def _serve(directory: Path) -> None:
             os.ftruncate(address, 0)
             os.write(address, f"{member.server.redis_address} {password}".encode())
             fcntl.flock(address, fcntl.LOCK_EX)
+            os.close(start)
             os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # the end of the pipe reports that the store is ready
             threading.Thread(target=wait_for_users, daemon=True).start()
             await is_unused.wait()
@@ -138,7 +141,7 @@ def _main() -> None:
 
     try:
         with asyncio.Runner(loop_factory=new_loop) as runner:
-            runner.run(_serve(Path(sys.argv[1])))
+            runner.run(_serve(Path(sys.argv[1]), int(sys.argv[2])))
     except (QuorateError, OSError) as error:
         sys.exit(str(error))
 

@@ -20,15 +20,15 @@ PARTS = {
         """queries basic lookup expressions expressions_case expressions_window aggregation aggregation_regress
         annotations db_functions model_fields bulk_create update delete get_or_create raw_query prefetch_related
         select_related timezones""",
-        1,
+        2_527,
     ),
     "transactions": ("transactions transaction_hooks backends select_for_update multiple_database servers", 408),
-    "migrations": ("migrations migrate_signals migration_test_data_persistence", 1),
-    "schema": ("schema constraints indexes introspection inspectdb", 1),
+    "migrations": ("migrations migrate_signals migration_test_data_persistence", 788),
+    "schema": ("schema constraints indexes introspection inspectdb", 329),
     "cache": (
         """cache_cases cache.tests.CreateCacheTableForDBCacheTests
         sessions_tests.tests.CacheSessionTests sessions_tests.tests.CacheDBSessionTests""",
-        1,
+        192,
     ),
 }
 

@@ -17,7 +17,7 @@ from quorate.django.tasks.records import Call, Progress, find_task, progress_key
 from quorate.kernel.errors import UsageError
 from quorate.services import Queue, to_seconds
 
-_DEFAULTS: Final = {
+_DEFAULTS: Final[dict[str, Any]] = {
     "LOCATION": "",
     "ATTEMPTS": 1,
     "BACKOFF": (1, 600),
@@ -44,7 +44,7 @@ def _open_transactions() -> list[Any]:
     return sorted(found, key=lambda one: one.alias != DEFAULT_DB_ALIAS)
 
 
-class QuorateBackend(BaseTaskBackend):  # type: ignore[misc]
+class QuorateBackend(BaseTaskBackend):
     """Puts each task as a job into the queue NAME:QUEUE, where NAME is that of the database."""
 
     supports_defer = True
