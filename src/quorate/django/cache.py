@@ -164,7 +164,7 @@ class QuorateCache(BaseCache):
     def set_many(
         self, data: Mapping[Any, object], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
-        """Store values. Return the keys that failed, which are none, because a failure raises an error."""
+        """Store values. Return an empty list of failed keys, because a failure raises an error."""
         db, prefix = self._open()
         commands = [self._set_command(self._key(prefix, key, version), value, timeout) for key, value in data.items()]
         batch: list[list[bytes]] = []
