@@ -18,7 +18,9 @@ from quorate.store import GRANTED_PREFIX
 
 LEASE_MS: Final = 3_000
 """How long a dead writer blocks the others. It is below the default `busy_timeout`."""
-_RENEW_S: Final = 0.5
+_RENEW_S: Final = 0.75
+# A grant is announced by a watch. Asking is only a precaution, and many waiters that ask often slow down the writer.
+_ASK_S: Final = 2.0
 _RELEASE_S_MAX: Final = 2.0
 # Another client keeps the turn for a moment after its commit. That must not fail a writer without a timeout.
 _WAIT_S_MIN: Final = 0.2
@@ -82,7 +84,7 @@ class Turn:
                         async with self._db.watch(GRANTED_PREFIX + self._holder) as grants:
                             while not await self._is_held():
                                 with contextlib.suppress(TimeoutError):
-                                    async with asyncio.timeout(_RENEW_S):
+                                    async with asyncio.timeout(_ASK_S):
                                         await anext(grants, None)
                                         return
                             return
