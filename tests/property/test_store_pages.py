@@ -15,11 +15,13 @@ TINY = PageLimits(whole_count_max=3, whole_bytes_max=64, cell_count_max=4, bytes
 SHAPES = {
     "list": "RPUSH k w…;RPUSH k w…;LPUSH k w…;LPOP k;RPOP k 7;LMOVE k k LEFT RIGHT;RPOPLPUSH k k;LREM k 0 w;LREM k -1 w;"
     "LTRIM k n n;LTRIM k 2 -3;LINSERT k BEFORE w w;LSET k n w;LINDEX k n;LRANGE k n n;LPOS k w RANK -1 COUNT 0 MAXLEN 30;"
-    "LPOS k w RANK 2;SORT k ALPHA STORE k",
+    "LPOS k w RANK 2;SORT k ALPHA STORE k;SORT k BY x LIMIT n n;SORT k BY x LIMIT 2 n DESC",
     "hash": "HSET k w w…;HSET k w w;HDEL k w…;HINCRBY k w n;HMGET k w…;HLEN k;HSETNX k w w;HSTRLEN k w",
-    "set": "SADD k w…;SADD k w…;SREM k w…;SMOVE k k w;SUNIONSTORE k k k;SDIFF k k;SINTER k k;SMISMEMBER k w…;SORT k ALPHA",
+    "set": "SADD k w…;SADD k w…;SREM k w…;SMOVE k k w;SUNIONSTORE k k k;SDIFF k k;SINTER k k;SMISMEMBER k w…;SORT k ALPHA;"
+    "SINTERCARD 2 k k LIMIT 5;ZINTER 2 k k WITHSCORES;ZDIFF 2 k k",
     "zset": "ZADD k n w…;ZADD k n w…;ZADD k GT CH n w;ZINCRBY k n w;ZREM k w w;ZPOPMAX k 3;ZREMRANGEBYRANK k n n;"
-    "ZREMRANGEBYSCORE k n n;ZRANGE k n n BYSCORE REV LIMIT 1 9;ZRANK k w;ZCOUNT k n +inf;ZUNIONSTORE k 2 k k;ZMSCORE k w…",
+    "ZREMRANGEBYSCORE k n n;ZRANGE k n n BYSCORE REV LIMIT 1 9;ZRANK k w;ZCOUNT k n +inf;ZUNIONSTORE k 2 k k;ZMSCORE k w…;"
+    "ZREM k w…;ZINTER 2 k k WEIGHTS n n WITHSCORES;ZDIFF 2 k k;SORT k BY x LIMIT n n DESC",
     "stream": "XADD k 1-* w w;XADD k 1-* w w;XADD k 1-* w w;XADD k 1-* w w;XADD k MAXLEN 30 1-* w w;XDEL k i;"
     "XTRIM k MINID i;XTRIM k MAXLEN ~ 3;XGROUP CREATE k g 0 MKSTREAM;XREADGROUP GROUP g c COUNT 5 STREAMS k >;"
     "XREADGROUP GROUP g c STREAMS k i;XACK k g i i;XAUTOCLAIM k g c 0 i COUNT 3;XGROUP DELCONSUMER k g c;"

@@ -15,7 +15,7 @@ from quorate.lab.campaigns.ranges.collections import RangeCollections, has_garba
 from quorate.protocols.transactions import RESERVED, STRING, Get, Rows, Scan
 from quorate.server import Index
 from quorate.server.ranges import page_sweeper
-from quorate.store import Command, KeyValueStore, Limits, MemoryBase, range_calls
+from quorate.store import Command, KeyValueStore, Limits, MemoryBase, range_calls, transaction
 from quorate.store.limits import PageLimits
 from quorate.store.range_pages import plain, rows
 from tests.sim.test_ranges import Bed, simulated
@@ -64,6 +64,11 @@ def test_tiny_pages_reply_like_whole_values(seed: int) -> None:
         assert not table.writes
         expected = model.apply(LogIndex(index), 1, [Command(0, args) for args in commands])
         assert table.run(*commands) == expected, commands
+
+
+def test_the_refusal_of_a_listing_in_a_transaction_names_the_cause() -> None:
+    request = transaction(0, [], [Command(0, [b"SCAN", b"0"])])
+    assert "'scan' is not available inside MULTI" in range_calls.parse_call(request.args, "shop", b"").text
 
 
 def test_rounds_follow_the_depth_and_pages_follow_the_elements() -> None:

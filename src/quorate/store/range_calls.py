@@ -105,6 +105,8 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: 
         if module in _STREAM_MODULES:
             if cluster_format < rows.FORMAT:
                 return ReplyError("ERR", f"keyspace {keyspace} can hold streams after `quorate rollout finalize`")
+        elif command[0] in _LISTINGS:
+            return ReplyError("ERR", f"'{spec.name}' is not available inside MULTI in keyspace {keyspace} (ranges)")
         elif module not in _MODULES and command[0] not in _OTHERS:
             return ReplyError("ERR", f"'{spec.name}' is not available in keyspace {keyspace}, which is in ranges")
         keys += keys_of(spec, command)

@@ -6,6 +6,7 @@ import pytest
 
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
 from quorate.store.limits import PageLimits
+from quorate.store.reply import Pairs
 from quorate.store.state.page_audit import audit_pages
 from quorate.store.state.page_space import OWNER, PAGE
 
@@ -70,6 +71,55 @@ def test_only_the_disk_limits_a_list_and_ordinary_commands_work_at_any_size(driv
     assert driven.do("LRANGE k 0 -1").code == "TOOLARGE"
     driven.do("LTRIM k 599999 600008")
     assert driven.do("LRANGE k 0 -1") == [b"middle", *[b"x"] * 9]
+
+
+@pytest.mark.parametrize(
+    ("kind", "line", "reply"),
+    [
+        ("zset", "ZINTERSTORE out 2 k few", 2),
+        ("zset", "ZINTER 2 k few WEIGHTS 10 1 WITHSCORES", Pairs([(b"3", 31.0), (b"5", 51.0)])),
+        ("zset", "ZINTERCARD 2 few k", 2),
+        ("zset", "ZDIFF 2 few k", [b"other"]),
+        ("set", "ZINTER 2 k few", [b"3", b"5"]),
+        ("set", "SINTERCARD 2 k k LIMIT 7", 7),
+        ("zset", "SORT k BY nosort LIMIT 1 2 DESC", [b"598", b"597"]),
+        ("list", "SORT k BY nosort LIMIT 300 2", [b"300", b"301"]),
+    ],
+)
+def test_a_command_that_needs_a_few_elements_does_not_pay_for_all(drive, kind, line, reply):
+    driven = drive(Limits(command_element_count_max=500))
+    start, shape, _ = FILLS[kind]
+    for first in range(0, 600, 100):
+        driven.do(f"{start} {' '.join(map(shape.format, range(first, first + 100)))}")
+    driven.do("SADD few 3 5 other")
+    assert driven.do("ZUNION 2 k k" if kind != "list" else "SORT k").code == "TOOLARGE"
+    assert driven.do(line) == reply
+
+
+@pytest.mark.parametrize(
+    ("kind", "start", "shape"),
+    [
+        ("set", "SADD", "new{0}"),
+        ("set", "SREM", "{0}"),
+        ("hash", "HDEL", "{0}"),
+        ("zset", "ZADD", "{0} new{0}"),
+        ("zset", "ZREM", "{0}"),
+    ],
+)
+def test_a_wide_command_changes_pages_not_members_one_by_one(driven, monkeypatch, kind, start, shape):
+    fill(driven, kind, 1_000)
+    names, change = [], driven.store.pages.change
+    monkeypatch.setattr(driven.store.pages, "change", lambda name: names.append(name) or change(name))
+    assert driven.do(f"{start} k {' '.join(map(shape.format, [*range(500), 7]))}") == 500
+    assert len(names) < 100
+    assert not audit_pages(driven.store, is_deep=True)
+
+
+def test_a_member_that_returns_to_its_score_within_one_command_is_kept(drive):
+    driven = drive(TINY)
+    fill(driven, "zset", 10)
+    assert driven.do("ZADD k CH 99 3 3 3 -0 new") == 3
+    assert driven.do("ZRANGE k 0 3 BYSCORE") == [b"0", b"new", b"1", b"2", b"3"]
 
 
 def test_small_collections_keep_their_bytes_and_older_formats_get_no_pages(drive):

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import zip_longest
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar, cast
 from zlib import crc32
 
 from quorate.store.commands.numbers import INT_MAX, integer, syntax_error
@@ -113,6 +113,14 @@ def store_collection(
     else:
         space.delete(key)
     return len(elements)
+
+
+def remove_paged(space: Space, key: bytes, value: Hash | Set | SortedSet, names: list[bytes]) -> int:
+    """Remove fields or members from a paged value from `Space.mutable`; return how many of them existed."""
+    count = len(cast("Names", value).remove(names))
+    if count:
+        space.save(key, value)
+    return count
 
 
 def clamp(start: int, end: int, length: int) -> tuple[int, int]:

@@ -4,7 +4,15 @@ from collections.abc import Callable
 from typing import cast
 
 from quorate.store.command import command
-from quorate.store.commands.arguments import ONE, check_elements, check_growth, draw, draw_count, scan_collection
+from quorate.store.commands.arguments import (
+    ONE,
+    check_elements,
+    check_growth,
+    draw,
+    draw_count,
+    remove_paged,
+    scan_collection,
+)
 from quorate.store.commands.long_double import add, extended, printed
 from quorate.store.commands.numbers import INT_MAX, INT_MIN, arity_error, integer
 from quorate.store.limits import LOOKED_UP
@@ -57,6 +65,8 @@ def _hmget(space: Space, args: list[bytes]) -> Reply:
 @command("HDEL key field …", -3, "write fast", ONE)
 def _hdel(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Hash)
+    if value.is_paged:
+        return remove_paged(space, args[1], value, args[2:])
     space.keep(value, args[2:])
     sizes = [len(field) + len(value.pop(field)) for field in args[2:] if field in value]
     if sizes:

@@ -1,7 +1,8 @@
 """Sets: distinct members, and union, intersection and difference."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import chain, filterfalse, islice
+from typing import cast
 
 from quorate.store.command import command
 from quorate.store.commands.arguments import (
@@ -16,11 +17,13 @@ from quorate.store.commands.arguments import (
     limit_of,
     number_of_keys,
     pop_count,
+    remove_paged,
     scan_collection,
     store_collection,
 )
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.limits import LOOKED_UP, ORDERED
+from quorate.store.pages.names import PagedSet
 from quorate.store.reply import CommandError, Reply, ReplySet
 from quorate.store.state.space import Space
 from quorate.store.state.values import Set
@@ -30,9 +33,14 @@ from quorate.store.state.values import Set
 def _sadd(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Set)
     check_elements(space, args[2:], len(value) + len(args) - 2)
-    check_growth(space, args[1], bytes_of(filterfalse(value.has, args[2:])))
-    space.keep(value, args[2:])
-    added = [member for member in args[2:] if value.add(member)]
+    missing = list(filterfalse(value.has, args[2:]))
+    check_growth(space, args[1], bytes_of(missing))
+    if value.is_paged:
+        added = list(dict.fromkeys(missing))
+        cast("PagedSet", value).update(added)
+    else:
+        space.keep(value, args[2:])
+        added = [member for member in missing if value.add(member)]
     if added:
         space.save(args[1], value, bytes_of(added))
     return len(added)
@@ -41,6 +49,8 @@ def _sadd(space: Space, args: list[bytes]) -> Reply:
 @command("SREM key member …", -3, "write fast", ONE)
 def _srem(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Set)
+    if value.is_paged:
+        return remove_paged(space, args[1], value, args[2:])
     space.keep(value, args[2:])
     removed = [member for member in args[2:] if value.discard(member)]
     if removed:
@@ -137,11 +147,21 @@ def _operands(space: Space, keys: list[bytes]) -> list[Set]:
     return [space.value(key, Set) for key in keys]
 
 
+def _paid_members(space: Space, value: Set, cost: int) -> Iterator[bytes]:
+    """Yield the members for a search that may end early, and pay for each when it is reached."""
+    for member in value:
+        space.store.spend(cost)
+        yield member
+
+
 def _intersection(space: Space, operands: list[Set], limit: int = 0) -> list[bytes]:
     """Return common members in the order of the smallest operand; at most `limit` of them, or all if it is 0."""
     first, *others = sorted(operands, key=len)
-    space.store.spend(len(first) * len(operands))
-    members = iter(first)
+    if limit and first.is_paged:
+        members = _paid_members(space, first, len(operands))
+    else:
+        space.store.spend(len(first) * len(operands))
+        members = iter(first)
     for other in others:
         members = filter(other.has, members)
     return list(islice(members, limit or None))

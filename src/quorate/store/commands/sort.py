@@ -112,6 +112,38 @@ def _sorted(space: Space, options: _Options, elements: list[bytes]) -> list[byte
     return sorted(elements, key=lambda element: (weights[element], element), reverse=options.is_descending)
 
 
+def _stored_slice(space: Space, options: _Options, value: PagedList | PagedSortedSet) -> list[bytes]:
+    """Return the elements within LIMIT in their stored order, and read no others."""
+    length = len(value)
+    first = min(max(options.offset, 0), length)
+    stop = length if options.count < 0 else min(first + options.count, length)
+    if options.is_descending:
+        first, stop = length - stop, length - first
+    space.store.spend(ORDERED * (stop - first))
+    if isinstance(value, PagedList):
+        elements = list(value.span(first, stop))
+    else:
+        elements = [member for _, member in value.order.islice(first, stop)]
+    return elements[::-1] if options.is_descending else elements
+
+
+def _chosen(space: Space, options: _Options, key: bytes) -> list[bytes]:
+    """Return the elements within LIMIT, in the requested order."""
+    entry = space.find(key)
+    if options.has_no_order and entry is not None and isinstance(entry.value, PagedList | PagedSortedSet):
+        return _stored_slice(space, options, entry.value)
+    elements = _elements(space, key)
+    is_set = entry is not None and isinstance(entry.value, Set | PagedSet)
+    if options.has_no_order and is_set and options.target is not None:
+        # Sets are unordered, so Redis sorts the stored result by element.
+        options.by, options.is_alphabetic = None, True
+    elif options.has_no_order and not is_set and options.is_descending:
+        elements.reverse()
+    ordered = _sorted(space, options, elements)
+    first = max(options.offset, 0)
+    return ordered[first:] if options.count < 0 else ordered[first : first + options.count]
+
+
 def _target_key(args: Sequence[bytes]) -> list[bytes]:
     """Return the key after STORE, if any."""
     try:
@@ -130,17 +162,7 @@ _USAGE: Final = "key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | 
 @command(f"SORT_RO {_USAGE}", -2, "readonly movablekeys", ONE, takes_store=False)
 def _sort(space: Space, args: list[bytes], *, takes_store: bool) -> Reply:
     options = _parse(args, takes_store=takes_store)
-    elements = _elements(space, args[1])
-    entry = space.find(args[1])
-    is_set = entry is not None and isinstance(entry.value, Set | PagedSet)
-    if options.has_no_order and is_set and options.target is not None:
-        # Sets are unordered, so Redis sorts the stored result by element.
-        options.by, options.is_alphabetic = None, True
-    elif options.has_no_order and not is_set and options.is_descending:
-        elements.reverse()
-    ordered = _sorted(space, options, elements)
-    first = max(options.offset, 0)
-    chosen = ordered[first:] if options.count < 0 else ordered[first : first + options.count]
+    chosen = _chosen(space, options, args[1])
     space.store.spend(ORDERED * len(chosen) * len(options.patterns))
     found: list[bytes | None] = [
         _look_up(space, pattern, element) for element in chosen for pattern in options.patterns or [b"#"]

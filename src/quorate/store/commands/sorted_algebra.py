@@ -16,32 +16,50 @@ from quorate.store.state.space import Space, WrongTypeError
 from quorate.store.state.values import Set, SortedSet
 
 Scores = dict[bytes, float]
+# A paged operand is read only when it is known which of its members matter.
+_Operand = Scores | PagedSortedSet | PagedSet
 
 
 @dataclass(frozen=True, slots=True)
 class _Call:
     """The parsed arguments of a command."""
 
-    operands: list[Scores]
+    operands: list[_Operand]
     weights: list[float]
     aggregate: bytes
     with_scores: bool
 
 
-def _read(space: Space, key: bytes) -> Scores:
+def _read(space: Space, key: bytes) -> _Operand:
     entry = space.find(key)
     value = None if entry is None else entry.value
     if value is None:
         return {}
-    if not isinstance(value, SortedSet | Set | PagedSortedSet | PagedSet):
+    if isinstance(value, PagedSortedSet | PagedSet):
+        return value
+    if not isinstance(value, SortedSet | Set):
         raise WrongTypeError
     space.store.spend(2 * LOOKED_UP * len(value))
-    if isinstance(value, PagedSortedSet):
-        return {member: score for score, member in value.order}
     return value.scores if isinstance(value, SortedSet) else dict.fromkeys(value, 1.0)
 
 
-def _read_keys(space: Space, args: list[bytes], position: int) -> tuple[list[Scores], list[bytes]]:
+def _scores(space: Space, operand: _Operand, wanted: Scores | None = None) -> Scores:
+    """Return the scores of an operand. Members that are not in `wanted` may be left out."""
+    if isinstance(operand, dict):
+        return operand
+    if wanted is None or len(operand) <= len(wanted):
+        space.store.spend(2 * LOOKED_UP * len(operand))
+        if isinstance(operand, PagedSet):
+            return dict.fromkeys(operand, 1.0)
+        return {member: score for score, member in operand.order}
+    space.store.spend(2 * LOOKED_UP * len(wanted))
+    if isinstance(operand, PagedSet):
+        return dict.fromkeys(filter(operand.has, wanted), 1.0)
+    score_of = operand.scores.get
+    return {member: score for member in wanted if (score := score_of(member)) is not None}
+
+
+def _read_keys(space: Space, args: list[bytes], position: int) -> tuple[list[_Operand], list[bytes]]:
     """Return the operands that follow the key count at a position, and the remaining arguments."""
     count = integer(args[position])
     if count < 1:
@@ -87,14 +105,14 @@ def _combined(aggregate: bytes, left: float, right: float) -> float:
     return min(left, right) if aggregate == b"MIN" else max(left, right)
 
 
-def _ordered(call: _Call) -> list[tuple[Scores, float]]:
+def _ordered(call: _Call) -> list[tuple[_Operand, float]]:
     """Return operands and weights, the smallest operand first: the order in which scores are summed."""
     return sorted(zip(call.operands, call.weights, strict=True), key=lambda pair: len(pair[0]))
 
 
-def _union(call: _Call) -> Scores:
+def _union(space: Space, call: _Call) -> Scores:
     result: Scores = {}
-    for scores, weight in _ordered(call):
+    for scores, weight in [(_scores(space, operand), weight) for operand, weight in _ordered(call)]:
         for member, score in scores.items():
             weighed = _weighed(score, weight)
             old = result.get(member)
@@ -102,8 +120,10 @@ def _union(call: _Call) -> Scores:
     return result
 
 
-def _intersection(call: _Call) -> Scores:
-    (first, first_weight), *others = _ordered(call)
+def _intersection(space: Space, call: _Call) -> Scores:
+    (smallest, first_weight), *rest = _ordered(call)
+    first = _scores(space, smallest)
+    others = [(_scores(space, operand, first), weight) for operand, weight in rest]
     result: Scores = {}
     for member, score in first.items():
         if all(member in scores for scores, _ in others):
@@ -114,12 +134,13 @@ def _intersection(call: _Call) -> Scores:
     return result
 
 
-def _difference(call: _Call) -> Scores:
-    first, *others = call.operands
+def _difference(space: Space, call: _Call) -> Scores:
+    first = _scores(space, call.operands[0])
+    others = [_scores(space, operand, first) for operand in call.operands[1:]]
     return {member: score for member, score in first.items() if not any(member in other for other in others)}
 
 
-Combine = Callable[[_Call], Scores]
+Combine = Callable[[Space, _Call], Scores]
 
 
 _KEYS: Final = "numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX]"
@@ -130,7 +151,7 @@ _KEYS: Final = "numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX]
 @command("ZDIFF numkeys key … [WITHSCORES]", -3, "readonly movablekeys", count_at=1, combine=_difference)
 def _combine(space: Space, args: list[bytes], *, combine: Combine) -> Reply:
     call = _parse(space, args, is_difference=combine is _difference, is_store=False)
-    pairs = sorted((score, member) for member, score in combine(call).items())
+    pairs = sorted((score, member) for member, score in combine(space, call).items())
     if call.with_scores:
         return Pairs([(member, score) for score, member in pairs])
     return [member for _, member in pairs]
@@ -140,7 +161,7 @@ def _combine(space: Space, args: list[bytes], *, combine: Combine) -> Reply:
 @command(f"ZINTERSTORE destination {_KEYS}", -4, "write denyoom movablekeys", ONE, count_at=2, combine=_intersection)
 @command("ZDIFFSTORE destination numkeys key …", -4, "write denyoom movablekeys", ONE, count_at=2, combine=_difference)
 def _combine_and_store(space: Space, args: list[bytes], *, combine: Combine) -> Reply:
-    result = combine(_parse(space, args, is_difference=combine is _difference, is_store=True))
+    result = combine(space, _parse(space, args, is_difference=combine is _difference, is_store=True))
     pairs = [(score, member) for member, score in result.items()]
     return store_collection(space, args[1], SortedSet, pairs, 2 * LOOKED_UP * len(pairs))
 
@@ -149,5 +170,5 @@ def _combine_and_store(space: Space, args: list[bytes], *, combine: Combine) -> 
 def _zintercard(space: Space, args: list[bytes]) -> Reply:
     operands, rest = _read_keys(space, args, 1)
     limit = limit_of(rest)
-    count = len(_intersection(_Call(operands, [1.0] * len(operands), b"SUM", with_scores=False)))
+    count = len(_intersection(space, _Call(operands, [1.0] * len(operands), b"SUM", with_scores=False)))
     return min(count, limit) if limit else count

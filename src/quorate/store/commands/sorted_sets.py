@@ -1,6 +1,7 @@
 """Sorted sets: add, remove, look up and pop members with scores."""
 
 from math import isnan
+from typing import cast
 
 from quorate.store.command import command
 from quorate.store.commands.arguments import (
@@ -12,10 +13,12 @@ from quorate.store.commands.arguments import (
     draw_from,
     pop_count,
     pop_options,
+    remove_paged,
     scan_collection,
 )
 from quorate.store.commands.numbers import real, syntax_error
 from quorate.store.limits import ARGUMENT, LOOKED_UP, WIDE_ARG_COUNT
+from quorate.store.pages.sorted_sets import PagedSortedSet
 from quorate.store.reply import NIL_ARRAY, CommandError, Pairs, Reply, format_double
 from quorate.store.state.space import Space
 from quorate.store.state.values import SortedSet
@@ -56,6 +59,15 @@ def _is_kept(flags: set[bytes], old: float | None, score: float) -> bool:
     return b"NX" in flags or (b"GT" in flags and score <= old) or (b"LT" in flags and score >= old)
 
 
+def _set_scores(value: SortedSet, scores: dict[bytes, float], olds: dict[bytes, float | None]) -> None:
+    if value.is_paged:
+        cast("PagedSortedSet", value).update(scores, olds)
+        return
+    for member, score in scores.items():
+        # Adding 0 makes a negative zero positive. In Redis, the encoding decides whether the sign is kept.
+        value.set(member, score + 0.0)
+
+
 @command("ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …", -4, "write denyoom fast", ONE)
 def _zadd(space: Space, args: list[bytes]) -> Reply:
     if len(args) > WIDE_ARG_COUNT:
@@ -75,20 +87,20 @@ def _zadd(space: Space, args: list[bytes]) -> Reply:
         if _is_kept(flags, old, score):
             return None
         if old != score:
-            value.set(member, score + 0.0)
+            _set_scores(value, {member: score}, olds)
             space.save(args[1], value, grown_bytes)
         return score
     added_count = updated_count = 0
+    changed: dict[bytes, float] = {}
     for score, member in pairs:
-        old = olds[member]
+        old = changed.get(member, olds[member])
         if _is_kept(flags, old, score) or old == score:
             continue
-        olds[member] = score
-        # Adding 0 makes a negative zero positive. In Redis, the encoding decides whether the sign is kept.
-        value.set(member, score + 0.0)
+        changed[member] = score
         added_count += old is None
         updated_count += old is not None
-    if added_count + updated_count:
+    if changed:
+        _set_scores(value, changed, olds)
         space.save(args[1], value, grown_bytes)
     return added_count + updated_count if b"CH" in flags else added_count
 
@@ -101,6 +113,8 @@ def _zincrby(space: Space, args: list[bytes]) -> Reply:
 @command("ZREM key member …", -3, "write fast", ONE)
 def _zrem(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], SortedSet)
+    if value.is_paged:
+        return remove_paged(space, args[1], value, args[2:])
     space.keep(value, args[2:])
     removed = [member for member in args[2:] if value.discard(member)]
     if removed:

@@ -56,6 +56,13 @@ class Names(Head):
         """Return the name at a position."""
         return _name_of(self.names.at(position)[0])
 
+    def remove(self, names: Iterable[bytes]) -> dict[bytes, bytes]:
+        """Remove names, with one change of each page; return those that were there, with their values."""
+        get = self.names.get
+        found = {key: value for key in sorted(map(key_of, names)) if (value := get(key)) is not None}
+        self.names.write([(key, None) for key in found])
+        return dict(zip(map(_name_of, found), found.values(), strict=True))
+
     def scan(self, cursor: int, count: int, bytes_max: int) -> tuple[int, list[bytes]]:
         """Return the next cursor, 0 at the end, and about `count` names. Any other cursor begins a scan.
 
@@ -96,12 +103,6 @@ class PagedHash(Names):
     def update(self, fields: Mapping[bytes, bytes]) -> None:
         """Set fields."""
         self.names.write(sorted(zip(map(key_of, fields), fields.values(), strict=True), key=itemgetter(0)))
-
-    def pop(self, field: bytes) -> bytes:
-        """Remove an existing field and return its value."""
-        value = self[field]
-        self.names.write([(key_of(field), None)])
-        return value
 
 
 class PagedSet(Names):

@@ -1,7 +1,7 @@
 """A sorted set in pages: one tree from members to scores, and one whose keys are a score followed by a member."""
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from operator import itemgetter
 from typing import Final, TypeAlias
 
@@ -110,24 +110,23 @@ class PagedSortedSet(Names):
     def __iter__(self) -> Iterator[bytes]:
         return (key[_SCORE_BYTES:] for key in self.ranks.keys(0, len(self)))
 
-    def set(self, member: bytes, score: float) -> None:
-        """Set the score of a new or existing member."""
-        key, new = key_of(member), _packed(score)
-        old = self.names.get(key)
-        if old != new:
-            self.names.write([(key, new)])
-            self.ranks.write([(new + member, b"")])
-            if old is not None:
-                self.ranks.write([(old + member, None)])
+    def update(self, scores: Mapping[bytes, float], old_scores: Mapping[bytes, float | None]) -> None:
+        """Set scores, with one change of each page. `old_scores` has those members too, with None for new ones."""
+        names, ranks = [], dict[bytes, bytes | None]()
+        for member, score in scores.items():
+            if (old := old_scores[member]) is not None:
+                ranks[_packed(old) + member] = None
+            new = _packed(score)
+            ranks[new + member] = b""
+            names.append((key_of(member), new))
+        self.names.write(sorted(names, key=itemgetter(0)))
+        self.ranks.write(sorted(ranks.items(), key=itemgetter(0)))
 
-    def discard(self, member: bytes) -> bool:
-        """Remove a member; return whether it was there."""
-        key = key_of(member)
-        old = self.names.get(key)
-        if old is not None:
-            self.names.write([(key, None)])
-            self.ranks.write([(old + member, None)])
-        return old is not None
+    def remove(self, names: Iterable[bytes]) -> dict[bytes, bytes]:
+        """Remove members from both trees; return those that were there, with their stored scores."""
+        found = super().remove(names)
+        self.ranks.write([(key, None) for key in sorted(score + member for member, score in found.items())])
+        return found
 
     def extend(self, pairs: Iterable[_Pair]) -> None:
         """Add new members, which are given in the order of their ranks."""
