@@ -11,9 +11,11 @@ PAGE = Path(__file__).parents[3] / "docs" / "redis" / "compatibility.md"
 def parts(heading: str) -> list[object]:
     """Return each part in the table below a heading with its number of passed tests, as test parameters."""
     section = PAGE.read_text().split(f"## {heading}\n")[1].partition("\n## ")[0]
-    rows = re.findall(r"^\| `(.+)` \| (\d+) \| \d+ \| (yes|no) \|$", section, re.MULTILINE)
+    rows = re.findall(r"^\| `(.+)` \| (\d+) \| (\d+) \| (yes|no) \|$", section, re.MULTILINE)
     assert rows, f"no table below {heading}"
+    total = f"| total | {sum(int(row[1]) for row in rows)} | {sum(int(row[2]) for row in rows)} |"
+    assert total in section, f"the table below {heading} should end with {total}"
     return [
         pytest.param(name, int(count), id=name, marks=() if is_short == "yes" else pytest.mark.soak)
-        for name, count, is_short in rows
+        for name, count, _, is_short in rows
     ]
