@@ -144,7 +144,7 @@ def test_patroni_fails_postgresql_over_also_while_the_leader_of_quorate_is_kille
 
             async def has_standby() -> bool:
                 text = await asyncio.to_thread(etcdctl.run, "get /service/trial/sync")
-                return f'"leader":"node{await leader_of(patroni)}","sync_standby":"node' in text
+                return f'"leader":"node{await leader_of(patroni)}"' in text and '"sync_standby":"node' in text
 
             async def leads_both() -> NodeId | None:
                 primary, leader = await leader_of(patroni), await leader_of(quorate)
