@@ -11,7 +11,7 @@ Columns = tuple[tuple[str, str | None], ...]
 _BLANK = r"(?:[ \t\n\r\f]+|--[^\n]*|/\*.*?(?:\*/|\Z))*+"
 _ONLY_BLANK = re.compile(_BLANK, re.DOTALL)
 _CHANGES_ROWS = re.compile(_BLANK + "(?:insert|update|delete|replace)", re.DOTALL | re.IGNORECASE)
-_QUOTED_OR_END = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
+_QUOTED_OR_END = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]?|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
 _ALL_COLUMNS = re.compile(r"(?<![(/])\*(?!/)")
 
 
