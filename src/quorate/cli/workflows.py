@@ -74,7 +74,7 @@ def list_runs(
 def counts(
     access: Access,
     workflow: Annotated[str | None, typer.Argument(help="Only this workflow.")] = None,
-    reindex: Annotated[bool, typer.Option("--reindex", help="First find all runs that 0.2.0 has written.")] = False,
+    reindex: Annotated[bool, typer.Option("--reindex", help="First find all runs written by 08a2ed9.")] = False,
 ) -> None:
     """Print workflow, status and number of runs, separated by tabs."""
     with _connect(access) as db:

@@ -1,6 +1,6 @@
 """The arguments of a workflow as JSON.
 
-Positional arguments alone are a list. With keywords they are an object, which release 0.2.0 cannot read: its worker
+Positional arguments alone are a list. With keywords they are an object, which release 08a2ed9 cannot read: its worker
 leaves the run to another one, instead of running it with default values.
 """
 

@@ -198,7 +198,7 @@ class Workflow(_Definition, Generic[T, P]):
         self.timeout_s = None if timeout is None else to_seconds(timeout, "timeout", least=0.001)
 
     def __class_getitem__(cls, types: Any) -> Any:
-        # Release 0.2.0 has Workflow[Result, First, Second] in place of Workflow[Result, [First, Second]].
+        # Release 08a2ed9 has Workflow[Result, First, Second] in place of Workflow[Result, [First, Second]].
         result, *rest = types if isinstance(types, tuple) else (types,)
         is_current = len(rest) == 1 and (rest[0] is ... or isinstance(rest[0], list | ParamSpec))
         return super().__class_getitem__((result, rest[0] if is_current else rest))  # type: ignore[misc]

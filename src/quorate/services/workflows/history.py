@@ -91,7 +91,7 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     delay_s: float | None = None
     # Of the signals with one key, only the first counts. The events of an update have the key of its reply.
     key: str = ""
-    # When it was stored, in seconds since 1970 by the writer's clock. 0: release 0.2.0 has stored it.
+    # When it was stored, in seconds since 1970 by the writer's clock. 0: release 08a2ed9 has stored it.
     at: float = 0.0
     # Of a wait for a signal: the longest time between two heartbeats.
     heartbeat_s: float | None = None
@@ -125,7 +125,7 @@ class RunInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     traceparent: str = ""
     tracestate: str = ""
     timeout_s: float | None = None
-    # In seconds since 1970. None if release 0.2.0 has written the state, until the run is added to the index.
+    # In seconds since 1970. None if release 08a2ed9 has written the state, until the run is added to the index.
     started_at: float | None = None
     ended_at: float | None = None
     restart_count: int = 0
@@ -159,7 +159,7 @@ class StepInfo(msgspec.Struct, frozen=True):
     # As plain JSON values.
     result: Any
     error: Error | None
-    # In seconds since 1970. None if it has not ended, or if release 0.2.0 has stored the event.
+    # In seconds since 1970. None if it has not ended, or if release 08a2ed9 has stored the event.
     started_at: float | None = None
     ended_at: float | None = None
     # Of a step or an undo step, oldest first.

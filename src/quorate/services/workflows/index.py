@@ -4,7 +4,7 @@ A run has one entry: an empty key that sorts by status, and then newest first. I
 one hash. Ended runs are counted in slots by the end of their retention, so that nothing has to uncount them. Both are
 written without reading, in the transaction that changes the status, so they make no runs conflict.
 
-The keys are below the prefix of the workflow's queue, because release 0.2.0 reads every string below the prefix of
+The keys are below the prefix of the workflow's queue, because release 08a2ed9 reads every string below the prefix of
 the runs as a run. That release does not write the index; see `repair`.
 """
 

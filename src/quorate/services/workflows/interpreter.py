@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 T_co = TypeVar("T_co", covariant=True)
 
-# Release 0.2.0 started no operations beyond these limits, and the events that it has stored are replayed that way.
+# Release 08a2ed9 started no operations beyond these limits, and the events that it has stored are replayed that way.
 EVENT_COUNT_MAX: Final = 10_000
 HISTORY_BYTES_MAX: Final = 8 * 1024 * 1024
 _TOO_LONG: Final = (
@@ -233,7 +233,7 @@ class Interpreter:
         if self._is_full():
             self._end_branch(self._main, None, TooLarge(_TOO_LONG))
             return
-        # In histories of version 0.2.0, a wait that has lost a race may take the signal.
+        # In histories of release 08a2ed9, a wait that has lost a race may take the signal.
         recorded = self._next_recorded()
         old_path = recorded.path if recorded and recorded.type in {"succeeded", "failed"} else None
         if operation := next((each for each in waiting if not each._has_lost or each.path == old_path), None):

@@ -195,7 +195,7 @@ async def workflow_counts(
     Args:
         db: The cluster.
         workflow: Only this workflow.
-        reindex: First read all runs, and add those to lists and counts that release 0.2.0 has written.
+        reindex: First read all runs, and add those to lists and counts that release 08a2ed9 has written.
     """
 
     async def count(records: Records) -> dict[Status, int]:

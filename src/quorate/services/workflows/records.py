@@ -3,7 +3,7 @@
 A run has four keys: its `RunInfo`, its history, an inbox of inputs that are not yet in the history, and the progress
 of its steps. While it runs, only the worker that holds its turn appends to the history. Every write to the inbox puts
 a `Wake` job in the same transaction, so a run that can continue always has a job. The replies to updates and the
-heartbeats of signals have keys that expire. They are hashes, because release 0.2.0 reads every string here as a run.
+heartbeats of signals have keys that expire. They are hashes, because release 08a2ed9 reads every string here as a run.
 
 Each workflow may be in another Raft group. So a run reaches other runs through jobs in its own queue (`Start`,
 `Deliver`), which are part of its checkpoint and can be repeated.

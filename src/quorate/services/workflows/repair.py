@@ -1,4 +1,4 @@
-"""Adds to the index what release 0.2.0 has written.
+"""Adds to the index what release 08a2ed9 has written.
 
 That release stores a run without `started_at`, and leaves its entry as it is. So a sweep compares runs and entries in
 steps of one page, and stores its cursor. Workers and readers of lists make these steps. All repairs are transactions

@@ -31,7 +31,7 @@ class Cut:
         self._starts: dict[str, int] = {}
         self._ends: dict[str, int] = {}
         self._abandoned: dict[str, int] = {}
-        # Also in the state of the run, but release 0.2.0 drops it there.
+        # Also in the state of the run, but release 08a2ed9 drops it there.
         self.restart_count = max((event.attempt for event in history if event.type == "restarted"), default=0)
         for index, event in enumerate(history):
             if event.path:
