@@ -174,6 +174,18 @@ def test_a_running_job_is_cancelled_only_if_the_operator_has_seen_it_run(secured
         await db.close()
 
 
+@pytest.mark.parametrize("name", ["schedule.report", "workflow.order"])
+def test_the_job_that_continues_a_schedule_or_a_run_is_not_cancelled(secured, name):
+    @secured(ports={"http": 80})
+    async def _(site):
+        await site.user(f"{ORDERS} queue={name}")
+        db = site.client()
+        job_id = await db.queue(name).put(None, delay="1h")
+        assert await ask(site, "job/cancel", body={"queue": name, "id": job_id}) == 409
+        assert (await db.queue(name).job(job_id)).state == "delayed"
+        await db.close()
+
+
 def test_a_hundred_queues_do_not_hide_the_runs_from_metrics(secured):
     @secured(ports={"http": 80})
     async def _(site):

@@ -185,11 +185,13 @@ async function queuesView(fields, get) {
   ]), "There is no queue that you may read."), pager("queues", fields, page.next), line(refresher()))];
 }
 
-function jobActions(queue, { id, state }, then) {
+function jobActions(queue, { id, state, attempts }, then) {
   const offer = (label, path, text, isDestructive, more) => action(label, `job/${path}`, () => ({ queue, id, ...more }),
     { title: `${label.split(" ")[0]} job ${id} of ${queue}?`, text, isDestructive, then });
   if (state === "failed") return [offer("Retry", "retry", "It goes to the end of the queue with all its attempts."),
     offer("Delete", "discard", "The dead letter and its payload are deleted. This cannot be undone.", true)];
+  // These jobs continue a schedule or a run. Ending a delay helps only if it is the wait for a retry.
+  if (/^(schedule|workflow)\./.test(queue)) return [state === "delayed" && attempts > 0 && offer("Run now", "run-now", "Its delay ends now.")];
   if (state === "running") return [offer("Cancel job", "cancel",
     "Its handler is cancelled, its transaction is not applied, and it is not repeated. Its other effects remain.", true, { running: true })];
   return [state === "delayed" && offer("Run now", "run-now", "Its delay ends now."),

@@ -13,6 +13,7 @@ from quorate.services import NOT_RETURNED, Queue, stored_job, stored_jobs
 from quorate.store import queue_messages
 
 _JobId = Annotated[int, msgspec.Meta(ge=1, le=1 << 62)]
+_SCHEDULE_QUEUES: Final = "schedule."
 
 
 def _row(job: queue_messages.Found, length: int) -> dict[str, object]:
@@ -108,7 +109,12 @@ class Cancel(_JobAction):
     running: bool = False
 
     async def answer(self, visitor: Visitor) -> str:
-        """Cancel the job."""
+        """Cancel the job, unless a schedule or a run would wait for it forever."""
+        if self.queue.startswith(_SCHEDULE_QUEUES):
+            name = self.queue.removeprefix(_SCHEDULE_QUEUES)
+            raise Refused(f"the schedule would stop without job {self.id}; to end it, call db.unschedule({name!r})")
+        if self.queue.startswith(WORKFLOW_QUEUES):
+            raise Refused(f"a run would wait forever without job {self.id}; cancel the run instead")
         was_found = await Queue(visitor.db, self.queue).cancel(self.id, running=self.running)
         return self.report(was_found, "waiting or running" if self.running else "waiting", "was cancelled")
 
