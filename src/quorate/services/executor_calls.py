@@ -13,6 +13,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Final
 
+from quorate.services.running import raise_instead_of_exit
 from quorate.services.stopping import Threads, worker_threads
 
 log = logging.getLogger("quorate.workers")
@@ -41,7 +42,11 @@ class ExecutorCalls:
         self._is_open = True
         _current.set(self)
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_error: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _trace: object) -> None:
+        await self._close(kind)
+        raise_instead_of_exit(error)
+
+    async def _close(self, kind: type[BaseException] | None) -> None:
         self._is_open = False
         if not self._ends or kind is GeneratorExit:
             return

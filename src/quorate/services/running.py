@@ -5,11 +5,12 @@ import contextvars
 import functools
 import inspect
 import os
+import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final
+from typing import Any, Final, cast
 
-from quorate.client import enclosing_blocks, set_enclosing_blocks
+from quorate.client import Consistency, Database, Executor, Held, Transaction, enclosing_blocks, set_enclosing_blocks
 from quorate.kernel.errors import DiskFull, IndefiniteError, NotLeader, Overloaded, Unreachable
 from quorate.services.stopping import worker_threads
 
@@ -26,6 +27,39 @@ _waiting_loop: Final[contextvars.ContextVar[asyncio.AbstractEventLoop | None]] =
 )
 
 
+class _PatientExecutor:
+    """Repeats reads during an outage, until a tenure is lost."""
+
+    def __init__(self, db: Database, held: Held) -> None:
+        self._db = db
+        self._held = held
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._db.executor, name)
+
+    async def read(self, args: list[bytes], consistency: Consistency) -> Any:
+        while True:
+            try:
+                return await self._db.executor.read(args, consistency)
+            except OUTAGES:
+                if self._db.is_closed or not self._held.remaining:
+                    raise
+            await asyncio.sleep(RETRY_S)
+
+
+def work_transaction(db: Database, held: Held) -> Transaction:
+    """Return the transaction of a job, step or event. An outage is no failure of the work, so its reads wait."""
+    tx = db.transaction(while_held=held)
+    tx._executor = cast("Executor", _PatientExecutor(db, held))
+    return tx
+
+
+def raise_instead_of_exit(error: BaseException | None) -> None:
+    """Raise RuntimeError for a SystemExit that would end only the thread of the event loop, and so block all calls."""
+    if isinstance(error, SystemExit) and threading.current_thread() is not threading.main_thread():
+        raise RuntimeError(f"the handler raised {error!r}") from error
+
+
 def waiting_loop() -> asyncio.AbstractEventLoop | None:
     """Return the loop that waits for the calling code, if that is a plain function in a thread of `run_function`."""
     return _waiting_loop.get() if asyncio._get_running_loop() is None else None
@@ -35,7 +69,11 @@ async def run_function(function: Callable[..., Any], /, *args: object, **options
     """Call a function of the user, in a thread if it is not asynchronous. Await its result if that is possible."""
     call = functools.partial(function, *args, **options)
     if inspect.iscoroutinefunction(function):
-        return await call()
+        try:
+            return await call()
+        except SystemExit as error:
+            raise_instead_of_exit(error)
+            raise
     context = contextvars.copy_context()
     context.run(_waiting_loop.set, asyncio.get_running_loop())
     enter = functools.partial(set_enclosing_blocks, enclosing_blocks())

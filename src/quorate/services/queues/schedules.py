@@ -23,7 +23,7 @@ from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services.queues.cron import NICKNAMES, next_match
 from quorate.services.queues.queue import ATTEMPT_COUNT_MAX, Queue
 from quorate.services.queues.worker import Drop, Job, Worker, check_handler
-from quorate.services.running import RETRY_S
+from quorate.services.running import RETRY_S, work_transaction
 from quorate.services.values import Span, check_integer, check_name, decode, encode, to_seconds
 from quorate.store import queue_messages as messages
 
@@ -230,7 +230,7 @@ class Schedule(Worker):
             # The earlier of two clocks, so that one clock that jumps forward cannot use up future ticks.
             return min(clocks_ms())
 
-        plan, ran_ms = await _read_plan(self.queue.db, self.queue), 0
+        plan, ran_ms = await _read_plan(work_transaction(self.queue.db, job.held), self.queue), 0
         if plan and not plan.is_new and _to_ms(tick := plan.next_tick()) <= now_ms():
             job.payload, ran_ms = tick, _to_ms(tick)
             await self._run_tick(job)

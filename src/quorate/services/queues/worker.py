@@ -23,7 +23,7 @@ from quorate.kernel.errors import (
 )
 from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.queues.lookup import NOT_RETURNED
-from quorate.services.running import OUTAGES, RETRY_S
+from quorate.services.running import OUTAGES, RETRY_S, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import observe
 from quorate.services.values import check_type, decode, encode
@@ -297,7 +297,7 @@ class _Shift:
 
     async def _run_job(self, delivery: messages.Delivery, step: int, taken_at: float) -> None:
         def begin() -> Transaction:
-            tx = self._db.transaction(while_held=self._held)
+            tx = work_transaction(self._db, self._held)
             tx.execute("QUORATE.QACK", self._queue.key, self._name, delivery.id, step)
             if self._queue.keep_results_ms:
                 self._keep_result(tx, delivery.id, NOT_RETURNED)  # remains only if the handler commits

@@ -16,7 +16,7 @@ from quorate.client import Contender, Held, Transaction
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
 from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.queues.worker import Drop, check_handler, payload_type
-from quorate.services.running import RETRY_S
+from quorate.services.running import RETRY_S, work_transaction
 from quorate.services.stopping import Stoppable, worker_threads
 from quorate.services.streams.events import Event, Record, read_page
 from quorate.services.telemetry import observe
@@ -165,7 +165,7 @@ class _Reader:
 
     def _advance(self, held: Held, position: int, counter: str = "handled") -> Transaction:
         """Return a transaction that moves the group to a position."""
-        tx = self._db.transaction(while_held=held)
+        tx = work_transaction(self._db, held)
         tx.execute("HSET", self._consumer.key, self.partition, position)
         tx.execute("HINCRBY", self._consumer.key, counter, position - self._saved)
         return tx

@@ -21,7 +21,7 @@ import msgspec
 
 from quorate.client import Contender, Held, Transaction
 from quorate.kernel.errors import Conflict, DefiniteError, TooLarge
-from quorate.services.running import OUTAGES, RETRY_S
+from quorate.services.running import OUTAGES, RETRY_S, work_transaction
 from quorate.services.stopping import INTERRUPT
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import decode
@@ -167,7 +167,7 @@ class Activation:
             running.task.cancel(INTERRUPT)
 
     def _transaction(self) -> Transaction:
-        return self._db.transaction(while_held=self._held)
+        return work_transaction(self._db, self._held)
 
     async def _begin_again(self, first: Event, unused: list[Event]) -> None:
         """Replace the history. Inputs that it has not used go back to the head of the inbox."""
