@@ -42,6 +42,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.values import Span, decode, encode, to_seconds
     from quorate.services.workflows import AnyWorkflow, Run, Startable, Undo, Workflow, WorkflowWorker, step, workflow
     from quorate.services.workflows.index import count_runs, run_counts_key
+    from quorate.services.workflows.isolation import refuse_in_workflow, running_loop
     from quorate.services.workflows.listing import workflow_counts, workflow_page
     from quorate.services.workflows.timeline import Timeline, TimelineItem
 
@@ -105,10 +106,12 @@ __all__ = [
     "health_check",
     "leaving_on_sigterm",
     "payload_type",
+    "refuse_in_workflow",
     "result_type",
     "run_counts_key",
     "run_function",
     "running_job",
+    "running_loop",
     "step",
     "stop_on_sigterm",
     "stored_job",

@@ -13,7 +13,7 @@ from quorate.api.apps.forwarding import ForwardingExecutor
 from quorate.api.asynchronous import connect, open_, parse_url
 from quorate.api.blocking.database import BorrowedDatabase, SyncDatabase
 from quorate.kernel.errors import UsageError
-from quorate.services import Client
+from quorate.services import Client, refuse_in_workflow
 
 _LOGIN: Final = ("user", "password", "certificate", "key", "authority")
 _OPEN_OPTIONS: Final = ("keyspaces", "allow_hidden_keys")
@@ -69,6 +69,7 @@ class Connection:
         """Return a client for the running event loop."""
         if (loop := asyncio._get_running_loop()) is None:
             raise UsageError("app.db needs a running event loop; in a plain `def`, use app.sync")
+        refuse_in_workflow()
         home = self.blocking()
         if home._loop.is_current:
             return home._inner

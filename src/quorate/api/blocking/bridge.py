@@ -13,6 +13,7 @@ from quorate.api.process_client import after_fork
 from quorate.client import abandon, enclosing_blocks, fork_count, set_enclosing_blocks
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.runtime import no_thread
+from quorate.services import refuse_in_workflow, running_loop
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -69,11 +70,12 @@ class Loop:
     @property
     def is_current(self) -> bool:
         """Whether the calling code runs on this loop."""
-        return self._loop is not None and self._loop is asyncio._get_running_loop()
+        return self._loop is not None and self._loop is running_loop()
 
     def _refuse_own_loop(self, work: Coroutine[Any, Any, Any]) -> None:
         if self.is_current:
             work.close()
+            refuse_in_workflow()
             raise UsageError(
                 "a synchronous call cannot be made from an `async def` that this database runs, because it would wait "
                 "for itself; declare the step or method with a plain `def`, or use `await asyncio.to_thread(…)`"

@@ -6,8 +6,10 @@ all wait. So the same inputs produce the same events, also if branches race or s
 already contains are compared; the others are appended. Every prefix of a history is a valid history.
 """
 
+import asyncio
 import contextlib
 import itertools
+import threading
 import traceback
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
@@ -401,6 +403,10 @@ class Interpreter:
         except Continued as continued:
             self._next_arguments = continued.arguments
             self._end_branch(self._main, None, None)
+        except (asyncio.CancelledError, SystemExit) as error:
+            if isinstance(error, SystemExit) and threading.current_thread() is threading.main_thread():
+                raise  # it may come from a signal handler
+            self._report_new("UsageError", f"{branch.name!r} raised {error!r}; to end a run, return or raise Undo")
         except Exception as error:  # noqa: BLE001  (raised again where the branch is awaited)
             if not self._next_recorded() and (use := use_of_asyncio(error)):
                 on_asyncio(use)

@@ -24,9 +24,12 @@ def _describe(frames: list[FrameType], loop_method: str) -> str:
     """Name the use of asyncio and its place, given the frames from the innermost one outwards."""
     feature = f"the event loop's {loop_method}"
     for frame in frames:
-        if _package_of(frame) != "asyncio":
+        if _package_of(frame) == "quorate":
+            feature = "a call of Quorate"
+        elif _package_of(frame) != "asyncio":
             return f"awaits asyncio or I/O ({feature} at {frame.f_code.co_filename}:{frame.f_lineno}); {_ADVICE}"
-        feature = f"asyncio.{frame.f_code.co_qualname.partition('.')[0]}"
+        elif not (name := frame.f_code.co_qualname.partition(".")[0]).startswith("_ContextManager"):
+            feature = f"asyncio.{name}"
     return f"awaits asyncio or I/O ({feature}); {_ADVICE}"
 
 
@@ -57,6 +60,19 @@ class _RefusingLoop:
             raise UsageError(f"a workflow {reason}")
 
         return refuse
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop that this thread runs, also in the code of a workflow."""
+    loop: object = asyncio._get_running_loop()
+    return loop._real if isinstance(loop, _RefusingLoop) else asyncio._get_running_loop()
+
+
+def refuse_in_workflow() -> None:
+    """Pause the run and raise UsageError if the caller is the code of a workflow. Call it before any effect."""
+    loop: object = asyncio._get_running_loop()
+    if isinstance(loop, _RefusingLoop):
+        loop.call_soon(lambda: None)
 
 
 @contextlib.contextmanager

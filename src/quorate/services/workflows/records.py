@@ -205,7 +205,7 @@ class Records:
         address = info.address
         self.queue.put_in(tx, Wake(address.id), turn=address.id)
         if info.timeout_s is not None:
-            error = Error("TimeoutError", f"the run did not end within {info.timeout_s:g} s")
+            error = Error("TimeoutError", f"the run did not end within {info.timeout_s:,.10g} s")
             limit, key = Deliver(address, Event("cancelled", error=error)), f"{address.token}-timeout"
             if info.restart_count:
                 self.queue.cancel_in(tx, key)

@@ -16,7 +16,7 @@ from quorate.services.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import Span, check_name, check_type, decode, encode, to_seconds
-from quorate.services.workflows import replies
+from quorate.services.workflows import arguments, replies
 from quorate.services.workflows.definitions import AnyWorkflow, BoundWorkflow, Workflow
 from quorate.services.workflows.history import (
     Address,
@@ -126,7 +126,7 @@ class Run(Generic[T]):
         """Return the history as one line of JSON, for `Workflow.replay`."""
         return msgspec.json.encode(await self.history()).decode()
 
-    async def query(self, name: str, *args: object) -> Any:
+    async def query(self, name: str, /, *args: object, **kwargs: object) -> Any:
         """Return what the function that the workflow has passed to `answer` returns now, after all signals so far.
 
         The history is replayed in this process, so no worker is needed, and an ended run answers too.
@@ -149,7 +149,7 @@ class Run(Generic[T]):
                 elif name not in interpreter.queries:
                     raise Refused(f"{self} answers the queries {sorted(interpreter.queries)}, not {name!r}")
                 else:
-                    return copy.deepcopy(interpreter.queries[name](*args))
+                    return copy.deepcopy(interpreter.queries[name](*args, **kwargs))
         raise Refused(f"the retention of {self} has ended")
 
     async def _snapshot(self) -> tuple[list[Event], deque[Event]]:
@@ -210,7 +210,14 @@ class Run(Generic[T]):
         await self._db.run(beat)
 
     async def update(
-        self, name: str, *args: object, kind: Any = Any, key: str | None = None, timeout: Span | None = None
+        self,
+        name: str,
+        /,
+        *args: object,
+        kind: Any = Any,
+        key: str | None = None,
+        timeout: Span | None = None,
+        **kwargs: object,
     ) -> Any:
         """Call the function that the workflow has passed to `on_update`, and return its result.
 
@@ -221,6 +228,7 @@ class Run(Generic[T]):
             key: For a day, another update with this key only waits for the outcome of the first. Use it to retry
                 after an IndefiniteError, a TimeoutError or Paused.
             timeout: How long to wait for the result.
+            kwargs: Like `args`, by name.
 
         Raises:
             Failed: The function has raised an exception or does not exist, or the workflow has ended before it.
@@ -233,7 +241,9 @@ class Run(Generic[T]):
         timeout_s = None if timeout is None else to_seconds(timeout, "timeout")
         key = f"{self._db.executor.rng.getrandbits(128):032x}" if key is None else check_name(key, "key")
         values = [msgspec.Raw(encode(value, f"an argument of {what}")) for value in args]
-        request = Event("signalled", "", "update", name, to_data(values, f"the arguments of {what}"), key=key)
+        named = {word: msgspec.Raw(encode(value, f"an argument of {what}")) for word, value in kwargs.items()}
+        data = to_data(arguments.pack(values, named), f"the arguments of {what}")
+        request = Event("signalled", "", "update", name, data, key=key)
         address = (await self._read(None)).address
         await self._check_inbox()
         await replies.send(self._records, address, request)
