@@ -60,6 +60,22 @@ def test_a_mistake_in_a_workflow_pauses_the_run_without_an_effect(mistake, reaso
         assert (db.get("written"), mail.sync.counts().ready) == (None, 0)
 
 
+def test_a_call_of_an_asynchronous_database_in_a_workflow_pauses_the_run():
+    async def main():
+        async with quorate.open(":memory:") as db:
+
+            @workflow
+            async def careless() -> None:
+                await db.put("written", 1)
+
+            db.workflow_worker(careless)
+            with pytest.raises(Paused, match="a call of Quorate"):
+                await (await db.start(careless))
+            assert await db.get("written") is None
+
+    asyncio.run(main())
+
+
 def test_an_exit_in_asynchronous_work_fails_only_its_attempt():
     app = quorate.App()
     mail = app.queue("mail", attempts=1, keep_results="1m")

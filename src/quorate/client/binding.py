@@ -48,6 +48,8 @@ class Binding:
         loop = asyncio._get_running_loop()
         if loop is not None and loop is self.loop:
             return
+        if loop is not None:
+            loop.create_future()  # the code of a workflow has a loop that refuses this, and pauses the run
         if self.refusal:
             raise UsageError(self.refusal)
         if loop is None or self.loop is not None:

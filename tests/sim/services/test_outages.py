@@ -46,7 +46,7 @@ def start_event(db, work, lease):
 
 
 async def cut_off_a_read(fleet, db, start, *, lease, shield=lambda read: read):
-    """Run work whose first read meets an outage of 40 s. Return its attempts and the errors of its reads."""
+    """Run work whose first read meets an outage of 15 s. Return its attempts and the errors of its reads."""
     attempts, errors, has_begun = [], [], asyncio.Event()
 
     async def read(tx):
@@ -66,10 +66,10 @@ async def cut_off_a_read(fleet, db, start, *, lease, shield=lambda read: read):
     await has_begun.wait()
     for host in fleet.cluster.hosts:
         host.crash()
-    await asyncio.sleep(40)
+    await asyncio.sleep(15)
     for host in fleet.cluster.hosts:
         host.restart()
-    await asyncio.sleep(10)
+    await asyncio.sleep(4)
     return attempts, errors
 
 
@@ -91,7 +91,7 @@ def test_a_read_that_cannot_be_cancelled_ends_with_the_lease():
         return asyncio.shield(asyncio.gather(read, return_exceptions=True))
 
     async def main(db):
-        _, errors = await cut_off_a_read(fleet, db, start_job, lease=15, shield=shield)
+        _, errors = await cut_off_a_read(fleet, db, start_job, lease=5, shield=shield)
         assert len(errors) == 1
 
     with World(1) as world:
