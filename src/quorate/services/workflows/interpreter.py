@@ -6,8 +6,10 @@ all wait. So the same inputs produce the same events, also if branches race or s
 already contains are compared; the others are appended. Every prefix of a history is a valid history.
 """
 
+import asyncio
 import contextlib
 import itertools
+import threading
 import traceback
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
@@ -35,7 +37,7 @@ if TYPE_CHECKING:
 
 T_co = TypeVar("T_co", covariant=True)
 
-# Release 0.2.0 started no operations beyond these limits, and the events that it has stored are replayed that way.
+# Release 08a2ed9 started no operations beyond these limits, and the events that it has stored are replayed that way.
 EVENT_COUNT_MAX: Final = 10_000
 HISTORY_BYTES_MAX: Final = 8 * 1024 * 1024
 _TOO_LONG: Final = (
@@ -233,7 +235,7 @@ class Interpreter:
         if self._is_full():
             self._end_branch(self._main, None, TooLarge(_TOO_LONG))
             return
-        # In histories of version 0.2.0, a wait that has lost a race may take the signal.
+        # In histories of release 08a2ed9, a wait that has lost a race may take the signal.
         recorded = self._next_recorded()
         old_path = recorded.path if recorded and recorded.type in {"succeeded", "failed"} else None
         if operation := next((each for each in waiting if not each._has_lost or each.path == old_path), None):
@@ -401,6 +403,10 @@ class Interpreter:
         except Continued as continued:
             self._next_arguments = continued.arguments
             self._end_branch(self._main, None, None)
+        except (asyncio.CancelledError, SystemExit) as error:
+            if isinstance(error, SystemExit) and threading.current_thread() is threading.main_thread():
+                raise  # it may come from a signal handler
+            self._report_new("UsageError", f"{branch.name!r} raised {error!r}; to end a run, return or raise Undo")
         except Exception as error:  # noqa: BLE001  (raised again where the branch is awaited)
             if not self._next_recorded() and (use := use_of_asyncio(error)):
                 on_asyncio(use)
