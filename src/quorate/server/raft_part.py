@@ -96,6 +96,7 @@ class Replica(Part):
     def __init__(self, context: PartContext, group_id: GroupId, base: Base) -> None:
         super().__init__(context, group_id, base)
         self.state = self.make_state(base)
+        self.state.on_slow = context.links.announce_busy
         self._lock = asyncio.Lock()
         # The last leader written to the program's log, and its term.
         self._seen_leadership: tuple[NodeId, int] | None = None

@@ -48,6 +48,8 @@ SLICE_ELEMENT_COUNT: Final = 20_000
 # Cheaper commands are never refused because of other commands.
 EXPENSIVE_ELEMENT_COUNT: Final = 5_000
 EXPENSIVE_CREATED_BYTES: Final = 16_384
+# In a collection whose pages are not cached, this cost takes some tenths of a second.
+SLOW_ELEMENT_COUNT: Final = 50_000
 TIDY_KEY_COUNT: Final = 20_000
 
 
@@ -79,6 +81,8 @@ class KeyValueStore:
         self.on_change: Callable[[Change], None] | None = None
         # Called with channel and message when a script publishes; the same rule applies.
         self.on_publish: Callable[[bytes, bytes], object] | None = None
+        # Called before a command does work that may take as long as an election timeout; the same rule applies.
+        self.on_slow: Callable[[], None] = lambda: None
         # Created for the first script.
         self.interpreter: Host | None = None
         # Set while a transaction or script runs whose changes may have to be undone.
@@ -334,9 +338,12 @@ class KeyValueStore:
                 "(reading an element costs 1, a lookup 2, sorting 8); use SCAN, SSCAN, HSCAN, ZSCAN or ranges, or "
                 "split the command",
             )
-        if count > EXPENSIVE_ELEMENT_COUNT and not self.is_querying:
-            self.admit()
-            self._entry_element_count += element_count
+        if count > EXPENSIVE_ELEMENT_COUNT:
+            if not self.is_querying:
+                self.admit()
+                self._entry_element_count += element_count
+            if count > SLOW_ELEMENT_COUNT >= self._command_element_count:
+                self.on_slow()
         self._command_element_count = count
         self.element_count += element_count
 

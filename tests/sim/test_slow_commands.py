@@ -1,0 +1,39 @@
+"""A leader that is silent while it works on a costly command keeps its place, because it tells its peers first."""
+
+import asyncio
+
+import pytest
+
+from quorate.kernel import milliseconds
+from quorate.lab.campaigns.cluster import SimCluster
+from quorate.sim import World, make_env
+from quorate.store import Command
+from quorate.store.state import machine
+
+
+@pytest.mark.parametrize(("member_count", "is_replaced"), [(50, True), (200, False)])
+def test_peers_wait_for_a_leader_that_has_begun_a_costly_command(monkeypatch, member_count, is_replaced):
+    monkeypatch.setattr(machine, "EXPENSIVE_ELEMENT_COUNT", 10)
+    monkeypatch.setattr(machine, "SLOW_ELEMENT_COUNT", 100)
+
+    def terms():
+        return {server.node.first.machine.term for server in cluster.live().values()}
+
+    async def main():
+        db = cluster.connect(make_env(world.lab))
+        await db.execute("SADD", "s", *range(member_count))
+        await asyncio.sleep(5)
+        before = terms()
+        (leader,) = (node for node, server in cluster.live().items() if server.node.first.machine.leader == node)
+        assert (
+            len(cluster.live()[leader].node.first.state.query(Command(0, [b"SMEMBERS", b"s"]), 0).items) == member_count
+        )
+        cluster.hosts[leader - 1].incarnation.stall(milliseconds(1_500))
+        await asyncio.sleep(3)
+        await db.close()
+        return terms() != before
+
+    with World(1) as world:
+        cluster = SimCluster(world, node_count=3)
+        cluster.start()
+        assert world.run(main()) == is_replaced
