@@ -112,8 +112,7 @@ GUNICORN = ("gunicorn", "--preload", "--workers=2", "--threads=2", "--timeout=0"
 UVICORN = ("uvicorn", "--fd={}", "--lifespan=off", "shop.asgi:application")
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("server", [GUNICORN, UVICORN], ids=lambda one: one[0])
+@pytest.mark.parametrize("server", [GUNICORN, pytest.param(UVICORN, marks=pytest.mark.soak)], ids=lambda one: one[0])
 def test_the_shop_loses_and_repeats_no_request_when_the_leader_is_killed(server, make_cluster, tmp_path):
     """Customers never repeat a request, so each must succeed, with its row, task, count and session."""
     (cluster := make_cluster()).start()
