@@ -278,6 +278,8 @@ class _Shift:
             if job.id in taken.cancelled and not job.is_cancelled:
                 job.is_cancelled = True
                 self._tasks[delivered].cancel()
+                if job._tx is not None and job._tx.participants:  # a thread may run on; SQL writers must not wait
+                    asyncio.get_running_loop().call_later(1, job._tx.leave)
         if taken.undeclared and taken.undeclared != self._undeclared:
             notice = "%s obeys limits that it does not declare: %s; to remove one, declare it as Limit.NONE"
             log.warning(notice, self._worker.title, taken.undeclared)
@@ -350,7 +352,12 @@ class _Shift:
         ends_at = now() / SECOND + timeout_s
         job._remaining = lambda: max(0.0, ends_at - now() / SECOND)
         notice = "job %d in %r has exceeded its timeout, but still runs; it is not repeated until it has ended"
-        warning = asyncio.get_running_loop().call_later(timeout_s + 1, log.warning, notice, job.id, self._queue.name)
+
+        def on_overdue() -> None:
+            log.warning(notice, job.id, self._queue.name)
+            job.tx.leave()  # it will not be applied, so SQL writers must not wait for it
+
+        warning = asyncio.get_running_loop().call_later(timeout_s + 1, on_overdue)
         too_late = TimeoutError(f"the job took longer than its timeout of {timeout_s:g} s")
         try:
             async with asyncio.timeout(timeout_s) as limit, ExecutorCalls():

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.kernel.errors import TooLarge
@@ -46,7 +46,7 @@ class Pulse:
         self.stop_reason = self.stop_reason or reason
 
     @contextlib.asynccontextmanager
-    async def limit(self, step: "Step[..., Any]") -> AsyncIterator[None]:
+    async def limit(self, step: "Step[..., Any]", on_overdue: Callable[[], None] | None = None) -> AsyncIterator[None]:
         """Cancel a block and raise TimeoutError when it takes too long, or has no heartbeat for too long."""
         loop, started_at = self._loop, self._loop.time()
         self._beat_at, reason = started_at, ""
@@ -62,6 +62,8 @@ class Pulse:
             else:
                 self.stop(reason := text)
                 scope.reschedule(loop.time())
+                if on_overdue is not None:
+                    on_overdue()
 
         try:
             async with asyncio.timeout(None) as scope:

@@ -119,7 +119,8 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pul
     args, options = copy.deepcopy(call.arguments)  # a replay would not repeat the step's changes to them
     try:
         with observe(f"workflow.{call.kind}", step.name):
-            async with pulse.limit(step), ExecutorCalls():
+            # A thread runs on after its time limit. Its writes are not applied, so SQL writers must not wait for it.
+            async with pulse.limit(step, None if own is tx else tx.leave), ExecutorCalls():
                 try:
                     result = await run_function(step.function, *args, **options)
                 except Exception:
