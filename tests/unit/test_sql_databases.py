@@ -4,6 +4,7 @@ import itertools
 import lzma
 import random
 import sqlite3
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -12,9 +13,11 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.kernel.errors import Conflict, QueueFull, UsageError
+from quorate.kernel.errors import Conflict, Denied, QueueFull, UsageError
+from quorate.services import workflows
 from quorate.services.workflows import workflow
 from quorate.sql.databases import changes, layout
+from quorate.sql.databases.errors import to_sqlite
 
 pytestmark = pytest.mark.real
 _numbers = itertools.count()
@@ -358,3 +361,56 @@ def test_a_transaction_that_was_left_or_dropped_does_not_keep_the_turn(db, name,
     quorate.sql.open(dropped, name).execute("DELETE FROM t")
     del dropped
     assert two[0].execute("UPDATE t SET n = 1").rowcount == 2
+
+
+@pytest.mark.parametrize("how", ["job times out", "job is cancelled", "step times out"])
+def test_a_thread_that_can_no_longer_commit_does_not_keep_the_turn(db, name, two, how):
+    has_written, may_end = threading.Event(), threading.Event()
+
+    def write_and_hang(tx):
+        sql = quorate.sql.open(tx, name)
+        sql.execute("DELETE FROM t")
+        has_written.set()
+        may_end.wait()
+        sql.commit()
+
+    @workflows.step(attempts=1, timeout=0.5)
+    def hang() -> None:
+        try:
+            write_and_hang(quorate.sync.current_step().tx)
+        finally:
+            has_written.set()  # on a stalled machine, the time limit comes first
+
+    @workflow
+    async def hanging() -> None:
+        await hang()
+
+    if how == "step times out":
+        worker = db.workflow_worker(hanging)
+        db.start(hanging)
+    else:
+        jobs = db.queue(name, attempts=1)
+        worker = jobs.worker(timeout=0.1 if how == "job times out" else None)(lambda job: write_and_hang(job.tx))
+        job_id = jobs.put(None)
+    try:
+        has_written.wait(10)
+        if how == "job is cancelled":
+            jobs.cancel(job_id, running=True)
+        two[0].execute("PRAGMA busy_timeout = 20000")
+        two[0].execute("UPDATE t SET n = 1")
+    finally:
+        may_end.set()
+        worker.stop()
+    assert rows(two[1]) == [(1, 1), (2, 1)]
+
+
+@pytest.mark.parametrize(
+    ("cause", "has_hint"),
+    [
+        ("run the 'quorate.exec' command", True),
+        ("access the 'quorate:sql:{app}:head' key", True),
+        ("access the 'quorate:queues:{mail}' key", False),
+    ],
+)
+def test_a_refusal_names_the_rules_for_a_database(cause, has_hint):
+    assert ("database=NAME" in str(to_sqlite(Denied(f"this user has no permissions to {cause}")))) == has_hint

@@ -133,6 +133,7 @@ async def test_a_commit_whose_reply_is_lost_reports_what_has_happened(bed, db, o
         "silent": ([(0,)], "the transaction may have commit"),
     }[outcome]
     assert isinstance(result, quorate.sql.CommitUnknown) == (outcome == "silent")
+    assert outcome != "silent" or "lost" not in str(result), "the last attempt says nothing about earlier ones"
     assert marks.counts["sql: a commit in doubt had happened"] == (outcome == "applied")
 
 

@@ -150,7 +150,8 @@ class Commit:
                     raise
                 if db.is_closed or db.executor.env.clock.now() >= deadline:
                     if is_in_doubt:
-                        raise TimedOut(f"the cluster did not report the outcome in time: {cause}") from cause
+                        # The text of the last failure may say that nothing was sent, which is true only of that one.
+                        raise TimedOut("the cluster did not report the outcome in time") from cause
                     raise
                 await asyncio.sleep(RETRY_S)
             else:

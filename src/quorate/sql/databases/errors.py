@@ -1,6 +1,7 @@
 """The errors of `sqlite3` for failures of the cluster. Each says whether the transaction has committed."""
 
 import sqlite3
+from typing import Final
 
 import apsw
 
@@ -8,6 +9,8 @@ from quorate.kernel.errors import Conflict, Denied, DiskFull, IndefiniteError, Q
 from quorate.sql import errors
 from quorate.sql.databases.turn import Busy
 from quorate.sql.dbapi import with_code
+
+_RULES: Final = "; a user needs +@read +@write database=NAME to change a database, and %R~quorate:sql:* to list them"
 
 
 class CommitUnknown(errors.CommitUnknown, sqlite3.OperationalError):
@@ -22,7 +25,8 @@ def stale_snapshot() -> Exception:
     """Return the error for a write after a read that is no longer current."""
     text = (
         "database is locked: another transaction has committed since this one began to read; roll back and run it "
-        "again. To wait instead, start with BEGIN IMMEDIATE, or fetch all rows of open cursors before writing"
+        "again. To wait instead, start with BEGIN IMMEDIATE (in SQLAlchemy: isolation_level='IMMEDIATE'), or fetch "
+        "all rows of open cursors before writing"
     )
     return with_code(SerializationFailure(text), apsw.SQLITE_BUSY_SNAPSHOT)
 
@@ -48,6 +52,8 @@ def to_sqlite(cause: BaseException, *, is_commit: bool = False) -> BaseException
             kind, code = sqlite3.ProgrammingError, apsw.SQLITE_MISUSE
         elif isinstance(cause, Denied):
             code = apsw.SQLITE_PERM
+            if "no permissions to run" in text or "'quorate:sql:" in text:
+                text += _RULES
         elif isinstance(cause, DiskFull):
             code = apsw.SQLITE_FULL
     error = with_code(kind(text), code)

@@ -44,7 +44,10 @@ class JoinedSession(Session):
 
     def _view(self) -> View:
         if self._is_over:
-            raise UsageError("the transaction of this connection has ended; use it only inside its handler or block")
+            raise UsageError(
+                "the transaction of this connection has ended, timed out or was cancelled; use the connection only "
+                "inside its handler or block"
+            )
         assert self._head is not None, "the version was chosen"
         return View(self._head, () if self._changes is None else (self._changes,))
 
