@@ -12,6 +12,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 import quorate.sync
+import quorate.testing
 from quorate import sql
 from quorate.sql.alchemy import connection_of
 from quorate.sql.alchemy.urls import arguments_of
@@ -249,3 +250,30 @@ def test_pandas_takes_an_engine_and_a_connection(engine, place):
         for target in (engine, connection):
             assert frame.to_sql("scores", target, index=False, if_exists="replace") == 2
             pd.testing.assert_frame_equal(pd.read_sql("SELECT * FROM scores", target, parse_dates=["day"]), frame)
+
+
+def test_an_engine_on_an_app_uses_the_store_of_each_test():
+    app = quorate.App(directory=":memory:")
+    engine = create_engine("sqlite+quorate://", connect_args={"source": app, "name": "app"})
+    engine.connect().close()  # as a module may do when it is imported
+    for _ in range(2):
+        with quorate.testing.open_sync(app) as store:
+            with engine.begin() as connection:
+                connection.execute(text("CREATE TABLE t (n)"))
+            assert sql.names(store) == sql.names(app) == ["app"]
+    engine.dispose()
+    app.close()
+
+
+def test_an_asynchronous_engine_on_an_app_uses_the_store_of_each_test():
+    app = quorate.App()
+    engine = create_async_engine("sqlite+quorate://", connect_args={"source": app, "name": "app"})
+
+    async def run_test():
+        async with quorate.testing.open(app), engine.begin() as connection:
+            await connection.execute(text("CREATE TABLE t (n)"))
+            assert await connection.scalar(text("SELECT count(*) FROM sqlite_schema")) == 1
+
+    for _ in range(2):
+        asyncio.run(run_test())
+    asyncio.run(engine.dispose())

@@ -64,7 +64,7 @@ async def open_async(
     """Open a database without blocking the event loop. The keywords are those of `open`.
 
     Args:
-        source: A client, a keyspace in ranges, a URL, or a transaction with which the rows commit, such as `job.tx`.
+        source: A client, an app, a keyspace in ranges, a URL, or a transaction that commits the rows, such as `job.tx`.
         name: The name of the database; by default the one in the URL.
         options: See `open`.
     """

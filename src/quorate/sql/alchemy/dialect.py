@@ -6,7 +6,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 import apsw
-from sqlalchemy import URL, Pool, QueuePool, util
+from sqlalchemy import URL, Engine, Pool, QueuePool, event, exc, util
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
@@ -52,6 +52,17 @@ class Dialect(SQLiteDialect_pysqlite):
     @classmethod
     def _is_url_file_db(cls, url: URL) -> bool:
         return True
+
+    @classmethod
+    def engine_created(cls, engine: Engine) -> None:
+        """Replace pooled connections when their app has another client, as it has in each test."""
+        dialect = engine.dialect
+        assert isinstance(dialect, Dialect), "the engine has this dialect"
+
+        @event.listens_for(engine, "checkout")
+        def check(connection: Any, *_: object) -> None:
+            if getattr(dialect._database_of(connection), "_has_old_client", False):
+                raise exc.DisconnectionError("the app of this connection now uses another client")
 
     def retrieve_dbapi_version(self, dbapi: Any) -> Any:
         """Return the version of apsw. Only SQLAlchemy 2.1 asks."""

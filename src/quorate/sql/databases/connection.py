@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 import apsw
 
 from quorate import client
-from quorate.api import SyncDatabase, SyncRangeKeyspace, SyncRangeTransaction, SyncTransaction
+from quorate.api import App, SyncDatabase, SyncRangeKeyspace, SyncRangeTransaction, SyncTransaction
 from quorate.kernel.errors import OperationError, QuorateError, UsageError
 from quorate.sql import dbapi
 from quorate.sql.databases.errors import to_sqlite
@@ -24,7 +24,7 @@ from quorate.sql.databases.vfs import open_engine
 from quorate.sql.dbapi.statements import Statement
 
 T = TypeVar("T")
-Source: TypeAlias = SyncDatabase | SyncRangeKeyspace | SyncTransaction | str
+Source: TypeAlias = App | SyncDatabase | SyncRangeKeyspace | SyncTransaction | str
 
 # For statements that SQLite has marked as not read-only.
 _WRITE: Final = re.compile(r"\s*(?:begin|with)\b", re.IGNORECASE)
@@ -35,6 +35,8 @@ _TEMPORARY: Final = "SELECT 1 FROM temp.sqlite_schema LIMIT 1"
 class Database(dbapi.Connection):
     """A connection to a database in the cluster. It behaves as `sqlite3.Connection`."""
 
+    _app: App | None = None
+
     def __init__(self, session: Session, *, cached_statements: int = 128, **options: Any) -> None:
         self.name = session.store.name
         self._file = DatabaseFile(session)
@@ -42,6 +44,12 @@ class Database(dbapi.Connection):
         self._reads, self._unfinished = self._file.reads, weakref.WeakSet()
         # The session waits for other writers. SQLite's own timeout only has to allow one more attempt.
         super().__init__(open_engine(self._file, cached_statements), timeout=max(session.timeout_s, 0.001), **options)
+
+    @property
+    def _has_old_client(self) -> bool:
+        """Whether it was opened on an app that now uses another client."""
+        db = self._file.session.store.pages.db
+        return self._app is not None and (db.is_closed or self._app.sync._inner is not db)
 
     def _translated(self, error: Exception) -> Exception:
         failure = self._file.take_failure()
@@ -164,6 +172,8 @@ def _place_of(source: Source, name: str | None) -> _Place:
     if isinstance(source, str):
         location, shared = parse_url(source), shared_client(source)
         return _Place(shared._loop, shared._inner, location.keyspace, location.name if name is None else name)
+    if isinstance(source, App):
+        source = source.sync
     if isinstance(source, SyncDatabase):
         return _Place(source._loop, source._inner, "", name or "")
     if isinstance(source, SyncRangeKeyspace | SyncTransaction) and (db := source._inner.db) is not None:
@@ -194,7 +204,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     """Open a database. It is created by its first write. The other keywords are those of `sqlite3.connect`.
 
     Args:
-        source: A client, a keyspace in ranges, a URL, or a transaction with which the rows commit, such as `job.tx`.
+        source: A client, an app, a keyspace in ranges, a URL, or a transaction that commits the rows, such as `job.tx`.
         name: The name of the database; by default the one in the URL.
         timeout: Seconds for which a write waits for other writers.
         factory: A subclass of `Database`.
@@ -221,7 +231,10 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
         return joined.connection
     if not store.is_checked:
         place.run(store.check())
-    return factory(Session(place.runner, store, timeout), check_same_thread=check_same_thread, **options)
+    opened = factory(Session(place.runner, store, timeout), check_same_thread=check_same_thread, **options)
+    if isinstance(source, App):
+        opened._app = source
+    return opened
 
 
 def names(source: Source) -> list[str]:
