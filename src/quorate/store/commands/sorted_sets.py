@@ -68,10 +68,25 @@ def _set_scores(value: SortedSet, scores: dict[bytes, float], olds: dict[bytes, 
         value.set(member, score + 0.0)
 
 
+def _add_one(space: Space, key: bytes, score: float, member: bytes) -> int:
+    """Do the most frequent form of ZADD, with half of the work of the general one."""
+    value = space.mutable(key, SortedSet)
+    check_elements(space, (member,), len(value) + 1)
+    old = value.scores.get(member)
+    grown_bytes = check_growth(space, key, len(member) if old is None else 0)
+    if old != score:
+        space.keep(value, (member,))
+        _set_scores(value, {member: score}, {member: old})
+        space.save(key, value, grown_bytes)
+    return int(old is None)
+
+
 @command("ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …", -4, "write denyoom fast", ONE)
 def _zadd(space: Space, args: list[bytes]) -> Reply:
     if len(args) > WIDE_ARG_COUNT:
         space.store.spend(ARGUMENT * len(args))
+    elif len(args) == 4 and args[2].upper() not in _FLAGS:
+        return _add_one(space, args[1], real(args[2]), args[3])
     flags, pairs = _zadd_flags(args)
     value = space.mutable(args[1], SortedSet)
     check_elements(space, (member for _, member in pairs), len(value) + len(pairs))

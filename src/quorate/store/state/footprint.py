@@ -18,7 +18,7 @@ COLLECTION_BYTES_MAX: Final = 16 << 20
 """A larger collection counts as this much. Otherwise each command would read it, and start a checkpoint."""
 
 # Type → bytes of an empty collection, and bytes of each element in addition to its strings.
-_OVERHEADS: Final[dict[type[object], tuple[int, int]]] = {
+OVERHEADS: Final[dict[type[object], tuple[int, int]]] = {
     Hash: (200, 125),
     List: (650, 50),
     Set: (350, 120),
@@ -38,7 +38,7 @@ def _overhead_bytes(value: Any) -> int:
         return sum(_GROUP_BYTES * (1 + len(one.consumers)) + _PENDING_BYTES * len(one.owners) for one in groups) + 1_000
     if isinstance(value, Head):
         return _TREE_BYTES * (1 + len(value.trees()))
-    empty_bytes, element_bytes = _OVERHEADS[type(value)]
+    empty_bytes, element_bytes = OVERHEADS[type(value)]
     return empty_bytes + element_bytes * len(value)
 
 

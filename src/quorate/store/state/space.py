@@ -12,7 +12,7 @@ from quorate.store.limits import LOADED_BYTES_PER_ELEMENT, ORDERED
 from quorate.store.pages.head import Head
 from quorate.store.reply import WRONG_TYPE, CommandError
 from quorate.store.runs import RUN_COUNT, Runs
-from quorate.store.state.footprint import CHANGED_KEY_BYTES, changed_collection_bytes, decoded_bytes
+from quorate.store.state.footprint import CHANGED_KEY_BYTES, OVERHEADS, changed_collection_bytes, decoded_bytes
 from quorate.store.state.streams import Group, Stream
 from quorate.store.state.values import (
     PAGED,
@@ -236,18 +236,22 @@ class Space:
         if entry is None:
             if value:
                 self.put(key, self.store.pages.fitted(value, value_bytes(value)) if may_page else value)
-        elif value:
-            if self.store.undo is not None:
+        elif (count := len(value)) or value:  # a stream stays although it is empty
+            store, size_bytes = self.store, entry.size_bytes
+            if store.undo is not None:
                 self._keep_entry(key)
-            if entry.size_bytes is not None:
-                entry.size_bytes = None if grown_bytes is None else entry.size_bytes + grown_bytes
-            limits, size_bytes = self.store.pages.limits, entry.size_bytes
-            may_be_large = (
-                size_bytes is None or size_bytes > limits.whole_bytes_max or len(value) > limits.whole_count_max
-            )
-            if may_be_large and may_page and not value.is_paged and self.store.is_paging:
-                self._fit(key, entry, value)
-            entry.version = self.store.revision + 1
+            if size_bytes is not None:
+                size_bytes = entry.size_bytes = None if grown_bytes is None else size_bytes + grown_bytes
+            entry.version, limits = store.revision + 1, store.pages.limits
+            if size_bytes is None or size_bytes > limits.whole_bytes_max or count > limits.whole_count_max:
+                if may_page and not value.is_paged and store.is_paging:
+                    self._fit(key, entry, value)
+            elif self.ledger is None and store.on_change is None and (overheads := OVERHEADS.get(type(value))):
+                # As in `put`.
+                changed_bytes = CHANGED_KEY_BYTES + 2 * size_bytes + overheads[0] + overheads[1] * count
+                self.dirty_bytes += changed_bytes - self.dirty.get(key, 0)
+                self.dirty[key], store.is_changed = changed_bytes, True
+                return
             self.note_change(key, "put")
         else:
             self.remove(key)
@@ -269,11 +273,11 @@ class Space:
             expires_ms: expiry in ms since 1970; 0: never; None: that of the old value.
             size_bytes: see `Entry`.
         """
-        old = self.find(key)
+        store, old = self.store, self.find(key)
         if expires_ms is None:
             expires_ms = 0 if old is None else old.expires_ms
         if old is None:
-            limits = self.store.limits
+            limits = store.limits
             if len(key) > limits.key_bytes_max:
                 raise CommandError("TOOLARGE", f"key is longer than {limits.key_bytes_max} bytes")
             self.count += 1
@@ -284,15 +288,22 @@ class Space:
                 self.sort_fresh()
         if self.frozen is not None and key in self.frozen:
             self.encode_frozen(key)
-        if self.store.undo is not None:
+        if store.undo is not None:
             self._keep_entry(key)
         if old is not None and type(old.value) is not bytes and isinstance(old.value, Head):
-            self.store.pages.release(old.value)
-        if type(value) is not bytes and isinstance(value, Head):
-            self.store.pages.own(self.db, key, value)
-        self.table[key] = Entry(value, self.store.revision + 1, expires_ms, size_bytes)
+            store.pages.release(old.value)
+        self.table[key] = Entry(value, store.revision + 1, expires_ms, size_bytes)
         if expires_ms or (old is not None and old.expires_ms):
             self.move_expiry(key, 0 if old is None else old.expires_ms, expires_ms)
+        if type(value) is not bytes:
+            if isinstance(value, Head):
+                store.pages.own(self.db, key, value)
+        elif self.ledger is None and store.on_change is None:
+            # The same as `note_change` without its calls, which would take a third of the time of a SET.
+            changed_bytes = CHANGED_KEY_BYTES + 2 * (len(key) + len(value))
+            self.dirty_bytes += changed_bytes - self.dirty.get(key, 0)
+            self.dirty[key], store.is_changed = changed_bytes, True
+            return
         self.note_change(key, "put")
 
     def set_expiry(self, key: bytes, expires_ms: int) -> None:
