@@ -22,7 +22,7 @@ _SEGMENT_BYTES_MIN, _KEPT_BYTES = 16 << 20, 128 << 20
 _BACKLOG_MAX, _BACKLOG_STEP = 2.0, 0.02
 _UNIT_ENTRY_COUNT_MIN, _UNIT_BYTES_MIN = 25_000, 16 << 20
 # Memory is measured again after this growth, in entries and in bytes; near the limit after every entry.
-_MEASURED_ENTRY_COUNT, _MEASURED_BYTES = 50, 64 << 10
+_MEASURED_ENTRY_COUNT, _MEASURED_BYTES = 50, 256 << 10
 # After keys were removed, a part with this much data takes a checkpoint within this time, even without further writes.
 _RECLAIM_BYTES_MIN: Final = 4 << 20
 _RECLAIM_AFTER: Final = seconds(5)

@@ -35,9 +35,9 @@ def _get(space: Space, args: list[bytes]) -> Reply:
 
 @command("SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]", -3, "write denyoom", ONE)
 def _set(space: Space, args: list[bytes]) -> Reply:
-    value = args[2]
-    if len(value) > space.store.limits.value_bytes_max or len(value) > OLD_VALUE_BYTES_MAX:
-        check_size(space, len(value))
+    size_bytes = len(value := args[2])
+    if size_bytes > space.store.limits.value_bytes_max or size_bytes > OLD_VALUE_BYTES_MAX:
+        check_size(space, size_bytes)
     if len(args) == 3:
         space.put(args[1], value)
         return OK

@@ -300,9 +300,10 @@ class Space:
                 store.pages.own(self.db, key, value)
         elif self.ledger is None and store.on_change is None:
             # The same as `note_change` without its calls, which would take a third of the time of a SET.
-            changed_bytes = CHANGED_KEY_BYTES + 2 * (len(key) + len(value))
-            self.dirty_bytes += changed_bytes - self.dirty.get(key, 0)
-            self.dirty[key], store.is_changed = changed_bytes, True
+            changed_bytes, store.is_changed = CHANGED_KEY_BYTES + 2 * (len(key) + len(value)), True
+            if grown_bytes := changed_bytes - self.dirty.get(key, 0):
+                self.dirty_bytes += grown_bytes
+                self.dirty[key] = changed_bytes
             return
         self.note_change(key, "put")
 
