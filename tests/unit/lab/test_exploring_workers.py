@@ -146,8 +146,8 @@ def test_a_worker_that_is_killed_is_told_and_the_file_goes_on(tmp_path, monkeypa
     class Dying(Workers):
         def expand(self, states):
             if file.exists():
-                for process in list(self._pool._processes.values()):
-                    process.kill()
+                for worker in self._workers:
+                    worker.process.kill()
             return super().expand(states)
 
     monkeypatch.setattr("quorate.lab.explore.slices.Workers", Dying)

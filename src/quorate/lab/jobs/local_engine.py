@@ -1,24 +1,18 @@
-"""Run jobs on this machine with the standard library's process pools."""
+"""Run jobs in processes on this machine."""
 
-import signal
-import threading
 from collections import deque
 from collections.abc import Iterator, Sequence
-from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from concurrent.futures.process import BrokenProcessPool
-from multiprocessing import connection, get_context, parent_process
-from os import _exit
+from multiprocessing import connection, get_context
 
 from quorate.lab.jobs.child import limit_time
 from quorate.lab.jobs.job import Job
 from quorate.lab.jobs.reply import Answer, Lost, perform
+from quorate.lab.jobs.worker_process import WorkerProcess
 
 
 class LocalEngine:
-    """Runs jobs in one pool per process, so that a crash can be attributed to a job.
-
-    If a process of a standard pool dies, the whole pool fails and does not report which job caused it.
-    """
+    """Gives a process one job at a time, so that a crash can be attributed to a job."""
 
     def __init__(self, slot_count: int, *, jobs_per_process: int = 1, preload: Sequence[str] = ()) -> None:
         """Create the engine. Processes start with the first jobs.
@@ -29,18 +23,17 @@ class LocalEngine:
             preload: modules that the fork server imports once for all processes. No effect if it is already running.
         """
         assert slot_count >= 1, "slot_count must be at least 1"
-        self._context = get_context("forkserver")
-        self._context.set_forkserver_preload([__name__, *preload])
+        get_context("forkserver").set_forkserver_preload([__name__, *preload])
         self._jobs_per_process = max(1, jobs_per_process)
-        self._pools: list[ProcessPoolExecutor | None] = [None] * slot_count
-        self._free = list(range(slot_count))
+        self._slot_count = slot_count
+        self._idle: list[WorkerProcess] = []
         self._waiting: deque[Job] = deque()
-        self._running: dict[Future[Answer], tuple[Job, int]] = {}
+        self._running: dict[WorkerProcess, Job] = {}
 
     @property
     def slot_count(self) -> int:
         """Number of processes."""
-        return len(self._pools)
+        return self._slot_count
 
     def submit(self, job: Job) -> None:
         """Submit a job. It waits until a process is free."""
@@ -48,77 +41,43 @@ class LocalEngine:
         self._start()
 
     def _start(self) -> None:
-        while self._free and self._waiting:
-            job = self._waiting.popleft()
-            slot = self._free.pop()
-            pool = self._pools[slot]
-            if pool is None:
-                pool = self._pools[slot] = ProcessPoolExecutor(
-                    1,
-                    mp_context=self._context,
-                    initializer=begin_worker,
-                    max_tasks_per_child=self._jobs_per_process,
-                )
-            try:
-                future = pool.submit(_perform, job)
-            except BrokenProcessPool:
+        while self._waiting and len(self._running) < self._slot_count:
+            worker = self._idle.pop() if self._idle else WorkerProcess()
+            if worker.connection.poll():
                 # The idle process was killed externally. No job is lost: a new process takes this one.
-                self._drop(slot)
-                self._free.append(slot)
-                self._waiting.appendleft(job)
+                worker.end()
                 continue
-            self._running[future] = (job, slot)
+            job = self._running[worker] = self._waiting.popleft()
+            worker.call(_perform, job)
 
     def results(self) -> Iterator[tuple[Job, Answer]]:
         """Yield answers as they arrive; see `Engine`."""
         while self._running:
-            done, _ = wait(self._running, return_when=FIRST_COMPLETED)
+            ready = connection.wait([worker.connection for worker in self._running])
             # In the order of submission.
-            for future in [one for one in self._running if one in done]:
-                job, slot = self._running.pop(future)
-                try:
-                    answer = future.result()
-                except BrokenProcessPool:
-                    self._drop(slot)
-                    answer = Lost("the process ended without an answer")
-                self._free.append(slot)
-                self._start()
-                yield job, answer
-
-    def _drop(self, slot: int) -> None:
-        pool, self._pools[slot] = self._pools[slot], None
-        if pool is not None:
-            # Without waiting, Python 3.11 clears the table of processes while the pool's thread still replaces one.
-            pool.shutdown(cancel_futures=True)
+            worker = next(one for one in self._running if one.connection in ready)
+            try:
+                answer: Answer = worker.result(worker.call_count)
+                is_spent = worker.call_count >= self._jobs_per_process
+            except BrokenProcessPool:
+                answer, is_spent = Lost("the process ended without an answer"), True
+            job = self._running.pop(worker)
+            if is_spent:
+                worker.end()
+            else:
+                self._idle.append(worker)
+            self._start()
+            yield job, answer
 
     def cancel(self) -> None:
         """End all processes and drop their jobs."""
         self._waiting.clear()
-        was_running = bool(self._running)
+        for worker in [*self._running, *self._idle]:
+            worker.end()
         self._running.clear()
-        for slot, pool in enumerate(self._pools):
-            if pool is None:
-                continue
-            if was_running:
-                # Otherwise shutdown waits for running jobs. There is no public API for this before Python 3.14.
-                for process in list((pool._processes or {}).values()):
-                    process.terminate()
-            self._drop(slot)
+        self._idle.clear()
 
 
 def _perform(job: Job) -> Answer:
     limit_time()
     return perform(job)
-
-
-def begin_worker() -> None:
-    """In a process of a pool: ignore Ctrl-C, which the parent handles, and exit when the parent dies."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    parent = parent_process()
-    assert parent is not None, "a process of a pool has a parent"
-
-    def end_with_parent() -> None:
-        connection.wait([parent.sentinel])
-        _exit(1)
-
-    threading.Thread(target=end_with_parent, daemon=True).start()
