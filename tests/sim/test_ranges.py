@@ -371,8 +371,7 @@ async def test_redis_commands_take_keys_of_any_ranges(bed: Bed) -> None:
     for line in ("SORT s:al", "FLUSHALL", "EVAL x 1 s:a", "BLPOP s:none 1"):
         with pytest.raises(Refused, match="in ranges"):
             await one(line)
-    with pytest.raises(Refused, match="different keyspaces"):
-        await asyncio.gather(one("MULTI"), one("SET s:a 0"), one("SET a 0"), one("EXEC"))
+    assert (await asyncio.gather(one("MULTI"), one("SET s:a 0"), one("SET a 0"), one("EXEC")))[-1] == [b"OK", b"OK"]
 
 
 @simulated()

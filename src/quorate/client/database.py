@@ -13,13 +13,16 @@ from quorate.client.executor import Consistency, Executor
 from quorate.client.keyspace import Keyspace, to_bytes, to_ttl_ms
 from quorate.client.locks import Held, Keeper, Lock
 from quorate.client.participants import Participant
+from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
+from quorate.client.ranges.transaction import RangeTransaction
 from quorate.client.watch import Watch
 from quorate.kernel.errors import (
     Conflict,
     ConnectionLost,
     Overloaded,
     QuorateError,
+    Refused,
     TimedOut,
     TooLarge,
     Unreachable,
@@ -334,8 +337,8 @@ def _check_held(value: object) -> None:
 class Transaction:
     """An optimistic transaction, applied at the end of its block. It raises Conflict if a key that it read has changed.
 
-    An exception inside the block cancels it. All keys must be in one Raft group; this matters only if `group_count` is
-    above 1.
+    An exception inside the block cancels it. Its keys may be in the default keyspace and in ranges. Those of the
+    default keyspace must be in one Raft group; this matters only if `group_count` is above 1.
     """
 
     def __init__(self, executor: Executor, while_held: Held | None = None, db: Database | None = None) -> None:
@@ -393,6 +396,15 @@ class Transaction:
         """Apply the transaction only if a key of any type has this version; otherwise it raises Conflict."""
         self._watches[to_bytes(key)] = version
 
+    def tx_in(self, keyspace: RangeKeyspace | str) -> RangeTransaction:
+        """Return the part of this transaction in a keyspace in ranges. It has scans and indexes, and no key prefix."""
+        name = keyspace if isinstance(keyspace, str) else keyspace.name
+        if self.db is None:
+            raise UsageError("only a transaction from db.transaction() can have a part in ranges")
+        if not isinstance(inner := self.participants.get((InnerTransaction, name)), InnerTransaction):
+            self.enlist((InnerTransaction, name), inner := InnerTransaction(self.db.ranges(name)._channel, self.db))
+        return inner
+
     def enlist(self, name: object, participant: Participant) -> None:
         """Add a participant, which adds its commands at the commit."""
         if self._has_ended or self._is_left:
@@ -413,7 +425,11 @@ class Transaction:
     async def changed_key(self) -> bytes | None:
         """Return the first key that has changed since the transaction read it, or None."""
         keys = sorted(self._watches)
-        versions = await self._executor.read([b"QUORATE.VERSIONS", *keys], "linearizable") if keys else []
+        try:
+            versions = await self._executor.read([b"QUORATE.VERSIONS", *keys], "linearizable") if keys else []
+        except Refused:  # they are in several keyspaces
+            reads = [self._executor.read([b"QUORATE.VERSIONS", key], "linearizable") for key in keys]
+            versions = [version for (version,) in await asyncio.gather(*reads)]
         pairs = zip(keys, versions, strict=True)
         return next((key for key, version in pairs if max(version, 0) != max(self._watches[key], 0)), None)
 

@@ -121,6 +121,7 @@ class RemoteExecutor:
         self._connecting = asyncio.Lock()
         self._member_updates: asyncio.Task[None] | None = None
         self._group_count = 0
+        self._range_prefixes: tuple[bytes, ...] = ()
         # Idle sessions by the group that stores them; None for commands that go to every group.
         self._sessions: dict[int | None, list[_Session]] = {}
         self._slots = asyncio.Semaphore(SESSION_COUNT_MAX)
@@ -156,10 +157,11 @@ class RemoteExecutor:
         except TimeoutError:
             raise Overloaded(f"{SESSION_COUNT_MAX} writes of this client are in progress; nothing was sent") from None
         try:
-            idle = self._sessions.setdefault(await self._place_of(args), [])
+            key = await self._session_key(args)
+            idle = self._sessions.setdefault(self._place_of(key), [])
             session = idle.pop() if idle else _Session()
             try:
-                reply = await self._write_once(session, args, deadline)
+                reply = await self._write_once(session, args, key, deadline)
             except (Conflict, Fenced, QueueFull):  # replies of the state machine
                 idle.append(session)
                 raise
@@ -168,11 +170,11 @@ class RemoteExecutor:
         finally:
             slots.release()
 
-    async def _write_once(self, session: _Session, args: list[bytes], deadline: Instant) -> Any:
+    async def _write_once(self, session: _Session, args: list[bytes], key: bytes | None, deadline: Instant) -> Any:
         while True:
             if session.client == 0:
                 session.client, session.sequence = 1 + self.env.rng.getrandbits(62), 0
-                keys = named_keys(Command(0, args))
+                keys = named_keys(Command(0, args)) if key is None else [key]
                 # Opens the session. Only the key of the command matters: it selects the group that stores the session.
                 await self._send_once(session, [b"EXISTS", keys[0]] if keys else args, deadline)
             session.sequence += 1
@@ -190,15 +192,25 @@ class RemoteExecutor:
     def _deadline(self) -> Instant:
         return Instant(self.env.clock.now() + self.timeout)
 
-    async def _place_of(self, args: list[bytes]) -> int | None:
+    def _place_of(self, key: bytes | None) -> int | None:
         """Return the position of the group that applies a write; each group has its own client table."""
-        if not self._group_count:
-            status = msgspec.json.decode(await self._read([b"QUORATE.STATUS"]), type=_Status)
-            self._group_count = status.counters.get("groups", 1)
         if self._group_count == 1:
             return 0
-        keys = named_keys(Command(0, args))
-        return place_of(keys[0], self._group_count) if keys else None
+        return None if key is None else place_of(key, self._group_count)
+
+    async def _session_key(self, args: list[bytes]) -> bytes | None:
+        """Return the key that selects one of several groups: the first that is not in ranges, or else the first."""
+        if not self._group_count:
+            status = msgspec.json.decode(await self._read([b"QUORATE.STATUS"]), type=_Status)
+            if status.counters.get("groups", 1) > 1:
+                listed = await self._read([b"QUORATE.KEYSPACES"])
+                in_ranges = [
+                    one for one in listed if one[b"by"] == b"ranges" and one[b"prefix"] and not one[b"database"]
+                ]
+                self._range_prefixes = tuple(one[b"prefix"] for one in in_ranges)
+            self._group_count = status.counters.get("groups", 1)
+        keys = named_keys(Command(0, args)) if self._group_count > 1 else []
+        return next((key for key in keys if not key.startswith(self._range_prefixes)), keys[0]) if keys else None
 
     async def read(self, args: list[bytes], consistency: Consistency) -> Any:
         """Run a read-only command."""

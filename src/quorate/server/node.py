@@ -154,6 +154,7 @@ class Node:
             group = GroupId(number)
             self.parts[group] = self.replicas[group] = self._replica_class(context, group, self._make_base(group))
             self.replicas[group].state.on_publish = self._deliver
+            self.replicas[group].state.on_decided = self._on_decided
         self.formats.start()
         self.time.start(is_server=bool(self.config.listen.redis or self.config.listen.etcd))
         self.members.recover_directories()
@@ -198,6 +199,10 @@ class Node:
         if self.routes.has_routes:
             self._lanes = Chooser(self.config.keyspaces, self.keyspaces, self._lanes, self.routes.refusal).lanes()
 
+    def _on_decided(self, keyspace: str, time: int) -> None:
+        if keyspace in self.keyspaces:
+            self.keyspaces[keyspace].observe(time)
+
     async def _open_log(self) -> PartContext:
         """Recover the log, and return what the parts share."""
         storage = self.config.storage
@@ -228,6 +233,7 @@ class Node:
             wal=wal,
             space=DiskSpace(self.env, self.links, wal, self.members.peers),
             cluster=self.members,
+            write_to_group=lambda group, command, caller: self.replicas[group].lanes.write(command, caller),
             failed=self.failed,
             fail=self.fail,
             replaced=self._on_replaced,

@@ -6,24 +6,26 @@ only its `PartContext`, not the node.
 # ruff: noqa: B027  (empty methods are events that do not concern every part)
 
 import asyncio
+import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from quorate.env import Env, Tracer
-from quorate.kernel import GroupId, NodeId
+from quorate.kernel import GroupId, NodeId, RequestKey
 from quorate.kernel.errors import QuorateError, TimedOut
 from quorate.protocols.raft import Raft
 from quorate.replication import Host, Kind, Links, Timings, TrustedClock, Turn
-from quorate.server.config import Config, Keyspace, group_of
+from quorate.server.config import DATABASE_COUNT, Config, Keyspace, group_of
 from quorate.server.memory import MemoryBudget
 from quorate.server.space import DiskSpace
 from quorate.storage import Base, WriteAheadLog
-from quorate.store import Caller, Command, Reply, leaderless
+from quorate.store import Answer, Caller, Command, Reply, leaderless
 
 if TYPE_CHECKING:
     from quorate.server.ranges.directory import Report
+    from quorate.server.routing.shares import JointRequest
 
 Send = Callable[[Command, Caller], None]
 
@@ -91,8 +93,18 @@ class PartContext:
     fail: Callable[[QuorateError], None]
     # Called after a snapshot replaced the state of a part: watchers have missed changes.
     replaced: Callable[[], None]
+    # Sends a command through the log of a shared group.
+    write_to_group: Callable[[GroupId, Command, Caller], None] | None = None
     # Whether a holder in this process still relies on its lease, which it could not renew while the loop was blocked.
     relies_on_lease: Callable[[bytes], bool] = lambda _holder: False
+
+    async def ask_group(self, group: int, args: list[bytes], key: RequestKey | None) -> Any:
+        """Run a command in the system database of a shared group, and return its reply; errors too."""
+        assert self.write_to_group is not None, "a node has shared groups"
+        self.write_to_group(GroupId(group), Command(DATABASE_COUNT, args, key), answer := Answer())
+        with contextlib.suppress(QuorateError):
+            await answer.result()
+        return answer.reply
 
     async def until(self, is_so: Callable[[], bool], sentence: str, *, interval_s: float = 0.02) -> None:
         """Wait for a condition. Raise TimedOut with the sentence after the request timeout."""
@@ -245,6 +257,13 @@ class KeyspacePart(Part):
         self, args: list[bytes], options: leaderless.Options, caller: Caller, owner: Hashable | None = None
     ) -> None:
         """Begin a command of a client; the caller gets the reply now or later."""
+
+    def commit_jointly(self, request: "JointRequest", caller: Caller) -> None:
+        """Begin a request that has a share in this keyspace. Only keyspaces in ranges get one."""
+        raise NotImplementedError
+
+    def observe(self, time: int) -> None:
+        """Handle that a joint commit has this time, so that a client who has seen its other part sees this one too."""
 
     @abstractmethod
     def counters(self) -> dict[str, int]:

@@ -66,6 +66,7 @@ from quorate.store import (
     Reply,
     ReplyError,
     all_keys,
+    decisions,
     known_name,
     needs_space,
 )
@@ -519,4 +520,5 @@ class Replica(Part):
 
 def _is_exempt(command: Command) -> bool:
     """Return whether a command is accepted while a majority is short of space."""
+    command = decisions.own_part(command) or command
     return command.db == SYSTEM_DB or not needs_space(command)

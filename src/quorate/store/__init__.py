@@ -2,7 +2,7 @@
 
 from quorate.deprecated import keep_old_names
 from quorate.storage import MemoryBase
-from quorate.store import access, leaderless, range_calls
+from quorate.store import access, decisions, leaderless, range_calls
 from quorate.store import commands as _commands  # registers the commands
 from quorate.store.access import User
 from quorate.store.backend import (
@@ -128,6 +128,7 @@ __all__ = [
     "access",
     "all_keys",
     "all_tenures",
+    "decisions",
     "find",
     "format_double",
     "is_lasting",

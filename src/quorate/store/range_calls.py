@@ -9,7 +9,7 @@ from quorate.kernel import FORMAT, LogIndex
 from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX, RESERVED, Rows
 from quorate.storage import MemoryBase
 from quorate.store.command import COMMANDS, Command, keys_of
-from quorate.store.commands.transactions import Watch, run_together, transaction_body
+from quorate.store.commands.transactions import Watch, run_together, transaction_body, version_of
 from quorate.store.limits import ARGUMENT_BYTES_MAX, LONG_VALUES_FORMAT, OLD_VALUE_BYTES_MAX, Limits, PageLimits
 from quorate.store.pages.head import Head
 from quorate.store.random_stream import Stream
@@ -21,24 +21,30 @@ from quorate.store.range_pages.snapshot import MissingRowError, Read, Snapshot, 
 from quorate.store.range_pages.space import RangePages
 from quorate.store.reply import NIL_ARRAY, CommandError, Reply, ReplyError, unknown_command
 from quorate.store.state import scan_cursors as scan_cursors  # noqa: PLC0414  (for the listing of keys)
+from quorate.store.state.checkpoint_format import pack_reply, unpack_reply
 from quorate.store.state.machine import KeyValueStore
 
 __all__ = [
     "ROW_BYTES_MAX",
+    "UNCOMMITTED",
+    "WITH_VERSIONS",
     "Call",
     "LargeCollection",
     "Outcome",
     "Plain",
     "Setting",
     "assemble",
+    "dated",
     "fetch_and_run",
     "is_valid",
+    "pack_reply",
     "parse_call",
     "read_in_parts",
     "rows",
     "run_calls",
     "to_plain",
     "type_name",
+    "unpack_reply",
 ]
 
 Outcome: TypeAlias = tuple[list[Reply], dict[bytes, bytes | None]]
@@ -47,6 +53,10 @@ Outcome: TypeAlias = tuple[list[Reply], dict[bytes, bytes | None]]
 ROW_BYTES_MAX: Final = ARGUMENT_BYTES_MAX - 256
 """Bytes of a key and its stored value, so that one request can restore them from a backup."""
 _VERSIONS: Final = b"QUORATE.VERSIONS"
+WITH_VERSIONS: Final = (_VERSIONS, b"QUORATE.GET", b"QUORATE.PUT", b"QUORATE.DELETE")
+"""The commands that return or compare versions. The version of a key in ranges is the time of its last commit."""
+UNCOMMITTED: Final = 1 << 61
+"""Versions from this one on stand for the time of the commit that is being made; see `dated`."""
 # The commands that use nothing but the values of their keys: all of these modules, and some others.
 _MODULES: Final = (
     "bits",
@@ -62,7 +72,17 @@ _MODULES: Final = (
     "strings",
 )
 _STREAM_MODULES: Final = ("stream_arguments", "stream_groups", "stream_information", "streams")
-_OTHERS: Final = (b"DEL", b"UNLINK", b"EXISTS", b"TOUCH", b"TYPE", b"RENAME", b"RENAMENX", _VERSIONS)
+_OTHERS: Final = (
+    b"DEL",
+    b"UNLINK",
+    b"EXISTS",
+    b"TOUCH",
+    b"TYPE",
+    b"RENAME",
+    b"RENAMENX",
+    b"QUORATE.EXPECT",
+    *WITH_VERSIONS,
+)
 _LISTINGS: Final = (b"SCAN", b"KEYS", b"DBSIZE")
 
 
@@ -71,20 +91,41 @@ class Call(NamedTuple):
 
     commands: list[list[bytes]]
     keys: list[bytes]
-    # None for a single command. The version of a watch is the time of its read.
+    # None for a single command. Times take the place of revisions.
     watches: list[Watch] | None
     # Whether a command that fails undoes the others.
     is_atomic: bool = False
 
     @property
-    def is_watch(self) -> bool:
-        """Whether it reads the versions for a WATCH."""
-        return self.watches is None and self.commands[0][0] == _VERSIONS
+    def uses_versions(self) -> bool:
+        """Whether it returns or compares versions. It cannot share a commit, in which all writes get one version."""
+        return any(args[0] in WITH_VERSIONS for args in self.commands)
+
+    @property
+    def is_read(self) -> bool:
+        """Whether it has only read-only commands."""
+        return all(COMMANDS[args[0]].is_readonly for args in self.commands)
+
+    def dated(self, reply: Reply, time: int) -> Reply:
+        """Return its reply, given the time of its commit."""
+        if not self.uses_versions:
+            return reply
+        if self.watches is None or type(reply) is not list:
+            return dated(reply, time)
+        pairs = zip(self.commands, reply, strict=True)
+        return [dated(one, time) if args[0] in WITH_VERSIONS else one for args, one in pairs]
 
     @property
     def is_listing(self) -> bool:
         """Whether it lists keys instead of naming them."""
         return self.watches is None and self.commands[0][0] in _LISTINGS
+
+
+def dated(reply: Reply, time: int) -> Reply:
+    """Return the reply of a command in `WITH_VERSIONS`, given the time of its commit."""
+    if type(reply) is list:
+        return [dated(item, time) for item in reply]
+    return time if type(reply) is int and reply >= UNCOMMITTED else reply
 
 
 def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: int = FORMAT) -> Call | ReplyError:
@@ -150,13 +191,15 @@ class _Store(KeyValueStore):
         super().__init__(MemoryBase(), _limits(setting.cluster_format, setting.page_limits))
         self.apply(LogIndex(setting.seed), setting.now_ms, [])
         self.log_time.offset_ms = setting.ahead_ms
+        self.revision = UNCOMMITTED
         self.place = (0, 0)
         self.pages = self.range_pages = RangePages(self, snapshot, setting.prefix, b"%d %d" % (setting.seed, read.at))
         self.probe = Probe(self, snapshot) if is_probing else None
         space = self.spaces[0]
-        for key, _time, value in read.rows:
+        for key, time, value in read.rows:
             if value is not None:
                 entry = space.table[setting.prefix + key] = rows.decode(value)
+                entry.version = time
                 if type(entry.value) is not bytes and isinstance(entry.value, Head):
                     if self.probe is not None:
                         self.probe.attach(entry.value)
@@ -211,7 +254,14 @@ def _run(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot
     space, times = store.spaces[0], {prefix + key: time for key, time, _value in read.rows}
 
     def run(command: Command) -> Reply:
-        return [read.at for _key in command.args[1:]] if command.args[0] == _VERSIONS else store.run(command)
+        if command.args[0] == _VERSIONS:
+            return [version_of(space, key) or -1 - read.at for key in command.args[1:]]
+        return store.run(command)
+
+    def has_changed(watch: Watch) -> bool:
+        if (found := version_of(space, watch.key)) or watch.version >= 0:
+            return found != watch.version
+        return times[watch.key] > -1 - watch.version or watch.key in space.dirty
 
     replies: list[Reply] = []
     for number, call in enumerate(calls):
@@ -219,7 +269,7 @@ def _run(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot
         store.place = (number, 0)
         if call.watches is None:
             replies.append(run(Command(0, call.commands[0])))
-        elif any(times[watch.key] > watch.version or watch.key in space.dirty for watch in call.watches):
+        elif any(map(has_changed, call.watches)):
             replies.append(NIL_ARRAY)
         else:
             replies.append(_run_transaction(store, call, run))

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
+from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.api.blocking.store import SyncTransaction
 from quorate.client import SqlConnection
 from quorate.kernel.errors import UsageError
@@ -41,6 +42,10 @@ class SyncJob(Twin[Job[T]], Generic[T]):
     def tx(self) -> SyncTransaction:
         """A transaction that is applied together with the acknowledgement, after the handler has returned."""
         return SyncTransaction(self._loop, self._inner.tx)
+
+    def tx_in(self, keyspace: SyncRangeKeyspace | str) -> SyncRangeTransaction:
+        """Return the part of `tx` in a keyspace in ranges."""
+        return self.tx.tx_in(keyspace)
 
 
 class SyncWorker(Twin[Worker | Consumer]):
@@ -94,11 +99,13 @@ def threaded(
 
 def in_transaction(
     method: Callable[Concatenate[Any, Any, P], None],
-) -> Callable[Concatenate[Any, SyncTransaction | SqlConnection, P], None]:
+) -> Callable[Concatenate[Any, SyncTransaction | SyncRangeTransaction | SqlConnection, P], None]:
     """Return the synchronous version of a method that adds commands to a transaction."""
 
     @functools.wraps(method)
-    def add(self: Any, tx: SyncTransaction | SqlConnection, /, *args: P.args, **options: P.kwargs) -> None:
+    def add(
+        self: Any, tx: SyncTransaction | SyncRangeTransaction | SqlConnection, /, *args: P.args, **options: P.kwargs
+    ) -> None:
         method(self._inner, getattr(tx, "_inner", tx), *args, **options)
 
     return add

@@ -8,7 +8,7 @@ from typing import Any, NoReturn, Self, TypeVar
 from quorate.api.blocking.batch import K, Mapper, V, arrow_reader, map_span, reduce_pairs
 from quorate.api.blocking.bridge import Twin, blocking, finished, iterated, wrapped
 from quorate.api.range_backup import restore_backup, save_backup
-from quorate.client import Isolation, RangeKeyspace, RangeTransaction
+from quorate.client import Held, Isolation, RangeKeyspace, RangeTransaction
 from quorate.kernel.errors import Conflict
 
 T = TypeVar("T")
@@ -42,6 +42,14 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
     def delete(self, key: bytes | str) -> None:
         """Remove a key when the transaction commits."""
         self._inner.delete(key)
+
+    def execute(self, *args: bytes | str | int) -> None:
+        """Run any Redis command with the commit; see `RangeTransaction.execute`."""
+        self._inner.execute(*args)
+
+    def require(self, held: Held) -> None:
+        """Commit only while this client holds a lock; otherwise the commit raises Fenced."""
+        self._inner.require(held)
 
     def forget_read(self, key: bytes) -> None:
         """Leave a key out of the comparison at the commit, because its value was only a hint."""
@@ -137,10 +145,15 @@ class SyncRangeKeyspace(Twin[RangeKeyspace]):
                 task.cancel()
 
     def run(
-        self, body: Callable[[SyncRangeTransaction], T], *, isolation: Isolation | None = None, retry_for: float = 10.0
+        self,
+        body: Callable[[SyncRangeTransaction], T],
+        *,
+        isolation: Isolation | None = None,
+        retry_for: float = 10.0,
+        while_held: Held | None = None,
     ) -> T:
         """Run a function in a transaction, again after each conflict; see `RangeKeyspace.run`."""
-        attempts = self._inner.attempts(isolation, retry_for)
+        attempts = self._inner.attempts(isolation, retry_for, while_held)
         while True:
             try:
                 with SyncRangeTransaction(self._loop, attempts.current) as tx:

@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import Self
 
 from quorate.api.blocking.bridge import Loop, Twin, blocking, wrapped
+from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.client import (
     Held,
     KeyChange,
@@ -37,6 +38,12 @@ class SyncTransaction(Twin[Transaction]):
     def execute(self, *args: Key | int) -> None:
         """Run any Redis command when the transaction is applied."""
         self._inner.execute(*args)
+
+    def tx_in(self, keyspace: SyncRangeKeyspace | str) -> SyncRangeTransaction:
+        """Return the part of this transaction in a keyspace in ranges; see `Transaction.tx_in`."""
+        return SyncRangeTransaction(
+            self._loop, self._inner.tx_in(keyspace if isinstance(keyspace, str) else keyspace._inner)
+        )
 
     def __enter__(self) -> Self:
         return self

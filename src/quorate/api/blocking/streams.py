@@ -4,6 +4,7 @@ from typing import TypeVar
 
 from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
 from quorate.api.blocking.queues import in_transaction, threaded
+from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.api.blocking.store import SyncTransaction
 from quorate.services import Event, StoredEvent, Stream
 
@@ -24,6 +25,10 @@ class SyncEvent(StoredEvent[T]):
     def tx(self) -> SyncTransaction:
         """A transaction that is applied together with the group's position, after the handler has returned."""
         return SyncTransaction(self._loop, self._inner.tx)
+
+    def tx_in(self, keyspace: SyncRangeKeyspace | str) -> SyncRangeTransaction:
+        """Return the part of `tx` in a keyspace in ranges."""
+        return self.tx.tx_in(keyspace)
 
 
 class SyncStream(Twin[Stream]):

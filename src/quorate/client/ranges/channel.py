@@ -76,14 +76,18 @@ class Channel:
                 else:
                     raise
 
-    async def _send(self, request: Request) -> Any:
+    def to_command(self, request: Request) -> list[bytes]:
+        """Return the command for a request. Raise TooLarge."""
         body = REQUESTS.encode((self.seen, request))
         if len(body) > ARGUMENT_BYTES_MAX:
             raise TooLarge(
                 f"a transaction may have {ARGUMENT_BYTES_MAX:,} bytes, got {len(body):,}; split it into several"
             )
+        return [COMMAND, self.name.encode(), body]
+
+    async def _send(self, request: Request) -> Any:
         # Reads too are sent as writes, so that the node does not hold one kind back for the other.
-        reply = await self.executor.send([COMMAND, self.name.encode(), body], is_write=True)
+        reply = await self.executor.send(self.to_command(request), is_write=True)
         self.time, response = RESPONSES.decode(reply)
         self.seen, self._heard_at = max(self.seen, self.time), self.executor.env.clock.now()
         return response

@@ -103,11 +103,13 @@ class Indexer:
         """Fetch the latest catalog."""
         self.catalog = Catalog.from_stored((await self._ask(Get([CATALOG], is_latest=True))).rows[0][2])
 
-    async def commit(self, commit: Commit) -> Vote:
-        """Return the outcome of a commit. If the catalog was outdated, repeat it under a new id."""
+    async def commit(self, commit: Commit, send: Callable[[Commit], Awaitable[Vote]] | None = None) -> Vote:
+        """Return the vote on a commit, from `send` if given. If the catalog was outdated, repeat it under a new id."""
         while True:
             catalog = self.catalog
-            vote: Vote = await self._ask(await self._with_entries(commit, catalog) if catalog.version else commit)
+            vote: Vote = await (send or self._ask)(
+                await self._with_entries(commit, catalog) if catalog.version else commit
+            )
             if vote.key == CATALOG:
                 await self.refresh()
             if vote.key != CATALOG or self.catalog.version == catalog.version:

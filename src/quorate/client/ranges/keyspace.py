@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple, ParamSpec
 
 from quorate.client.executor import Executor
 from quorate.client.keyspace import Key
+from quorate.client.locks import Held
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
 from quorate.client.ranges.feed import Committed, earliest
 from quorate.client.ranges.indexes import Term
@@ -52,10 +53,17 @@ class Version(NamedTuple):
 class Attempts:
     """The attempts of one transaction."""
 
-    def __init__(self, channel: Channel, isolation: Isolation | None, retry_for: float) -> None:
-        self.current = RangeTransaction(channel, isolation)
+    def __init__(
+        self,
+        channel: Channel,
+        isolation: Isolation | None,
+        retry_for: float,
+        db: "Database | None" = None,
+        while_held: Held | None = None,
+    ) -> None:
+        self._begin = functools.partial(RangeTransaction, channel, isolation, db=db, while_held=while_held)
+        self.current = self._begin()
         self._channel = channel
-        self._isolation = isolation
         self._deadline = channel.executor.env.clock.now() + _checked_span(retry_for, "retry_for") * 1e9
 
     async def retry(self, cause: Conflict) -> None:
@@ -69,7 +77,7 @@ class Attempts:
                 "transaction: a write through the keyspace conflicts with it"
             ) from None
         await asyncio.sleep(executor.rng.random() * min(2 ** (self.current.attempt - 1), 64) / 1_000)
-        self.current = RangeTransaction(self._channel, self._isolation, self.current)
+        self.current = self._begin(self.current)
 
 
 class RangeKeyspace:
@@ -234,13 +242,13 @@ class RangeKeyspace:
         ranges: list[RangeInfo] = (await self._channel.ask(Describe(with_ranges=True))).ranges
         return ranges
 
-    def transaction(self, *, isolation: Isolation | None = None) -> RangeTransaction:
+    def transaction(self, *, isolation: Isolation | None = None, while_held: Held | None = None) -> RangeTransaction:
         """Return a transaction for `async with`. A block cannot be repeated, so it may raise Conflict; see `run`."""
-        return RangeTransaction(self._channel, isolation)
+        return RangeTransaction(self._channel, isolation, db=self.db, while_held=while_held)
 
-    def attempts(self, isolation: Isolation | None, retry_for: float) -> Attempts:
+    def attempts(self, isolation: Isolation | None, retry_for: float, while_held: Held | None = None) -> Attempts:
         """Return the state of a retry loop, for wrappers that cannot use `run`."""
-        return Attempts(self._channel, isolation, retry_for)
+        return Attempts(self._channel, isolation, retry_for, self.db, while_held)
 
     async def run(
         self,
@@ -248,6 +256,7 @@ class RangeKeyspace:
         *,
         isolation: Isolation | None = None,
         retry_for: float = RETRY_FOR_S,
+        while_held: Held | None = None,
     ) -> T:
         """Run a function in a transaction, again after each conflict. At most one attempt commits.
 
@@ -255,8 +264,9 @@ class RangeKeyspace:
             body: It may run several times, so it should have no other effects.
             isolation: Default: that of the keyspace.
             retry_for: Seconds after which a conflict is raised.
+            while_held: Commit only while this client holds a lock; otherwise raise Fenced.
         """
-        attempts = self.attempts(isolation, retry_for)
+        attempts = self.attempts(isolation, retry_for, while_held)
         while True:
             try:
                 async with attempts.current as tx:

@@ -5,12 +5,14 @@ The isolation level only decides which keys the commit compares.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from itertools import count
 from types import TracebackType
-from typing import Final, Literal, NoReturn, Self, TypeAlias, get_args
+from typing import TYPE_CHECKING, Final, Literal, NoReturn, Self, TypeAlias, get_args
 
-from quorate.client.keyspace import Key
+from quorate.client.keyspace import Key, to_ttl_ms
+from quorate.client.locks import Held
+from quorate.client.participants import add_command
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
 from quorate.client.ranges.indexes import Catalog, Term, entry_of, entry_span, to_terms
 from quorate.kernel import seconds
@@ -34,6 +36,9 @@ from quorate.protocols.transactions import (
 )
 from quorate.store import range_calls
 
+if TYPE_CHECKING:
+    from quorate.client.database import Database, Transaction
+
 Isolation: TypeAlias = Literal["read-committed", "snapshot", "serializable", "strict-serializable"]
 ISOLATIONS: Final[tuple[Isolation, ...]] = get_args(Isolation)
 
@@ -51,7 +56,13 @@ class RangeTransaction:
     """
 
     def __init__(
-        self, channel: Channel, isolation: Isolation | None, previous: "RangeTransaction | None" = None
+        self,
+        channel: Channel,
+        isolation: Isolation | None,
+        previous: "RangeTransaction | None" = None,
+        *,
+        db: "Database | None" = None,
+        while_held: Held | None = None,
     ) -> None:
         if isolation is not None and isolation not in ISOLATIONS:
             raise UsageError(f"isolation must be one of {', '.join(ISOLATIONS)}, got {isolation!r}")
@@ -76,6 +87,13 @@ class RangeTransaction:
         self._contended: set[bytes] = previous._keys_to_lock() if previous else set()
         self._renewal: asyncio.Task[None] | None = None
         self._first_read = asyncio.Lock()
+        self.db = db
+        # They add to the transaction of the default keyspace that commits with this one.
+        self._steps: list[Callable[[Transaction], Awaitable[None]]] = []
+        # Values and times to live that were set before the time of the keyspace was known.
+        self._expiring: dict[bytes, tuple[bytes, float]] = {}
+        if while_held is not None:
+            self.require(while_held)
 
     def _keys_to_lock(self) -> set[bytes]:
         keys = self._guarded if self.attempt == 1 else {*self._compared().points, *self._writes}
@@ -95,7 +113,9 @@ class RangeTransaction:
 
     def maybe_end_locally(self) -> bool:
         """End if there is nothing to write, check or release; return whether it did."""
-        if self._stage != "ended" and (self._writes or self._claimed or self.isolation == "strict-serializable"):
+        if self._stage != "ended" and (
+            self._writes or self._claimed or self._steps or self.isolation == "strict-serializable"
+        ):
             return False
         self._stage = "ended"
         return True
@@ -275,7 +295,11 @@ class RangeTransaction:
     def put(self, key: Key, value: Key | int, *, ttl: float | None = None) -> None:
         """Set a key when the transaction commits. It expires `ttl` seconds after this call; without `ttl`, never."""
         self._require_open()
-        self._writes[to_key(key)] = self._channel.to_stored(value, ttl)
+        is_early = ttl is not None and not self._channel.isolation
+        stored = self._writes[to_key(key)] = self._channel.to_stored(value, None if is_early else ttl)
+        self._expiring.pop(to_key(key), None)
+        if ttl is not None and is_early:
+            self._expiring[to_key(key)] = (stored, to_ttl_ms(ttl) / 1_000)
 
     def put_stored(self, key: bytes, stored: bytes | None) -> None:
         """Write a value from `RangeKeyspace.stored_rows`, with its type and expiry."""
@@ -287,15 +311,36 @@ class RangeTransaction:
         self._require_open()
         self._writes[to_key(key)] = None
 
-    def execute(self, *args: object) -> NoReturn:
-        """Raise UsageError. Services add their commands to a transaction with this method."""
-        raise UsageError("queues, streams and commands can join db.transaction(), but no transaction over ranges")
+    def execute(self, *args: Key | int) -> None:
+        """Run any Redis command with the commit, as `Transaction.execute` does. Its keys have their prefixes."""
+        add_command(self, *args)
+
+    def require(self, held: Held) -> None:
+        """Commit only while this client holds a lock; otherwise the commit raises Fenced."""
+        if not isinstance(held, Held):
+            raise UsageError(f"while_held must be what `async with db.lock(…) as held` returns, got {held!r}")
+
+        async def require(tx: "Transaction") -> None:
+            tx.require(held)
+
+        self._join(require)
+
+    def _join(self, step: "Callable[[Transaction], Awaitable[None]]") -> None:
+        """Call a function at the commit, with the transaction of the default keyspace that commits with this one."""
+        if self.db is None:
+            raise UsageError("only a keyspace from db.ranges() can commit together with the default keyspace")
+        if self._stage == "ended":
+            self._require_open()
+        self._steps.append(step)
 
     # -- advisory locks --------
 
     async def _lock(self, keys: set[bytes]) -> None:
         if keys <= self._claimed:
             return
+        if not self._owner:
+            await self._channel.prepare()
+            self._fill_defaults()
         executor = self._channel.executor
         deadline = executor.env.clock.now() + _LOCK_WAIT
         for number in count(1):
@@ -313,6 +358,8 @@ class RangeTransaction:
         with contextlib.suppress(OperationError):
             while True:
                 await asyncio.sleep(_RENEW_S)
+                if self._stage == "ended":
+                    return
                 await self._channel.ask(Claim(self._owner, sorted(self._claimed)))
 
     # -- for commits that take several transactions --------
@@ -376,7 +423,42 @@ class RangeTransaction:
         has_snapshot = self.isolation == "snapshot" and self.read_time
         return Keys(sorted(self._guarded.union(self._writes if has_snapshot else ())))
 
+    async def _as_transaction(self) -> "Transaction":
+        """Return a transaction of the store with the commands of services, and then the commit of this one."""
+        assert self.db is not None, "`_join` has checked it"
+        tx, compared = self.db.transaction(), self._compared()
+        for step in self._steps:
+            await step(tx)
+        self._require_small(compared)
+        if self._expiring:
+            await self._channel.prepare()
+        for key, (stored, ttl) in self._expiring.items():
+            if self._writes[key] is stored:
+                self._writes[key] = self._channel.to_stored(stored[1:], ttl)
+        if self._writes or compared:
+            # The gateway chooses the id.
+            tx.execute(
+                *self._channel.to_command(Commit(bytes(16), self.read_time, compared, self._writes, self._owner))
+            )
+        return tx
+
+    async def _commit_jointly(self) -> None:
+        tx = await self._as_transaction()
+        try:
+            replies = await tx.commit()
+        except Conflict:
+            if not tx.has_conflict:
+                raise
+            self.raise_conflict(None)
+        if self._writes:
+            self.commit_time = replies[-1]
+            self._channel.seen = max(self._channel.seen, self.commit_time)
+            self._claimed.difference_update(self._compared().points, self._writes)
+
     async def _commit(self) -> None:
+        if self._steps:
+            await self._commit_jointly()
+            return
         compared = self._compared()
         needs_check = self.isolation == "strict-serializable" and not self._channel.has_commit_wait
         if not self._writes and not (compared and needs_check):

@@ -49,6 +49,7 @@ from quorate.protocols.transactions.messages import (
     Votes,
     born_at,
     make_id,
+    split_group,
 )
 from quorate.protocols.transactions.values import (
     COLLECTION,
@@ -119,5 +120,6 @@ __all__ = [
     "expired_keys",
     "make_id",
     "split_expiry",
+    "split_group",
     "term_of",
 ]

@@ -79,6 +79,18 @@ class Keys(msgspec.Struct, array_like=True, gc=False):
         return Keys(points, [(max(a, start), min(b, end)) for a, b in self.spans if a < end and start < b])
 
 
+def with_group(keys: Keys, group: int) -> Keys:
+    """Return the keys of a joint commit, as its ranges store them: with a span beyond all keys that names its group."""
+    return Keys(keys.points, [*keys.spans, (END, END + group.to_bytes(4))])
+
+
+def split_group(everything: Keys) -> tuple[Keys, int]:
+    """Undo `with_group`. The group is 0 if the ranges decide alone."""
+    if not everything.spans or everything.spans[-1][0] != END:
+        return everything, 0
+    return Keys(everything.points, everything.spans[:-1]), int.from_bytes(everything.spans[-1][1][len(END) :])
+
+
 # -- from a client to a gateway, which cuts them by range --------
 
 

@@ -7,7 +7,7 @@ import asyncio
 import hashlib
 import logging
 from collections import deque
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from itertools import count, pairwise
 from typing import Final
 
@@ -54,6 +54,7 @@ from quorate.protocols.transactions import (
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.key_listing import KeyListing
+from quorate.server.ranges.key_turns import KeyTurns
 from quorate.store import (
     ARGUMENT_BYTES_MAX,
     DEFECT,
@@ -61,8 +62,10 @@ from quorate.store import (
     CommandError,
     Reply,
     ReplyError,
+    decisions,
     known_name,
     log_time,
+    needs_format,
     range_calls,
 )
 from quorate.store import (
@@ -83,8 +86,9 @@ class Clients:
 
     def __init__(self, shared: Shared, gateway: Gateway, name: str) -> None:
         self._shared = shared
-        self._gateway = gateway
-        self._indexer = Indexer(gateway.run, gateway.new_id)
+        self.gateway = gateway
+        self.indexer = Indexer(gateway.run, gateway.new_id)
+        self.turns = KeyTurns()
         self._listing = KeyListing(gateway, shared.context.cluster)
         self._name = name
         self._prefix = shared.keyspace.prefix.encode()
@@ -101,20 +105,49 @@ class Clients:
 
     def execute(self, args: list[bytes], caller: Caller, connection: Hashable) -> None:
         """Begin a request."""
-        self._pending[caller] = None
-        if self._is_stopped:
-            self._answer(caller, ReplyError("UNREACHABLE", "the node has stopped; the request was not executed"))
-        elif len(self._pending) > self._shared.keyspace.replication.pending_count_max:
-            self._answer(caller, ReplyError("OVERLOADED", "too many requests are pending; this one was not executed"))
-        elif args[0] == COMMAND:
+        if not self._admit(caller):
+            return
+        if args[0] == COMMAND:
             self._shared.spawn(self._run_request(args[2], caller))
-        elif isinstance(call := range_calls.parse_call(args, self._name, self._prefix, self._format), ReplyError):
+        elif isinstance(call := self.parse_call(args), ReplyError):
             self._answer(caller, call)
         elif connection in self._queues:
             self._queues[connection].append((call, caller))
         else:
             self._queues[connection] = deque([(call, caller)])
             self._shared.spawn(self._run_queue(connection))
+
+    def answer(self, caller: Caller, commit_jointly: Callable[[], Awaitable[Reply]]) -> None:
+        """Begin a joint commit."""
+
+        async def run() -> None:
+            began_at = self._shared.now()
+            try:
+                reply = await commit_jointly()
+            except Exception as cause:  # noqa: BLE001  (the caller must get a reply)
+                reply = _to_reply(cause)
+            self._answer(caller, reply)
+            self._record(began_at, 1, [b"QUORATE.EXEC"])
+
+        if not self._admit(caller):
+            return
+        if self._format < decisions.FORMAT:
+            feature = f"using keyspace {self._name} (ranges) through its prefix in Python, or together with other keys,"
+            self._answer(caller, needs_format(feature, decisions.FORMAT))
+        else:
+            self._shared.spawn(run())
+
+    def _admit(self, caller: Caller) -> bool:
+        self._pending[caller] = None
+        if self._is_stopped:
+            self._answer(caller, ReplyError("UNREACHABLE", "the node has stopped; the request was not executed"))
+        elif len(self._pending) > self._shared.keyspace.replication.pending_count_max:
+            self._answer(caller, ReplyError("OVERLOADED", "too many requests are pending; this one was not executed"))
+        return caller in self._pending
+
+    def parse_call(self, args: list[bytes]) -> range_calls.Call | ReplyError:
+        """Return the call for a Redis command or transaction, or why it is refused."""
+        return range_calls.parse_call(args, self._name, self._prefix, self._format)
 
     def _answer(self, caller: Caller, reply: Reply) -> None:
         del self._pending[caller]
@@ -158,12 +191,12 @@ class Clients:
     # -- Python clients --------
 
     async def _run_request(self, body: bytes, caller: Caller) -> None:
-        clock, began_at = self._gateway.clock, self._shared.now()
+        clock, began_at = self.gateway.clock, self._shared.now()
         try:
             if len(body) > (limit := ARGUMENT_BYTES_MAX - self._missing_bytes):  # from a client in this process
                 raise TooLarge(f"a transaction may have {limit:,} bytes, got {len(body):,}; split it into several")
             seen, request = REQUESTS.decode(body)
-            await self._wait_for_clock()
+            await self.wait_for_clock()
             await self._reach(seen, _validate(request, range_calls.ROW_BYTES_MAX - self._missing_bytes))
             for one in request.commits if isinstance(request, Commits) else [request]:
                 if isinstance(one, Commit):  # so that different commits cannot share an id, and with it their votes
@@ -176,6 +209,18 @@ class Clients:
             self._answer(caller, RESPONSES.encode((clock.now(), response)))
         self._record(began_at, 1, [COMMAND])
 
+    async def parse_commit(self, body: bytes) -> Commit:
+        """Return the commit in a request that is part of a joint commit. It may have only reads."""
+        try:
+            seen, commit = REQUESTS.decode(body)
+        except Malformed as cause:
+            raise Refused(str(cause)) from cause
+        if not isinstance(commit, Commit):
+            raise Refused("a transaction can contain only a commit of a keyspace in ranges")
+        request = commit if commit.writes else Check(commit.compared, commit.since)
+        await self._reach(seen, _validate(request, range_calls.ROW_BYTES_MAX))
+        return commit
+
     def _check_format(self, commit: Commit) -> None:
         if self._format < rows.FORMAT and any(rows.needs_format(*write) for write in commit.writes.items()):
             raise Refused("large collections and streams can be written after `quorate rollout finalize`")
@@ -184,16 +229,16 @@ class Clients:
         if isinstance(request, Get) and (key := rows.key_for_pages(request.keys)) is not None:
             # The rights to that key have admitted the request.
             owner = request.keys[1][: rows.OWNER_BYTES]
-            if not request.at or (await self._gateway.get(Get([owner], request.at))).rows[0][2] != STRING + key:
+            if not request.at or (await self.gateway.get(Get([owner], request.at))).rows[0][2] != STRING + key:
                 raise Refused(f"the collection {key!r} is incomplete, or these are not its pages")
-        response = await self._gateway.run(request)
+        response = await self.gateway.run(request)
         if isinstance(request, Scan) and not request.knows_pages and isinstance(response, Rows):
             for key, _time, stored in response.rows:
                 if rows.is_paged(stored):
                     raise WrongType(f"{key!r} holds a large Redis collection, which needs a newer Python client")
         return response
 
-    async def _wait_for_clock(self) -> None:
+    async def wait_for_clock(self) -> None:
         """Wait until a peer has checked the clock of this node after its start. Raise Unreachable."""
         context = self._shared.context
         if not context.clock.is_checked:
@@ -204,7 +249,7 @@ class Clients:
 
     async def _reach(self, seen: int, time: int) -> None:
         """Advance the clock to what a client has seen and to the time of its request, or wait for that."""
-        clock = self._gateway.clock
+        clock = self.gateway.clock
         limit = clock.wall() + _DRIFT_US_MAX
         if seen < limit:
             clock.observe(seen)
@@ -224,10 +269,13 @@ class Clients:
         queue = self._queues[connection]
         while queue:
             batch, began_at = [queue.popleft()], self._shared.now()
-            key_count = len(batch[0][0].keys)
+            first = batch[0][0]
+            key_count, is_read, uses_versions = len(first.keys), first.is_listing or first.is_read, first.uses_versions
             while queue and (key_count := key_count + len(queue[0][0].keys)) <= _BATCH_KEY_COUNT:
+                call = queue[0][0]
+                is_read, uses_versions = is_read and call.is_read, uses_versions or call.uses_versions
                 # These need the commit of the earlier commands.
-                if queue[0][0].is_watch or queue[0][0].is_listing or batch[0][0].is_listing:
+                if (uses_versions and not is_read) or call.is_listing or batch[0][0].is_listing:
                     break
                 batch.append(queue.popleft())
             for (_call, caller), reply in zip(batch, await self._replies([call for call, _ in batch]), strict=True):
@@ -242,7 +290,7 @@ class Clients:
 
     async def _replies(self, calls: Sequence[range_calls.Call]) -> list[Reply]:
         try:
-            await self._wait_for_clock()
+            await self.wait_for_clock()
             if calls[0].is_listing:
                 return [await self._listing.run(calls[0].commands[0])]
             return await self._transact(calls)
@@ -253,26 +301,28 @@ class Clients:
 
     async def _transact(self, calls: Sequence[range_calls.Call]) -> list[Reply]:
         """Run calls as one strictly serializable transaction, again after each conflict."""
-        gateway, rng = self._gateway, self._shared.context.env.rng
+        gateway, rng = self.gateway, self._shared.context.env.rng
         keys = sorted({key for call in calls for key in call.keys})
         owner = gateway.new_id()
         deadline = self._shared.now() + self._shared.context.config.request_timeout
         for attempt in count():
             if not attempt or await gateway.claim(Claim(owner, keys)) == DONE:
                 read = await gateway.get(Get(keys, is_latest=True)) if keys else Rows(0, [])
-                replies, writes = await self._run_calls(calls, read)
+                replies, writes = await self.run_calls(calls, read)
                 if not writes and attempt:
                     await gateway.claim(Claim(owner, keys, is_release=True))
-                if not writes or await self._maybe_commit(Keys(keys), read.at, writes, owner):
+                if not writes:
                     return replies
+                if time := await self._maybe_commit(Keys(keys), read.at, writes, owner):
+                    return [call.dated(reply, time) for call, reply in zip(calls, replies, strict=True)]
             if self._shared.now() > deadline:
                 break
             await asyncio.sleep(rng.random() * min(1 + attempt, 16) / 1_000)
         raise Conflict("other clients kept changing the keys of this request; it was not executed")
 
-    async def _run_calls(self, calls: Sequence[range_calls.Call], read: Rows) -> range_calls.Outcome:
+    async def run_calls(self, calls: Sequence[range_calls.Call], read: Rows) -> range_calls.Outcome:
         """Return the replies to calls and their writes. Raise Unreachable for an expiry that would come too early."""
-        clock, context = self._gateway.clock, self._shared.context
+        clock, context = self.gateway.clock, self._shared.context
         seed, now_ms = 1 + context.env.rng.getrandbits(60), clock.now() // 1_000
         # The time of the ranges never goes back. If a wrong clock has moved it ahead, dates are converted.
         ahead_ms = now_ms - clock.wall() // 1_000
@@ -280,25 +330,26 @@ class Clients:
         setting = range_calls.Setting(self._prefix, seed, now_ms, ahead_ms, self._format, self._shared.page_limits)
 
         async def fetch(keys: list[bytes]) -> list[Row]:
-            return (await self._gateway.get(Get(keys, read.at))).rows
+            return (await self.gateway.get(Get(keys, read.at))).rows
 
         replies, writes = await range_calls.fetch_and_run(calls, read, setting, fetch)
         if context.clock.is_provisional:
             known = {0, *(split_expiry(value or b"")[0] for _key, _time, value in read.rows)}
             if any(split_expiry(value or b"")[0] not in known for value in writes.values()):
                 raise Unreachable("the clocks have jumped, so no expiry can be set for some seconds; nothing was done")
-        return replies, writes
-
-    async def _maybe_commit(self, keys: Keys, since: int, writes: dict[bytes, bytes | None], owner: bytes) -> bool:
         size_bytes = sum(len(value or b"") for value in writes.values())
         if size_bytes > (limit := ARGUMENT_BYTES_MAX - self._missing_bytes):
             raise TooLarge(f"the values that a request changes may have {limit:,} bytes, got {size_bytes:,}")
         # With an index, a restore sends the key twice.
         _check_rows(writes, range_calls.ROW_BYTES_MAX - self._missing_bytes - KEY_BYTES_MAX)
-        outcome = await self._indexer.commit(Commit(self._gateway.new_id(), since, keys, writes, owner))
+        return replies, writes
+
+    async def _maybe_commit(self, keys: Keys, since: int, writes: dict[bytes, bytes | None], owner: bytes) -> int:
+        """Return the commit time, or 0 after a conflict."""
+        outcome = await self.indexer.commit(Commit(self.gateway.new_id(), since, keys, writes, owner))
         if outcome.kind == "forgotten":
             raise TimedOut("the outcome of the request is no longer known; it may have been executed")
-        return outcome.kind == "committed"
+        return outcome.time
 
 
 def _to_reply(cause: Exception) -> Reply:

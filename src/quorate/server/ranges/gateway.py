@@ -33,12 +33,14 @@ from quorate.protocols.transactions import (
     Vote,
     Votes,
     make_id,
+    split_group,
 )
 from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import Ask, Changes, Question, Result
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.replica import RangeReplica
 from quorate.server.space import majority_short
+from quorate.store import ReplyError, decisions
 
 _DELAY_S_MIN: Final = 0.002
 _DELAY_S_MAX: Final = 0.1
@@ -55,6 +57,8 @@ class Gateway:
         self._recovering: dict[bytes, None] = {}
         # Transactions that are resolved everywhere, by the start of a range that does not know it yet.
         self._settled: dict[bytes, list[bytes]] = {}
+        # Joint commits that are resolved everywhere, by the group that still has their record.
+        self._recorded: dict[int, list[Coordinator]] = {}
 
     async def run(self, request: Request) -> Response:
         """Run a valid request."""
@@ -238,6 +242,56 @@ class Gateway:
             await self._outlast(outcome.time, is_commit=True)
         return outcome
 
+    async def prepare(self, commit: Commit, group: int) -> tuple[Vote, Coordinator | None]:
+        """Prepare a part of a joint commit. If the vote has a time, call `finish` or `finish_in_doubt` next."""
+        coordinator = Coordinator(commit.id, commit.keys, commit, group=group)
+        self._check_space(commit, coordinator.keys)
+        try:
+            await self._round(coordinator)
+        except Unreachable:
+            self.finish(coordinator, 0)
+            raise
+        vote = coordinator.outcome
+        assert vote is not None, "the first round ends with a vote"
+        if not coordinator.is_undecided:
+            self.finish(coordinator, 0)
+        return vote, coordinator if coordinator.is_undecided else None
+
+    def finish(self, coordinator: Coordinator, time: int) -> None:
+        """Commit a part of a joint commit at a time, or abort it if that is 0."""
+        coordinator.conclude(time)
+        self.counts["commits" if time else "aborts"] += 1
+        self.clock.observe(time)
+        if not self._shared.context.env.buggify("ranges: the gateway does not resolve"):
+            self._shared.spawn(self._resolve(coordinator))
+
+    def finish_in_doubt(self, coordinator: Coordinator) -> None:
+        """Finish a part of a joint commit whose decision was sent, but not answered."""
+        self._shared.spawn(self._resolve(coordinator))
+
+    async def wait_for_commit(self, time: int) -> None:
+        """Wait until a commit may be acknowledged."""
+        if self.clock.error_us:
+            await self._outlast(time, is_commit=True)
+
+    async def _ask_for_outcome(self, coordinator: Coordinator) -> None:
+        args = [decisions.OUTCOME, self._shared.name.encode(), coordinator.id]
+        reply = await self._shared.context.ask_group(coordinator.group, args, None)
+        if isinstance(reply, ReplyError):
+            raise Unreachable(reply.text)
+        marks.hit(f"ranges: asked the group, which had {'committed' if reply[0] else 'not decided'}")
+        self.clock.observe(reply[1])
+        coordinator.conclude(reply[0])
+
+    def release(self, claim: Claim) -> None:
+        """Release advisory locks in the background."""
+
+        async def release() -> None:
+            with contextlib.suppress(Unreachable):  # their lease ends them
+                await self.claim(replace(claim, is_release=True))
+
+        self._shared.spawn(release())
+
     async def _round(self, coordinator: Coordinator) -> bool:
         votes = await self._scatter(coordinator.keys, lambda to: coordinator.question(to.start, to.end))
         return coordinator.advance(votes)
@@ -303,8 +357,20 @@ class Gateway:
 
     async def _resolve(self, coordinator: Coordinator) -> None:
         with contextlib.suppress(Unreachable):  # the leaders of the ranges call `recover`
-            if await self._round(coordinator):
+            if coordinator.is_undecided:
+                await self._ask_for_outcome(coordinator)
+            if not await self._round(coordinator):
+                return
+            if coordinator.group:
+                self._recorded.setdefault(coordinator.group, []).append(coordinator)
+            else:
                 self._settle(coordinator)
+
+    async def _forget(self, group: int, coordinators: list[Coordinator]) -> None:
+        """Remove records first: as long as a range remembers a transaction, it repeats this step."""
+        reply = await self._shared.context.ask_group(group, [decisions.FORGET, *(one.id for one in coordinators)], None)
+        for coordinator in () if isinstance(reply, ReplyError) else coordinators:
+            self._settle(coordinator)
 
     def _settle(self, coordinator: Coordinator) -> None:
         for report in self._shared.directory.cover(coordinator.keys) or ():
@@ -316,13 +382,17 @@ class Gateway:
             self._recovering[transaction] = None
             self.counts["recoveries"] += 1
             marks.hit("ranges: recovered a transaction")
+            keys, group = split_group(keys)
             with contextlib.suppress(Unreachable):
-                if await self._round(coordinator := Coordinator(transaction, keys)):
+                if await self._round(coordinator := Coordinator(transaction, keys, group=group)):
                     await self._resolve(coordinator)
             del self._recovering[transaction]
 
     def look(self) -> None:
         """Tell the ranges which transactions are resolved everywhere."""
+        recorded, self._recorded = self._recorded, {}
+        for group, coordinators in recorded.items():
+            self._shared.spawn(self._forget(group, coordinators))
         settled, self._settled = self._settled, {}
         for start, ids in settled.items():
             if report := self._shared.directory.find(start):

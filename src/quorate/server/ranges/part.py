@@ -26,10 +26,12 @@ from quorate.server.ranges.exchange import Answer, Ask, Exchange, Missing, Move,
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.index_builder import IndexBuilder
+from quorate.server.ranges.joint import JointCommit
 from quorate.server.ranges.page_sweeper import PageSweeper
 from quorate.server.ranges.replica import RangeReplica
 from quorate.server.ranges.transfers import Transfers
 from quorate.server.ranges.upkeep import Upkeep
+from quorate.server.routing.shares import JointRequest
 from quorate.storage import Base
 from quorate.store import Caller, Reply, leaderless
 
@@ -152,6 +154,15 @@ class RangesPart(KeyspacePart):
         """Begin a command of a client."""
         del options  # `Chooser` refuses them
         self._clients.execute(args, caller, owner)
+
+    def commit_jointly(self, request: JointRequest, caller: Caller) -> None:
+        """Begin a joint commit."""
+        keyspaces = {name: part._clients for name, part in request.parts.items() if isinstance(part, RangesPart)}
+        self._clients.answer(caller, JointCommit(self.context, keyspaces, request.shares, request.key).run)
+
+    def observe(self, time: int) -> None:
+        """Advance the clock to the time of a joint commit."""
+        self.exchange.clock.observe(time)
 
     def receive(self, sender: NodeId, payload: bytes) -> None:
         """Handle a frame of a peer."""

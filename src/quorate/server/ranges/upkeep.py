@@ -10,7 +10,7 @@ from typing import Final
 from quorate.kernel import LogIndex, NodeId, marks, seconds
 from quorate.protocols.ordering import Compact, Reconfigure, TransferLeadership
 from quorate.protocols.raft import Leader
-from quorate.protocols.transactions import RESERVED, SECOND_US, STATES, Absorb, Freeze, Split, Thaw
+from quorate.protocols.transactions import RESERVED, SECOND_US, STATES, Absorb, Freeze, Split, Thaw, split_group
 from quorate.server.heap_bounds import held_log_bytes_max
 from quorate.server.ranges.copies import MERGED
 from quorate.server.ranges.exchange import Move, Sleep
@@ -123,8 +123,10 @@ class Upkeep:
         state, now = self.replica.state, self._shared.now()
         self._unfinished = {one: self._unfinished.get(one, now) for one in (*state.prepared, *state.unsettled)}
         for one, seen_at in self._unfinished.items():
-            if now - seen_at > self._shared.election_timeout * (1 if one in state.prepared else 4):
-                keys = state.prepared[one].everything if one in state.prepared else state.unsettled[one][1]
+            keys = state.prepared[one].everything if one in state.prepared else state.unsettled[one][1]
+            # Asking for the outcome aborts a joint commit that still waits for its group.
+            patience = 4 if one not in state.prepared else 2 if split_group(keys)[1] else 1
+            if now - seen_at > self._shared.election_timeout * patience:
                 self._shared.spawn(self._gateway.recover(one, keys))
 
     def _sleep_if_idle(self, role: Leader) -> None:

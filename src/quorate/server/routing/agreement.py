@@ -213,9 +213,13 @@ class RouteAgreement:
             named, command = inner[0].keyspace, Command(command.db, inner[1])
         if command.args[0] == COMMAND:
             named = b"".join(command.args[1:2]).decode(errors="replace")
-        parts = [] if named else [(part.db, named_keys(part)) for part in parts_of(command)]
+        inner_commands = [] if named else parts_of(command)
+        parts = [(part.db, named_keys(part)) for part in inner_commands]
+        names = [named.encode(), *(b"".join(part.args[1:2]) for part in inner_commands if part.args[0] == COMMAND)]
         for name, (reason, claims) in self._refused.items():
-            if name == named or any(claim.covers(database, keys) for claim in claims for database, keys in parts):
+            if name.encode() in names or any(
+                claim.covers(database, keys) for claim in claims for database, keys in parts
+            ):
                 return ReplyError("UNREACHABLE", f"{reason}; nothing was done")
         return None
 

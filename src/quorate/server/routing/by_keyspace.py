@@ -4,6 +4,7 @@ A node without declared keyspaces has no chooser: commands go directly to Raft. 
 any order; a `Sequencer` per caller restores the order of the requests.
 """
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import pairwise
@@ -12,8 +13,10 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from quorate.protocols.transactions import COMMAND
 from quorate.server.config import Keyspace
 from quorate.server.part import KeyspacePart, Lanes
-from quorate.server.routing.sequencer import Sequencers
-from quorate.store import Caller, Command, CommandSpec, ReplyError, find, leaderless, named_keys, transaction_parts
+from quorate.server.routing.sequencer import Sequencers, Slot
+from quorate.server.routing.shares import JointRequest, Share, shares_of
+from quorate.server.routing.without_scripts import NO_SCRIPTS, has_scripts
+from quorate.store import Answer, Caller, Command, CommandSpec, ReplyError, find, leaderless, named_keys
 
 LaneName: TypeAlias = Literal["write", "read", "local"]
 """How a command is sent to Raft. Other parts treat all three alike, except that a local read asks one copy."""
@@ -55,6 +58,9 @@ class Chooser:
         refusal: Callable[[Command], ReplyError | None] = lambda _command: None,
     ) -> None:
         self._refusal = refusal
+        self._parts = parts
+        # For each caller with a joint commit that must keep its place in a pipeline: its writes that wait.
+        self._held: dict[Caller, deque[Slot]] = {}
         self._to_raft = {"write": raft.write, "read": raft.read, "local": raft.read_local}
         self._by_name: dict[str, Chosen] = {}
         # Database → the keyspaces in it that parts hold alone: one without a prefix, or several with.
@@ -73,6 +79,13 @@ class Chooser:
     def route(self, lane: LaneName, command: Command, caller: Caller) -> None:
         """Send a command to its keyspace, or refuse it with the reason."""
         slot = (self._writes if lane == "write" else self._reads).slot(command, caller)
+        if self._held and lane == "write" and caller in self._held:
+            self._held[caller].append(slot)
+        else:
+            self._route(lane, slot, caller)
+
+    def _route(self, lane: LaneName, slot: Slot, caller: Caller) -> None:
+        command = slot.command
         name = command.args[0]
         if (refused := self._refusal(command)) is not None:
             pass
@@ -89,10 +102,19 @@ class Chooser:
     # -- by the database and the keys --------
 
     def _send(
-        self, lane: LaneName, command: Command, slot: Caller, options: leaderless.Options, owner: Caller
+        self, lane: LaneName, command: Command, slot: Slot, options: leaderless.Options, owner: Caller
     ) -> ReplyError | None:
         """Send a command to the keyspace of its database and keys; return an error if it is refused."""
-        chosen = self.choose(command)
+        shares: list[Share] = []
+        if command.key is not None and command.key.sequence == 0:  # it only opens a session
+            chosen = None
+        elif command.args[0] != b"QUORATE.EXEC":
+            chosen = self.choose(command)
+        elif isinstance(found := shares_of(command, self._keyspace_of), ReplyError):
+            return found
+        else:
+            shares = found
+            chosen = next((self._by_name[share.keyspace] for share in shares if share.keyspace), None)
         if isinstance(chosen, ReplyError):
             return chosen
         if chosen is None:
@@ -100,16 +122,52 @@ class Chooser:
                 return _refuse_options("the default keyspace")
             self._to_raft[lane](command, slot)
             return None
-        if command.key is not None:
-            return _refuse_deduplication(chosen.name)
         assert chosen.part is not None, "keyspaces on Raft are not chosen by database and keys"
         args = command.args
         if chosen.is_in_ranges:
             if not options.is_plain and options is not _LOCAL:
                 return _refuse_options(f"keyspace {chosen.name}")
+            spec, shares = find(args[0]), shares or [Share(chosen.name, Command(command.db, args))]
+            needs_session = command.key is not None and spec is not None and not spec.is_readonly
+            if needs_session or len(shares) > 1 or shares[0].command.args[0] == COMMAND:
+                return self._commit_jointly(chosen.part, JointRequest(shares, command.key, self._parts), slot, owner)
+        elif command.key is not None:
+            return _refuse_deduplication(chosen.name)
         elif chosen.prefix:
             args = rekeyed(args, lambda key: key[len(chosen.prefix) :])
         chosen.part.execute(args, options, slot, owner)
+        return None
+
+    def _keyspace_of(self, command: Command) -> str | ReplyError:
+        """Return the keyspace in ranges of a command in a transaction, or "" for Raft."""
+        if command.args[0] == b"QUORATE.EXEC":
+            return ""  # the store refuses it
+        chosen = self._named_ranges(command.args) if command.args[0] == COMMAND else self.choose(command)
+        if isinstance(chosen, Chosen):
+            return chosen.name if chosen.is_in_ranges else leaderless.refusal(b"QUORATE.EXEC", chosen.name)
+        return chosen or ""
+
+    def _commit_jointly(
+        self, part: KeyspacePart, request: JointRequest, slot: Slot, owner: Caller
+    ) -> ReplyError | None:
+        if not part.context.config.scripts and any(has_scripts(share.command) for share in request.shares):
+            return NO_SCRIPTS
+        if request.key is not None:  # a session has one request at a time, so it is not a part of a pipeline
+            part.commit_jointly(request, slot)
+            return None
+        held = self._held.setdefault(owner, deque())
+
+        def end() -> None:
+            slot.complete(answer.reply)
+            del self._held[owner]
+            while held and owner not in self._held:
+                self._route("write", held.popleft(), owner)
+            if held:
+                self._held[owner].extend(held)
+            slot.flush()
+
+        answer = Answer(end)
+        slot.when_first(lambda: part.commit_jointly(request, answer))
         return None
 
     def choose(self, command: Command) -> Chosen | ReplyError | None:
@@ -117,7 +175,7 @@ class Chooser:
         name = command.args[0]
         if name in _ACROSS:
             across = self._across(command)
-            if across is not None or name == b"QUORATE.EXEC":  # its parts have their own databases
+            if across is not None:
                 return across
         claims = self._by_database.get(command.db)
         if claims is None:
@@ -132,19 +190,9 @@ class Chooser:
             return _CROSS_KEYSPACE
         return next(iter(found.values()), None)
 
-    def _across(self, command: Command) -> Chosen | ReplyError | None:
-        """Return the error for a command that spans databases, or the ranges that run a transaction; else None."""
+    def _across(self, command: Command) -> ReplyError | None:
+        """Return the error for a command that spans databases; else None."""
         name, args = command.args[0], command.args
-        if name == b"QUORATE.EXEC":
-            choices = [self.choose(inner) for inner in transaction_parts(command)]
-            for chosen in choices:
-                if isinstance(chosen, Chosen) and chosen.is_in_ranges:
-                    return chosen if all(other is chosen for other in choices) else _CROSS_KEYSPACE
-                if isinstance(chosen, Chosen):
-                    return leaderless.refusal(name, chosen.name)
-                if chosen is not None:
-                    return chosen
-            return None
         if name == b"FLUSHALL":
             claimed = next((claims[0] for claims in self._by_database.values()), None)
             return _refusal(name, claimed) if claimed is not None else None
@@ -159,14 +207,21 @@ class Chooser:
 
     def _to_ranges(self, args: list[bytes], slot: Caller) -> ReplyError | None:
         """Send a request of the Python client; return an error if its keyspace is not in ranges."""
+        chosen = self._named_ranges(args)
+        if isinstance(chosen, ReplyError):
+            return chosen
+        assert chosen.part is not None, "a keyspace in ranges has a part"
+        chosen.part.execute(args, leaderless.PLAIN, slot)
+        return None
+
+    def _named_ranges(self, args: list[bytes]) -> Chosen | ReplyError:
         name = args[1].decode(errors="replace") if len(args) == 3 else ""
         chosen = self._by_name.get(name)
         if chosen is None or chosen.part is None or not chosen.is_in_ranges:
             return ReplyError("USAGE", f'there is no keyspace {name[:64]!r} with placement.by = "range"')
-        chosen.part.execute(args, leaderless.PLAIN, slot)
-        return None
+        return chosen
 
-    def _wrapped(self, lane: LaneName, command: Command, slot: Caller, owner: Caller) -> ReplyError | None:
+    def _wrapped(self, lane: LaneName, command: Command, slot: Slot, owner: Caller) -> ReplyError | None:
         """Send a command that is wrapped with options; return an error if it is refused."""
         unwrapped = leaderless.unwrap(command.args)
         if isinstance(unwrapped, ReplyError):
@@ -247,7 +302,7 @@ def _refusal(command: bytes, chosen: Chosen) -> ReplyError:
 
 
 def _refuse_deduplication(name: str) -> ReplyError:
-    sentence = f"QUORATE.ONCE is refused in keyspace {name}: leaderless keyspaces and ranges have no sessions"
+    sentence = f"QUORATE.ONCE is refused in keyspace {name}: leaderless keyspaces have no sessions"
     return ReplyError("ERR", sentence)
 
 
@@ -257,4 +312,4 @@ def _refuse_options(what: str) -> ReplyError:
     )
 
 
-_ACROSS: Final = frozenset({b"QUORATE.EXEC", b"FLUSHALL", b"MOVE", b"COPY"})
+_ACROSS: Final = frozenset({b"FLUSHALL", b"MOVE", b"COPY"})

@@ -1,6 +1,7 @@
 """Sequencers: restore the order of replies. Groups and keyspaces answer the requests of one caller in any order."""
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from quorate.store import Caller, Command, Reply
@@ -24,6 +25,10 @@ class Slot:
         """Whether the caller cannot accept the reply to a read now."""
         return self.sequencer.caller.defers_reads
 
+    def when_first(self, begin: Callable[[], None]) -> None:
+        """Call a function when all earlier requests are answered. One slot of a caller may wait at a time."""
+        self.sequencer.when_first(self, begin)
+
     def complete(self, reply: Reply | Command) -> None:
         """Store the reply. It is passed on after all earlier ones."""
         self.reply = reply
@@ -41,6 +46,7 @@ class Sequencer:
         self.caller = caller
         self._slots: deque[Slot] = deque()
         self._hands_back = False
+        self._waiting: tuple[Slot, Callable[[], None]] | None = None
 
     @property
     def is_idle(self) -> bool:
@@ -53,6 +59,13 @@ class Sequencer:
         self._slots.append(slot)
         return slot
 
+    def when_first(self, slot: Slot, begin: Callable[[], None]) -> None:
+        """See `Slot.when_first`."""
+        if self._slots[0] is slot:
+            begin()
+        else:
+            self._waiting = (slot, begin)
+
     def flush(self) -> None:
         """Pass every reply that is next in order to the caller."""
         slots = self._slots
@@ -63,6 +76,9 @@ class Sequencer:
             self._hands_back = self._hands_back or type(slot.reply) is Command
             self.caller.complete(slot.command if self._hands_back else slot.reply)
         self._hands_back = self._hands_back and bool(slots)
+        if self._waiting is not None and slots[0] is self._waiting[0]:
+            (_, begin), self._waiting = self._waiting, None
+            begin()
         self.caller.flush()
 
 

@@ -27,7 +27,16 @@ from quorate.server.raft_recovery import open_state
 from quorate.server.ranges.copies import Copies
 from quorate.server.routing.routes import KeyClaim
 from quorate.storage import Base
-from quorate.store import Command, FirstRelease, KeyValueStore, keys_in_order, named_keys, prefix_end, transaction_parts
+from quorate.store import (
+    Command,
+    FirstRelease,
+    KeyValueStore,
+    decisions,
+    keys_in_order,
+    named_keys,
+    prefix_end,
+    transaction_parts,
+)
 
 _COUNT_MAX: Final = 1_000_000
 _STATE_NAME: Final = re.compile(r"state/[a-z]+-(\d+)(?:/|$)")
@@ -60,6 +69,7 @@ def keys_under(states: Iterable[KeyValueStore], claim: KeyClaim) -> Iterator[byt
 
 def parts_of(command: Command) -> list[Command]:
     """Return the commands of a transaction, or the command itself."""
+    command = decisions.own_part(command) or command
     return list(transaction_parts(command)) if command.args[0] == b"QUORATE.EXEC" else [command]
 
 

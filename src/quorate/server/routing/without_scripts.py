@@ -7,7 +7,9 @@ from quorate.server.part import Lanes, Send
 from quorate.server.routing.sequencer import Sequencers
 from quorate.store import Caller, Command, ReplyError, transaction_parts
 
-_REFUSED: Final = ReplyError("NOPERM", "scripts are disabled and nothing was done; see `scripts` in the configuration")
+NO_SCRIPTS: Final = ReplyError(
+    "NOPERM", "scripts are disabled and nothing was done; see `scripts` in the configuration"
+)
 
 
 def without_scripts(lanes: Lanes) -> Lanes:
@@ -15,11 +17,16 @@ def without_scripts(lanes: Lanes) -> Lanes:
     return Lanes(*(partial(_route, send, Sequencers()) for send in lanes))
 
 
+def has_scripts(command: Command) -> bool:
+    """Return whether a command is a script, or a transaction with one."""
+    parts = transaction_parts(command) if command.args[0] == b"QUORATE.EXEC" else [command]
+    return any(part.args[0].startswith((b"EVAL", b"SCRIPT")) for part in parts)
+
+
 def _route(send: Send, sequencers: Sequencers, command: Command, caller: Caller) -> None:
     slot = sequencers.slot(command, caller)
-    parts = transaction_parts(command) if command.args[0] == b"QUORATE.EXEC" else [command]
-    if any(part.args[0].startswith((b"EVAL", b"SCRIPT")) for part in parts):
-        slot.complete(_REFUSED)
+    if has_scripts(command):
+        slot.complete(NO_SCRIPTS)
         slot.flush()
     else:
         send(command, slot)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from quorate.client import Contender, Held, Transaction
+from quorate.client import Contender, Held, RangeKeyspace, RangeTransaction, Transaction
 from quorate.kernel import SECOND
 from quorate.kernel.errors import (
     Conflict,
@@ -80,6 +80,10 @@ class Job(Generic[T]):
         if self._tx is None:
             self._tx = self._begin()
         return self._tx
+
+    def tx_in(self, keyspace: RangeKeyspace | str) -> RangeTransaction:
+        """Return the part of `tx` in a keyspace in ranges."""
+        return self.tx.tx_in(keyspace)
 
     def rollback(self) -> None:
         """Forget all reads and writes of `tx`."""

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from quorate.client import Database, Held, Transaction
+from quorate.client import Database, Held, RangeKeyspace, RangeTransaction, Transaction
 from quorate.services.values import decode
 
 T = TypeVar("T")
@@ -41,6 +41,10 @@ class Event(StoredEvent[T]):
         if self._tx is None:
             self._tx = self._begin()
         return self._tx
+
+    def tx_in(self, keyspace: RangeKeyspace | str) -> RangeTransaction:
+        """Return the part of `tx` in a keyspace in ranges."""
+        return self.tx.tx_in(keyspace)
 
 
 class Record(NamedTuple):

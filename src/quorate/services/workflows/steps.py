@@ -51,6 +51,10 @@ class Attempt(Generic[Tx]):
     _pulse: Pulse | None = field(default=None, repr=False)
     _db: Database | None = field(default=None, repr=False)
 
+    def tx_in(self, keyspace: object) -> Any:
+        """Return the part of `tx` in a keyspace in ranges, given the keyspace or its name."""
+        return cast("Any", self.tx).tx_in(keyspace)
+
     @property
     def is_cancelled(self) -> bool:
         """Whether the step should end: it is no longer needed or has timed out, or its worker must give it up."""

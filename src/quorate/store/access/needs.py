@@ -29,8 +29,8 @@ LEVELS: Final = {
     **dict.fromkeys(("eval.as", "eval.as_ro"), 0),  # only a node may choose the permissions of a script
     **dict.fromkeys(("quorate.once", "quorate.read"), 1),
     **dict.fromkeys(("quorate.do", "quorate.ask"), 2),
-    **dict.fromkeys(("quorate.exec", "quorate.ranges"), 3),
-    "quorate.atend": 4,
+    "quorate.exec": 3,
+    **dict.fromkeys(("quorate.atend", "quorate.ranges"), 4),
 }
 """The commands that contain others. Each may contain only those of a higher level; a client has level 0."""
 # Checking more would block the node.

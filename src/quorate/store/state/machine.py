@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from quorate.kernel import FORMAT, LogIndex, RequestKey, marks
 from quorate.kernel.errors import ForeignData, QuorateError
+from quorate.store import decisions
 from quorate.store.command import COMMANDS, Command, needs_format
 from quorate.store.limits import ARGUMENT, CREATED_BYTES_PER_ELEMENT, LOOKED_UP, ORDERED, WIDE_ARG_COUNT, Limits
 from quorate.store.random_stream import Stream
@@ -81,6 +82,8 @@ class KeyValueStore:
         self.on_change: Callable[[Change], None] | None = None
         # Called with channel and message when a script publishes; the same rule applies.
         self.on_publish: Callable[[bytes, bytes], object] | None = None
+        # Called with a keyspace and the time of its latest joint commit.
+        self.on_decided: Callable[[str, int], None] = lambda _keyspace, _time: None
         # Called before a command does work that may take as long as an election timeout; the same rule applies.
         self.on_slow: Callable[[], None] = lambda: None
         # Created for the first script.
@@ -308,7 +311,13 @@ class KeyValueStore:
         if command.args[:1] == [KEEP_PLAN] and command.db == self.system_space.db and self.format >= 3:
             keep_plan(self, command.args)
             return OK
-        if command.db == self.limits.system_database and command.args and command.args[0] in EVICTION_COMMANDS:
+        is_system = command.db == self.limits.system_database and bool(command.args)
+        if is_system and command.args[0] in decisions.COMMANDS and self.format >= decisions.FORMAT:
+            reply = decisions.run(self, command)
+            self.revision += self.is_changed
+            self.is_changed = False
+            return reply
+        if is_system and command.args[0] in EVICTION_COMMANDS:
             return self.eviction.run(command.args)
         if command.db != self.limits.system_database or command.args[:1] != [RAISE_FORMAT]:
             return unknown_command(command.args or [b""])

@@ -1,0 +1,49 @@
+"""A transaction over ranges inside the transaction of a job, a step, an event or `db.transaction()`."""
+
+from typing import TYPE_CHECKING, Self
+
+from quorate.client.ranges.channel import Channel
+from quorate.client.ranges.transaction import RangeTransaction
+from quorate.kernel.errors import UsageError
+
+if TYPE_CHECKING:
+    from quorate.client.database import Database, Transaction
+
+
+class InnerTransaction(RangeTransaction):
+    """A serializable transaction over ranges that commits with a transaction of the store; see `Participant`."""
+
+    def __init__(self, channel: Channel, db: "Database") -> None:
+        super().__init__(channel, "serializable", db=db)
+        self._stage = "open"
+        self._part: Transaction | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Do nothing: the outer transaction commits."""
+
+    def maybe_begin_locally(self) -> bool:
+        """Return True: it is open from the start."""
+        return True
+
+    def maybe_end_locally(self) -> bool:
+        """Return True: the outer transaction commits."""
+        return True
+
+    def require(self, held: object) -> None:
+        """Raise UsageError."""
+        raise UsageError("call require() on the outer transaction; it applies to this one too")
+
+    async def prepare(self) -> "Transaction":
+        """Return the commit of this transaction, and the commands of the services that have joined it."""
+        if self._part is None:
+            self._stage = "ended"
+            self._part = await self._as_transaction()
+        return self._part
+
+    def finish(self, *, is_applied: bool) -> None:
+        """End it. Locks that the commit has not released end with their lease."""
+        del is_applied
+        self._stage = "ended"
