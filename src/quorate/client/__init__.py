@@ -3,7 +3,7 @@
 from quorate.client.audit import AuditLog
 from quorate.client.binding import abandon, fork_count
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, back_off
-from quorate.client.database import CLOSE_GRACE_S, Database, Item, Transaction, Versioned
+from quorate.client.database import CLOSE_GRACE_S, Database, Item, Versioned
 from quorate.client.executor import Consistency, Executor, KeyChange
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level, Siblings
 from quorate.client.local import LocalExecutor
@@ -16,6 +16,7 @@ from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransa
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, operation_name, program_span, to_span_context
+from quorate.client.transaction import Transaction
 from quorate.client.watch import Watch
 from quorate.client.wire import Connection
 from quorate.deprecated import keep_old_names

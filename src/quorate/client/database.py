@@ -12,29 +12,23 @@ from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, Turns
 from quorate.client.executor import Consistency, Executor
 from quorate.client.keyspace import Keyspace, to_bytes, to_ttl_ms
 from quorate.client.locks import Held, Keeper, Lock
-from quorate.client.participants import Participant
-from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
-from quorate.client.ranges.transaction import RangeTransaction
+from quorate.client.transaction import Transaction, check_held, to_command
 from quorate.client.watch import Watch
 from quorate.kernel.errors import (
     Conflict,
     ConnectionLost,
     Overloaded,
     QuorateError,
-    Refused,
     TimedOut,
-    TooLarge,
     Unreachable,
     UsageError,
 )
-from quorate.store import Command, NilArray, prefix_end, transaction
+from quorate.store import Command, prefix_end, transaction
 
 Key = str | bytes
 T = TypeVar("T")
 SCAN_PAGE_COUNT = 256
-TRANSACTION_BYTES_MAX = 22_000_000
-"""Maximum size of a transaction. It is sent as one argument, which nodes accept up to 21 MiB."""
 CLOSE_GRACE_S = 10.0
 """How long `close` and SIGTERM wait for running jobs, steps and events before they cancel them."""
 
@@ -133,7 +127,7 @@ class Database:
         if ttl is not None:
             args += [b"TTL", str(to_ttl_ms(ttl)).encode()]
         if while_held is not None:
-            _check_held(while_held)
+            check_held(while_held)
             args = transaction(0, [], [Command(0, args)], [while_held.hold]).args
         reply: Any = await self.executor.write(args)
         if while_held is not None:
@@ -238,14 +232,14 @@ class Database:
         """Return one of the places of a semaphore. At most `slots` clients hold one; all must give the same number."""
         return Lock(self.executor, to_bytes(name), lease, slots, releases=self.releases, keeper=self.keeper)
 
-    def transaction(self, *, while_held: Held | None = None) -> "Transaction":
+    def transaction(self, *, while_held: Held | None = None) -> Transaction:
         """Return a transaction. Leaving its block applies all writes, or none if a key that it read has changed.
 
         Args:
             while_held: Apply it only while this client holds a lock; otherwise raise Fenced.
         """
         if while_held is not None:
-            _check_held(while_held)
+            check_held(while_held)
         return Transaction(self.executor, while_held, self)
 
     def _contender(self) -> Contender:
@@ -253,7 +247,7 @@ class Database:
         return Contender(self.executor, self._turns)
 
     async def run(
-        self, body: "Callable[[Transaction], Awaitable[T]]", *, attempt_count_max: int = CONFLICT_COUNT_MAX
+        self, body: Callable[[Transaction], Awaitable[T]], *, attempt_count_max: int = CONFLICT_COUNT_MAX
     ) -> T:
         """Run a transaction body until it commits without a conflict. The body may run several times.
 
@@ -274,7 +268,7 @@ class Database:
 
     async def execute(self, *args: Key | int) -> Any:
         """Run any Redis command through the log and return its reply as plain values."""
-        return await self.executor.write(_to_command(args))
+        return await self.executor.write(to_command(args))
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Run background work of a service. `close` cancels it, and waits for it while the cluster is still usable."""
@@ -321,157 +315,3 @@ class Database:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
-
-
-def _to_command(args: tuple[Key | int, ...]) -> list[bytes]:
-    if not args:
-        raise UsageError("execute() needs a command")
-    return [to_bytes(args[0]).upper(), *map(to_bytes, args[1:])]
-
-
-def _check_held(value: object) -> None:
-    if not isinstance(value, Held):
-        raise UsageError(f"while_held must be what `async with db.lock(…) as held` returns, got {value!r}")
-
-
-class Transaction:
-    """An optimistic transaction, applied at the end of its block. It raises Conflict if a key that it read has changed.
-
-    An exception inside the block cancels it. Its keys may be in the default keyspace and in ranges. Those of the
-    default keyspace must be in one Raft group; this matters only if `group_count` is above 1.
-    """
-
-    def __init__(self, executor: Executor, while_held: Held | None = None, db: Database | None = None) -> None:
-        self.replies: list[Any] = []
-        self.db = db
-        self.participants: dict[object, Participant] = {}
-        self._executor = executor
-        self._watches: dict[bytes, int] = {}
-        self._values: dict[bytes, bytes | None] = {}
-        self._commands: list[Command] = []
-        self._holds = [while_held.hold] if while_held is not None else []
-        self._has_ended = self._is_applied = self._is_left = False
-        # Whether a commit was refused, because a key had changed.
-        self.has_conflict = False
-
-    def _add(self, args: list[bytes]) -> None:
-        if self._has_ended:
-            raise UsageError("the transaction has ended; write to it inside its block or handler")
-        self._commands.append(Command(0, args))
-
-    async def get(self, key: Key) -> bytes | None:
-        """Return the value of a key, including the transaction's own writes."""
-        name = to_bytes(key)
-        if name not in self._values:
-            value, version = await self._executor.read([b"QUORATE.GET", name], "linearizable")
-            self._watches[name] = version
-            self._values[name] = value
-        return self._values[name]
-
-    def put(self, key: Key, value: Key | int) -> None:
-        """Set a key when the transaction is applied."""
-        name, data = to_bytes(key), to_bytes(value)
-        self._add([b"SET", name, data])
-        self._values[name] = data
-
-    def delete(self, key: Key) -> None:
-        """Delete a key when the transaction is applied."""
-        name = to_bytes(key)
-        self._add([b"DEL", name])
-        self._values[name] = None
-
-    def execute(self, *args: Key | int) -> None:
-        """Run any Redis command when the transaction is applied. `get` does not see its effect.
-
-        Its reply is in `replies`. If it fails, nothing is applied and the transaction raises its error.
-        """
-        self._add(_to_command(args))
-
-    def require(self, held: Held) -> None:
-        """Apply the transaction only while this client holds a lock; otherwise it raises Fenced."""
-        _check_held(held)
-        self._holds.append(held.hold)
-
-    def expect(self, key: Key, version: int) -> None:
-        """Apply the transaction only if a key of any type has this version; otherwise it raises Conflict."""
-        self._watches[to_bytes(key)] = version
-
-    def tx_in(self, keyspace: RangeKeyspace | str) -> RangeTransaction:
-        """Return the part of this transaction in a keyspace in ranges. It has scans and indexes, and no key prefix."""
-        name = keyspace if isinstance(keyspace, str) else keyspace.name
-        if self.db is None:
-            raise UsageError("only a transaction from db.transaction() can have a part in ranges")
-        if not isinstance(inner := self.participants.get((InnerTransaction, name)), InnerTransaction):
-            self.enlist((InnerTransaction, name), inner := InnerTransaction(self.db.ranges(name)._channel, self.db))
-        return inner
-
-    def enlist(self, name: object, participant: Participant) -> None:
-        """Add a participant, which adds its commands at the commit."""
-        if self._has_ended or self._is_left:
-            raise UsageError("the transaction has ended; write to it inside its block or handler")
-        self.participants[name] = participant
-
-    def leave(self) -> None:
-        """Release what the participants hold. The owner of a transaction calls it when it will send no more commits."""
-        self._is_left = True
-        for participant in list(self.participants.values()):
-            participant.finish(is_applied=self._is_applied)
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether it has neither read nor written a key."""
-        return not (self._commands or self._watches or self.participants)
-
-    async def changed_key(self) -> bytes | None:
-        """Return the first key that has changed since the transaction read it, or None."""
-        keys = sorted(self._watches)
-        try:
-            versions = await self._executor.read([b"QUORATE.VERSIONS", *keys], "linearizable") if keys else []
-        except Refused:  # they are in several keyspaces
-            reads = [self._executor.read([b"QUORATE.VERSIONS", key], "linearizable") for key in keys]
-            versions = [version for (version,) in await asyncio.gather(*reads)]
-        pairs = zip(keys, versions, strict=True)
-        return next((key for key, version in pairs if max(version, 0) != max(self._watches[key], 0)), None)
-
-    async def commit(self) -> list[Any]:
-        """Apply the transaction and return the replies. Raise Conflict if a key that it read has changed."""
-        if not self.participants:
-            return await self._commit([])
-        try:
-            replies = await self._commit([await one.prepare() for one in self.participants.values()])
-        except Conflict:
-            self.has_conflict = True
-            self.leave()
-            raise
-        self._is_applied = True
-        self.leave()
-        return replies
-
-    async def _commit(self, parts: list["Transaction"]) -> list[Any]:
-        watches = [(0, key, version) for one in (*parts, self) for key, version in one._watches.items()]
-        added = [command for part in parts for command in part._commands]
-        command = transaction(0, watches, [*added, *self._commands], self._holds, is_atomic=True)
-        if len(command.args[1]) > TRANSACTION_BYTES_MAX:
-            raise TooLarge(
-                f"a transaction may have at most {TRANSACTION_BYTES_MAX:,} bytes, got {len(command.args[1]):,}; "
-                "nothing was applied"
-            )
-        replies = await self._executor.write(command.args)
-        if replies is None or isinstance(replies, NilArray):
-            self.has_conflict = True
-            raise Conflict("a key that was read has changed; nothing was applied")
-        self.replies, self._has_ended = list(replies[len(added) :]), True
-        return self.replies
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        had_ended, self._has_ended = self._has_ended, True
-        try:
-            if kind is None and not had_ended and not self.is_empty:
-                await self.commit()
-        finally:
-            self.leave()

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from quorate.client.database import Transaction
+    from quorate.client.transaction import Transaction
 
 
 class Participant(Protocol):

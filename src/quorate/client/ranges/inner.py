@@ -7,7 +7,8 @@ from quorate.client.ranges.transaction import RangeTransaction
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
-    from quorate.client.database import Database, Transaction
+    from quorate.client.database import Database
+    from quorate.client.transaction import Transaction
 
 
 class InnerTransaction(RangeTransaction):

@@ -37,7 +37,8 @@ from quorate.protocols.transactions import (
 from quorate.store import range_calls
 
 if TYPE_CHECKING:
-    from quorate.client.database import Database, Transaction
+    from quorate.client.database import Database
+    from quorate.client.transaction import Transaction
 
 Isolation: TypeAlias = Literal["read-committed", "snapshot", "serializable", "strict-serializable"]
 ISOLATIONS: Final[tuple[Isolation, ...]] = get_args(Isolation)
