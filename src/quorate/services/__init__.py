@@ -9,6 +9,7 @@ from quorate.deprecated import keep_old_names
 from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate.payloads import decode_for_display
     from quorate.services import workflows
     from quorate.services.actors.actor import Actor, CallCycle
     from quorate.services.cache import Cached
@@ -19,7 +20,6 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.flags import FlagRule, Flags
     from quorate.services.idempotency import IdempotencyMiddleware
     from quorate.services.once import InDoubt
-    from quorate.services.payloads import decode_for_display
     from quorate.services.queues.lookup import NOT_RETURNED, JobFailed, JobInfo, JobPage, stored_job, stored_jobs
     from quorate.services.queues.queue import Counts, FailedJob, Limit, Queue
     from quorate.services.queues.schedules import Plan

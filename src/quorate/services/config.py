@@ -10,7 +10,7 @@ import msgspec
 
 from quorate.client import Database, back_off
 from quorate.kernel.errors import BadPayload, Conflict, OperationError, UsageError
-from quorate.services.payloads import shape_of
+from quorate.payloads import shape_of
 from quorate.services.running import RETRY_S
 from quorate.services.telemetry import observe
 from quorate.services.values import check_name, decode, encode

@@ -5,7 +5,7 @@ from datetime import timedelta
 from typing import Final, TypeAlias
 
 from quorate.kernel.errors import UsageError
-from quorate.services.payloads import PAYLOAD_BYTES_MAX, check_type, decode, encode
+from quorate.payloads import PAYLOAD_BYTES_MAX, check_type, decode, encode
 
 __all__ = [
     "NAME_BYTES_MAX",

@@ -15,7 +15,7 @@ import pydantic
 import pytest
 
 from quorate.kernel.errors import BadPayload, UsageError
-from quorate.services.payloads import UnknownFields, check_type, decode, encode
+from quorate.payloads import UnknownFields, check_type, decode, encode
 
 LATE = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Paris"))
 T = TypeVar("T")

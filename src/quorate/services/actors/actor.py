@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 import msgspec
 
 from quorate.kernel.errors import DefiniteError, UsageError
-from quorate.services.payloads import UnknownFields
+from quorate.payloads import UnknownFields
 from quorate.services.registry.instance import check_label
 from quorate.services.rpc import Interface
 from quorate.services.running import waiting_loop

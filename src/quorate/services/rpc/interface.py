@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar, cast
 import msgspec
 
 from quorate.kernel.errors import BadPayload, IndefiniteError, Overloaded, Refused, UsageError
-from quorate.services.payloads import shape_of
+from quorate.payloads import shape_of
 from quorate.services.rpc.wire import Call
 from quorate.services.running import run_function
 from quorate.services.values import check_type, decode, encode

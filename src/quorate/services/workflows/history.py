@@ -6,7 +6,7 @@ from typing import Any, Final, Literal, Self, TypeAlias
 import msgspec
 
 from quorate.kernel.errors import QuorateError, TooLarge
-from quorate.services.payloads import UNKNOWN, decode_for_display
+from quorate.payloads import UNKNOWN, decode_for_display
 from quorate.services.values import encode
 
 Status: TypeAlias = Literal["running", "paused", "succeeded", "failed", "cancelled"]

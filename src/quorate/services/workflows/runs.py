@@ -12,7 +12,7 @@ import msgspec
 
 from quorate.client import Database, SqlConnection, Transaction
 from quorate.kernel.errors import Overloaded, Refused, Stopped, UsageError
-from quorate.services.payloads import decode_for_display
+from quorate.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import Span, check_name, check_type, decode, encode, to_seconds

@@ -14,8 +14,8 @@ from typing import Any, Final
 import msgspec
 
 from quorate.kernel.errors import BadPayload
-from quorate.services.payloads.marks import MARK, MARK_BYTES, SCALARS, dump, name_of, parse, tag_of
-from quorate.services.payloads.shapes import Shape, shape_of
+from quorate.payloads.marks import MARK, MARK_BYTES, SCALARS, dump, name_of, parse, tag_of
+from quorate.payloads.shapes import Shape, shape_of
 
 _ANY: Final = shape_of(Any)
 _TYPE_MARK: Final = b'[%b,"type",' % MARK_BYTES

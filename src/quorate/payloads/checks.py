@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.kernel.errors import UsageError
-from quorate.services.payloads.shapes import Shape, shape_of, union_of
+from quorate.payloads.shapes import Shape, shape_of, union_of
 
 log = logging.getLogger("quorate.values")
 

@@ -4,9 +4,9 @@ import contextlib
 from collections.abc import Iterator
 from typing import Any, NamedTuple, TypeAlias
 
-from quorate.services.payloads.marks import MARK, dump, parse, tag_of
-from quorate.services.payloads.reader import Reader
-from quorate.services.payloads.shapes import shape_of
+from quorate.payloads.marks import MARK, dump, parse, tag_of
+from quorate.payloads.reader import Reader
+from quorate.payloads.shapes import shape_of
 
 # The keys (text) and indexes (integers) that lead to an object.
 _Place: TypeAlias = tuple[str | int, ...]

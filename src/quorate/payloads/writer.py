@@ -14,10 +14,10 @@ from uuid import UUID
 import msgspec
 
 from quorate.kernel.errors import TooLarge, UsageError
-from quorate.services.payloads.checks import find_problem
-from quorate.services.payloads.marks import MARK, dump, name_of, parse, scalar_mark
-from quorate.services.payloads.reader import Reader, has_marks
-from quorate.services.payloads.shapes import UNKNOWN, Shape, field_names, is_record, shape_of, union_of
+from quorate.payloads.checks import find_problem
+from quorate.payloads.marks import MARK, dump, name_of, parse, scalar_mark
+from quorate.payloads.reader import Reader, has_marks
+from quorate.payloads.shapes import UNKNOWN, Shape, field_names, is_record, shape_of, union_of
 
 PAYLOAD_BYTES_MAX: Final = 1 << 20
 

@@ -11,7 +11,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
-from quorate.services.payloads.marks import dump
+from quorate.payloads.marks import dump
 
 # A record is a dataclass, Struct, attrs class or TypedDict. A row is a tuple with a type for each position.
 Form: TypeAlias = Literal["any", "scalar", "union", "list", "row", "dict", "record", "model"]

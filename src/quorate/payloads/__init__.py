@@ -1,0 +1,18 @@
+"""Turns values into JSON and back, as their type annotations say. docs/services/values.md describes the format."""
+
+from quorate.payloads.checks import check_type
+from quorate.payloads.reader import decode, decode_for_display
+from quorate.payloads.shapes import UNKNOWN, shape_of
+from quorate.payloads.unknown_fields import UnknownFields
+from quorate.payloads.writer import PAYLOAD_BYTES_MAX, encode
+
+__all__ = [
+    "PAYLOAD_BYTES_MAX",
+    "UNKNOWN",
+    "UnknownFields",
+    "check_type",
+    "decode",
+    "decode_for_display",
+    "encode",
+    "shape_of",
+]
