@@ -17,13 +17,92 @@ if sys.flags.optimize:  # assertions check invariants in production too
 if TYPE_CHECKING:
     from quorate.api import App, connect, join, restore_backup, save_backup
     from quorate.api import open_ as open  # noqa: A004  (quorate.open is named after the builtin)
-    from quorate.client import transactional
+    from quorate.client import SessionForgotten, transactional
+    from quorate.kernel.errors import (
+        BadPayload,
+        ConfigError,
+        Conflict,
+        ConnectionLost,
+        Corrupt,
+        DefiniteError,
+        Denied,
+        DiskError,
+        DiskFull,
+        Fenced,
+        ForeignData,
+        HistoryCollected,
+        IndefiniteError,
+        LeaseLost,
+        LockCycle,
+        NotLeader,
+        OperationError,
+        Overloaded,
+        QueueFull,
+        QuorateError,
+        Refused,
+        SiblingsFound,
+        Stale,
+        Stopped,
+        StorageError,
+        SyncFailed,
+        TimedOut,
+        TooLarge,
+        Unreachable,
+        UsageError,
+        WrongType,
+    )
+    from quorate.resilience import Rejected
+    from quorate.services import CallCycle, Drop, InDoubt, JobFailed, KeyReused, RemoteError, Undo
+    from quorate.services.workflows import Failed, Paused, StepCancelled
     from quorate.sim import simulate
 
 __version__ = "0.2.0"
 
 __all__ = [
     "App",
+    "BadPayload",
+    "CallCycle",
+    "ConfigError",
+    "Conflict",
+    "ConnectionLost",
+    "Corrupt",
+    "DefiniteError",
+    "Denied",
+    "DiskError",
+    "DiskFull",
+    "Drop",
+    "Failed",
+    "Fenced",
+    "ForeignData",
+    "HistoryCollected",
+    "InDoubt",
+    "IndefiniteError",
+    "JobFailed",
+    "KeyReused",
+    "LeaseLost",
+    "LockCycle",
+    "NotLeader",
+    "OperationError",
+    "Overloaded",
+    "Paused",
+    "QueueFull",
+    "QuorateError",
+    "Refused",
+    "Rejected",
+    "RemoteError",
+    "SessionForgotten",
+    "SiblingsFound",
+    "Stale",
+    "StepCancelled",
+    "Stopped",
+    "StorageError",
+    "SyncFailed",
+    "TimedOut",
+    "TooLarge",
+    "Undo",
+    "Unreachable",
+    "UsageError",
+    "WrongType",
     "__version__",
     "connect",
     "join",
@@ -34,7 +113,15 @@ __all__ = [
     "transactional",
 ]
 
-_NAMES = {"open": "open_"} | {name: name for name in ("App", "connect", "join", "restore_backup", "save_backup")}
+# The other names of `__all__` are in `kernel.errors`.
+_PACKAGES = {
+    "api": ("App", "connect", "join", "open", "restore_backup", "save_backup"),
+    "client": ("SessionForgotten", "transactional"),
+    "resilience": ("Rejected",),
+    "services": ("CallCycle", "Drop", "InDoubt", "JobFailed", "KeyReused", "RemoteError", "Undo"),
+    "services.workflows": ("Failed", "Paused", "StepCancelled"),
+    "sim": ("simulate",),
+}
 
 
 def __dir__() -> list[str]:
@@ -43,16 +130,9 @@ def __dir__() -> list[str]:
 
 def __getattr__(name: str) -> Any:
     # Imported on first use, so that `from quorate.crdt import …` does not load a server.
-    if name == "simulate":
-        from quorate import sim
+    if name not in __all__:
+        raise AttributeError(f"module 'quorate' has no attribute {name!r}")
+    import importlib
 
-        return sim.simulate
-    if name == "transactional":
-        from quorate import client
-
-        return client.transactional
-    if name in _NAMES:
-        from quorate import api
-
-        return getattr(api, _NAMES[name])
-    raise AttributeError(f"module 'quorate' has no attribute {name!r}")
+    package = next((package for package, names in _PACKAGES.items() if name in names), "kernel.errors")
+    return getattr(importlib.import_module(f"quorate.{package}"), "open_" if name == "open" else name)

@@ -15,7 +15,7 @@ from quorate.api.lease_keeper import LeaseKeeper, renew_remotely
 from quorate.api.process_client import ProcessClient
 from quorate.client import LocalExecutor, Lock, RemoteExecutor
 from quorate.env import Address, Env, parse_address
-from quorate.kernel import NodeId, seconds
+from quorate.kernel import NodeId, TimeSpan, parse_span, seconds
 from quorate.kernel.errors import ConfigError, Unreachable, UsageError
 from quorate.runtime import following_context, real_env
 from quorate.services import Client
@@ -48,9 +48,9 @@ class Member(ProcessClient):
         """The node itself: role, members, counters."""
         return self.server.node
 
-    async def wait_until_ready(self, timeout: float = 10.0) -> None:
-        """Wait until a leader is known. Raise Unreachable after `timeout` seconds."""
-        deadline = asyncio.get_running_loop().time() + timeout
+    async def wait_until_ready(self, timeout: TimeSpan = 10.0) -> None:
+        """Wait until a leader is known. Raise Unreachable after `timeout`."""
+        deadline = asyncio.get_running_loop().time() + parse_span(timeout, "timeout")
         while self.node.info().leader is None:
             if asyncio.get_running_loop().time() > deadline:
                 raise Unreachable("no leader was elected in time; is a majority of the members up?")
@@ -125,7 +125,7 @@ async def join(
     http: str = "",
     admin_password: str = "",
     is_new: bool = False,
-    ready_timeout: float = 10.0,
+    ready_timeout: TimeSpan = 10.0,
     keyspaces: Mapping[str, Any] | None = None,
     allow_hidden_keys: Sequence[str] = (),
 ) -> AsyncIterator[Member]:
@@ -140,7 +140,7 @@ async def join(
         http: host:port for health and metrics; "" for none.
         admin_password: Password of the user `admin` on the Redis port; "" disables administration.
         is_new: True if the cluster is already running and adds this member.
-        ready_timeout: Seconds to wait for a leader before the block begins. 0 serves leaderless keyspaces at once.
+        ready_timeout: Time to wait for a leader before the block begins. 0 serves leaderless keyspaces at once.
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration; the same for all members.
         allow_hidden_keys: Names of keyspaces that may be declared, changed or removed although that hides keys.
     """
@@ -148,6 +148,7 @@ async def join(
     from quorate.api.process import serve_real
     from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
 
+    ready_timeout = parse_span(ready_timeout, "ready_timeout")
     if node not in peers:
         raise ConfigError(f"peers: node {node} itself must be listed")
     config = Config(
@@ -174,7 +175,7 @@ async def connect(
     *,
     user: str = "default",
     password: str = "",
-    timeout: float = 10.0,
+    timeout: TimeSpan = 10.0,
     certificate: str = "",
     key: str = "",
     authority: str = "",
@@ -185,12 +186,12 @@ async def connect(
         url: "quorate://host:port,host:port": Redis addresses of some nodes; the client gets the others from them.
         user: The user that logs in; see docs/security.md.
         password: Password of this user, if the cluster has one.
-        timeout: Seconds after which an operation fails. The error says whether it may have happened.
+        timeout: Time after which an operation fails. The error says whether it may have happened.
         certificate: PEM file with this client's certificate, if the nodes need one.
         key: PEM file with the certificate's key.
         authority: PEM file of the authority that signed the nodes' certificates; turns TLS on.
     """
-    addresses = parse_url(url)
+    addresses, timeout = parse_url(url), parse_span(timeout, "timeout")
     if timeout <= 0:
         raise UsageError(f"timeout must be positive, got {timeout}")
     if (certificate or key) and not all((certificate, key, authority)):

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
 from quorate.client.executor import Executor
-from quorate.kernel import seconds
+from quorate.kernel import TimeSpan, parse_span, seconds
 from quorate.kernel.errors import Unreachable
 
 if TYPE_CHECKING:
@@ -32,11 +32,11 @@ class AuditLog:
                 yield AuditRecord(*row)
             first += len(rows)
 
-    async def prove(self, number: int, *, timeout: float = 10.0) -> "Proof":
-        """Return the proof of a record. For a new one, wait up to `timeout` seconds until a quorum has signed."""
+    async def prove(self, number: int, *, timeout: TimeSpan = 10.0) -> "Proof":
+        """Return the proof of a record. For a new one, wait up to `timeout` until a quorum has signed."""
         from quorate.protocols.audit import Proof
 
-        clock = self._executor.env.clock
+        clock, timeout = self._executor.env.clock, parse_span(timeout, "timeout")
         deadline = clock.now() + seconds(timeout)
         while not (text := await self._executor.send([b"QUORATE.PROOF", b"%d" % number], is_write=False)):
             if clock.now() > deadline:

@@ -15,6 +15,7 @@ from quorate.client.locks import Held, Keeper, Lock
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.transaction import Transaction, check_held, to_command
 from quorate.client.watch import Watch
+from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import (
     Conflict,
     ConnectionLost,
@@ -109,7 +110,7 @@ class Database:
         value: Key | int,
         *,
         if_version: int | None = None,
-        ttl: float | None = None,
+        ttl: TimeSpan | None = None,
         while_held: Held | None = None,
     ) -> int:
         """Set a key; return its new version.
@@ -118,7 +119,7 @@ class Database:
             key: The key.
             value: The value; an int is stored in decimal.
             if_version: Write only if the key has this version (0: absent); otherwise raise Conflict.
-            ttl: Seconds until the key expires; None for never.
+            ttl: Time until the key expires; None for never.
             while_held: Write only while this client holds a lock; otherwise raise Fenced.
         """
         args = [b"QUORATE.PUT", to_bytes(key), to_bytes(value)]
@@ -218,17 +219,17 @@ class Database:
             self._ranges[name] = RangeKeyspace(self.executor, name, self)
         return self._ranges[name]
 
-    def lock(self, name: Key, *, lease: float = 15.0, wait: bool = True) -> Lock:
+    def lock(self, name: Key, *, lease: TimeSpan = 15.0, wait: bool = True) -> Lock:
         """Return a lock: `async with db.lock("invoices") as held`. At most one client of the cluster holds it.
 
         Args:
             name: The name of the lock.
-            lease: Seconds after which others get the lock if this client is gone. It is renewed in the background.
+            lease: Time after which others get the lock if this client is gone. It is renewed in the background.
             wait: If False, raise Conflict if another client holds it.
         """
         return Lock(self.executor, to_bytes(name), lease, wait=wait, releases=self.releases, keeper=self.keeper)
 
-    def semaphore(self, name: Key, slots: int, *, lease: float = 15.0) -> Lock:
+    def semaphore(self, name: Key, slots: int, *, lease: TimeSpan = 15.0) -> Lock:
         """Return one of the places of a semaphore. At most `slots` clients hold one; all must give the same number."""
         return Lock(self.executor, to_bytes(name), lease, slots, releases=self.releases, keeper=self.keeper)
 
@@ -281,9 +282,10 @@ class Database:
         task.add_done_callback(self._tasks.pop)
         return task
 
-    async def stop_workers(self, grace: float = CLOSE_GRACE_S) -> None:
-        """Stop all workers, schedules and consumers. After `grace` seconds cancel their work, but wait for threads."""
-        if not isinstance(grace, int | float) or not grace >= 0:
+    async def stop_workers(self, grace: TimeSpan = CLOSE_GRACE_S) -> None:
+        """Stop all workers, schedules and consumers. After `grace` cancel their work, but wait for threads."""
+        grace = parse_span(grace, "grace")
+        if not grace >= 0:
             raise UsageError(f"grace must be a number of seconds, got {grace!r}")
         while self.workers:
             await asyncio.gather(*(stop(grace) for stop in self.workers))

@@ -5,6 +5,7 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from quorate.client.executor import Executor
 from quorate.client.session_tokens import TOKENS_MAX, Guarantees, SessionMarks
+from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, Overloaded, UsageError
 
 Key: TypeAlias = str | bytes
@@ -47,11 +48,12 @@ def to_bytes(data: Key | int) -> bytes:
     raise UsageError(f"keys and values must be bytes, str or int, not {type(data).__name__}")
 
 
-def to_ttl_ms(ttl: float) -> int:
-    """Convert a time to live from seconds. Raise UsageError."""
-    if not isinstance(ttl, int | float) or not 0 < ttl < TTL_S_MAX:
+def to_ttl_ms(ttl: TimeSpan) -> int:
+    """Return a time to live in milliseconds. Raise UsageError."""
+    ttl_s = parse_span(ttl, "ttl")
+    if not 0 < ttl_s < TTL_S_MAX:
         raise UsageError(f"ttl must be a number of seconds above 0 and below {TTL_S_MAX:,}, got {ttl!r}")
-    return max(1, round(ttl * 1000))
+    return max(1, round(ttl_s * 1000))
 
 
 class Keyspace:

@@ -16,7 +16,7 @@ from quorate.client.executor import Executor
 from quorate.client.lock_cycles import enclosing_blocks, find_cycle, set_enclosing_blocks
 from quorate.client.watch import Watch
 from quorate.env import Clock
-from quorate.kernel import SECOND
+from quorate.kernel import SECOND, TimeSpan, parse_span
 from quorate.kernel.errors import Conflict, ConnectionLost, LeaseLost, LockCycle, QuorateError, UsageError
 from quorate.store import GRANTED_PREFIX, Hold
 
@@ -80,14 +80,15 @@ class Lock:
         self,
         executor: Executor,
         name: bytes,
-        lease: float,
+        lease: TimeSpan,
         slot_count: int = 1,
         *,
         wait: bool = True,
         releases: dict[asyncio.Task[None], None],
         keeper: Keeper | None = None,
     ) -> None:
-        if not isinstance(lease, int | float) or not LEASE_S_MIN <= lease <= LEASE_S_MAX:
+        lease = parse_span(lease, "lease")
+        if not LEASE_S_MIN <= lease <= LEASE_S_MAX:
             raise UsageError(f"lease must be from {LEASE_S_MIN:g} to {LEASE_S_MAX:g} seconds, got {lease!r}")
         if not 1 <= len(name) <= NAME_BYTES_MAX:
             raise UsageError(f"the name must have from 1 to {NAME_BYTES_MAX} bytes, got {len(name)}")

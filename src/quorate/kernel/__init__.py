@@ -36,7 +36,18 @@ from quorate.kernel.outbox import Outbox
 from quorate.kernel.seeds import Seeds
 from quorate.kernel.shell import Shell
 from quorate.kernel.text import BYTE_ORDER_MARK, BadText, decode_leniently, decode_lines, decode_text, encoding_of
-from quorate.kernel.time import MICROSECOND, MILLISECOND, SECOND, Duration, Instant, later, milliseconds, seconds
+from quorate.kernel.time import (
+    MICROSECOND,
+    MILLISECOND,
+    SECOND,
+    Duration,
+    Instant,
+    TimeSpan,
+    later,
+    milliseconds,
+    parse_span,
+    seconds,
+)
 
 __all__ = [
     "BYTE_ORDER_MARK",
@@ -80,6 +91,7 @@ __all__ = [
     "SetTimer",
     "Shell",
     "Started",
+    "TimeSpan",
     "TimerFired",
     "Truncated",
     "Undecodable",
@@ -99,6 +111,7 @@ __all__ = [
     "milliseconds",
     "mix64",
     "mix_array",
+    "parse_span",
     "seal",
     "seconds",
     "unseal",

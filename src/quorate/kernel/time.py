@@ -4,13 +4,24 @@ Seconds as floats exist only at the boundaries (asyncio, the public API): intege
 rounding.
 """
 
-from typing import Final, NewType
+import numbers
+import re
+from datetime import timedelta
+from typing import Final, NewType, TypeAlias
+
+from quorate.kernel.errors import UsageError
 
 Instant = NewType("Instant", int)
 """Nanoseconds on one node's monotonic clock. Comparable only with instants of the same node and boot."""
 
 Duration = NewType("Duration", int)
 """A span in nanoseconds."""
+
+TimeSpan: TypeAlias = float | str | timedelta
+"""A time span in the public API: seconds, a timedelta, or text such as "250ms", "30s", "5m", "2h" and "7d"."""
+
+_UNITS_S: Final = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
+_TEXT: Final = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d)")
 
 MICROSECOND: Final = Duration(1_000)
 MILLISECOND: Final = Duration(1_000_000)
@@ -30,3 +41,14 @@ def seconds(value: float) -> Duration:
 def later(instant: Instant, span: Duration) -> Instant:
     """Return the instant that is `span` after `instant`."""
     return Instant(instant + span)
+
+
+def parse_span(span: TimeSpan, what: str) -> float:
+    """Return a span in seconds, whose range the caller checks. Raise UsageError, which names the argument `what`."""
+    if isinstance(span, int | float | numbers.Real):
+        return span
+    if isinstance(span, timedelta):
+        return span.total_seconds()
+    if isinstance(span, str) and (match := _TEXT.fullmatch(span)):
+        return float(match[1]) * _UNITS_S[match[2]]
+    raise UsageError(f'{what} must be a number of seconds, a timedelta, or text like "5m", got {span!r}')

@@ -4,6 +4,7 @@ import threading
 from collections.abc import Callable, Hashable
 from typing import Any, Literal
 
+from quorate.kernel import TimeSpan
 from quorate.resilience.common import Rejected, Window, check_count, check_range, check_seconds
 
 Change = Literal["opened", "closed"]
@@ -28,16 +29,16 @@ class Breaker:
         share: float = 0.5,
         *,
         calls_min: int = 20,
-        window: float = 10.0,
-        pause: float = 5.0,
+        window: TimeSpan = 10.0,
+        pause: TimeSpan = 5.0,
         trials: int = 3,
         key: Callable[..., Hashable] | None = None,
         keys_max: int = 1000,
     ) -> None:
         check_range("share", share, 0.001, 1)
         check_count("calls_min", calls_min)
-        check_seconds("window", window)
-        check_seconds("pause", pause)
+        window = check_seconds("window", window)
+        pause = check_seconds("pause", pause)
         check_count("trials", trials)
         check_count("keys_max", keys_max)
         self.share, self.calls_min, self.window, self.pause, self.trials = share, calls_min, window, pause, trials

@@ -3,7 +3,8 @@
 import time
 from typing import Final
 
-from quorate.kernel.errors import ConfigError, Overloaded
+from quorate.kernel import TimeSpan, parse_span
+from quorate.kernel.errors import ConfigError, Overloaded, UsageError
 
 SECONDS_MIN: Final = 1e-6
 SECONDS_MAX: Final = 86_400.0
@@ -59,9 +60,14 @@ def check_count(name: str, value: int, least: int = 1, most: int = COUNT_MAX) ->
     check_range(name, value, least, most)
 
 
-def check_seconds(name: str, value: float) -> None:
-    """Raise ConfigError unless a span is positive and at most a day."""
-    check_range(name, value, SECONDS_MIN, SECONDS_MAX)
+def check_seconds(name: str, span: TimeSpan, least: float = SECONDS_MIN) -> float:
+    """Return a span in seconds. Raise ConfigError unless it is from `least` to a day."""
+    try:
+        value = parse_span(span, name)
+    except UsageError as cause:
+        raise ConfigError(str(cause)) from None
+    check_range(name, value, least, SECONDS_MAX)
+    return value
 
 
 class Window:

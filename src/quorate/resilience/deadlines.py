@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar, Token
 from typing import Final
 
+from quorate.kernel import TimeSpan
 from quorate.kernel.errors import UsageError
 from quorate.resilience.common import SECONDS_MAX, SYSTEM_CLOCK, Clock, check_seconds
 
@@ -42,13 +43,12 @@ def remaining() -> float | None:
     return None if left == math.inf else left
 
 
-def deadline(seconds: float, *, clock: Clock = SYSTEM_CLOCK) -> AbstractContextManager[None]:
+def deadline(seconds: TimeSpan, *, clock: Clock = SYSTEM_CLOCK) -> AbstractContextManager[None]:
     """Give the block a deadline, for use with `with`. A deadline inside another one can only shorten it.
 
     Policies interrupt, refuse or do not repeat calls that would exceed it. It does not interrupt other code.
     """
-    check_seconds("deadline", seconds)
-    return _scope(seconds, clock)
+    return _scope(check_seconds("deadline", seconds), clock)
 
 
 @contextmanager

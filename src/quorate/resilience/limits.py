@@ -6,6 +6,7 @@ from collections.abc import Awaitable
 from concurrent.futures import Future
 from typing import Final, Protocol, runtime_checkable
 
+from quorate.kernel import TimeSpan
 from quorate.resilience.common import COUNT_MAX, SECONDS_MAX, Rejected, check_count, check_range, check_seconds
 from quorate.resilience.execution import Execution
 
@@ -19,10 +20,10 @@ class Concurrency:
         wait: seconds that a call waits in the queue before it is refused.
     """
 
-    def __init__(self, maximum: int, *, queue: int = 0, wait: float = 1.0) -> None:
+    def __init__(self, maximum: int, *, queue: int = 0, wait: TimeSpan = 1.0) -> None:
         check_count("maximum", maximum)
         check_count("queue", queue, 0)
-        check_seconds("wait", wait)
+        wait = check_seconds("wait", wait)
         self.maximum: float = maximum
         self.wait = wait
         self.in_progress = 0
@@ -94,7 +95,7 @@ class Adaptive(Concurrency):
     _SAMPLE_COUNT: Final = 600
 
     def __init__(
-        self, *, initial: int = 20, least: int = 1, most: int = 200, queue: int = 0, wait: float = 1.0
+        self, *, initial: int = 20, least: int = 1, most: int = 200, queue: int = 0, wait: TimeSpan = 1.0
     ) -> None:
         super().__init__(initial, queue=queue, wait=wait)
         check_count("least", least, 1, initial)
@@ -136,10 +137,10 @@ class Rate:
         wait: seconds that a call waits for its token before it is refused. A cancelled call does not return its token.
     """
 
-    def __init__(self, per_second: float, *, burst: int = 1, wait: float = 0.0) -> None:
+    def __init__(self, per_second: float, *, burst: int = 1, wait: TimeSpan = 0.0) -> None:
         check_range("per_second", per_second, 1 / SECONDS_MAX, COUNT_MAX)
         check_count("burst", burst)
-        check_range("wait", wait, 0, SECONDS_MAX)
+        wait = check_seconds("wait", wait, 0)
         self._per_second, self._burst, self._wait = per_second, burst, wait
         # Below 0: tokens that are reserved before they exist.
         self._tokens = float(burst)

@@ -12,6 +12,7 @@ import random
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Literal, NamedTuple, ParamSpec, TypeVar, get_args
 
+from quorate.kernel import TimeSpan
 from quorate.kernel.errors import ConfigError, UsageError
 from quorate.resilience.attempt import SUSPENDING, Attempt
 from quorate.resilience.breaker import Breaker
@@ -74,12 +75,12 @@ class Policy:
     def __init__(
         self,
         *,
-        timeout: float = 10.0,
+        timeout: TimeSpan = 10.0,
         attempts: int = 1,
         idempotent: bool = False,
         retry_on: Failures = is_transient,
-        wait_min: float = 0.05,
-        wait_max: float = 5.0,
+        wait_min: TimeSpan = 0.05,
+        wait_max: TimeSpan = 5.0,
         budget: Budget | None = None,
         hedge: float | None = None,
         breaker: Breaker | None = None,
@@ -91,10 +92,10 @@ class Policy:
         clock: Clock = SYSTEM_CLOCK,
         rng: random.Random | None = None,
     ) -> None:
-        check_seconds("timeout", timeout)
+        timeout = check_seconds("timeout", timeout)
         check_count("attempts", attempts, 1, ATTEMPTS_MAX)
-        check_seconds("wait_min", wait_min)
-        check_seconds("wait_max", wait_max)
+        wait_min = check_seconds("wait_min", wait_min)
+        wait_max = check_seconds("wait_max", wait_max)
         check_range("wait_min", wait_min, 0, wait_max)
         parts = (("breaker", breaker, Breaker), ("limit", limit, Concurrency), ("budget", budget, Budget))
         for name, part, kind in (*parts, ("rate", rate, RateLimit)):

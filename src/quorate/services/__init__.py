@@ -19,7 +19,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.fencing import FencedObject, FencingMiddleware, fence_sql
     from quorate.services.flags import FlagRule, Flags
     from quorate.services.idempotency import IdempotencyMiddleware
-    from quorate.services.once import InDoubt
+    from quorate.services.once import InDoubt, KeyReused
     from quorate.services.queues.lookup import NOT_RETURNED, JobFailed, JobInfo, JobPage, stored_job, stored_jobs
     from quorate.services.queues.queue import Counts, FailedJob, Limit, Queue
     from quorate.services.queues.schedules import Plan
@@ -77,6 +77,7 @@ __all__ = [
     "JobFailed",
     "JobInfo",
     "JobPage",
+    "KeyReused",
     "Limit",
     "Plan",
     "Queue",

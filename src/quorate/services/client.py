@@ -142,13 +142,13 @@ class Client(Database):
     def _find_service(self) -> Callable[[str, str], Service]:
         return functools.cache(functools.partial(Service, self))
 
-    def leadership(self, name: str, candidate: str, *, lease: float = 15.0) -> Lock:
+    def leadership(self, name: str, candidate: str, *, lease: Span = 15.0) -> Lock:
         """Wait to become the leader, and lead during the block. It is cancelled before another client can lead.
 
         Args:
             name: The name of the election.
             candidate: What `leader` returns while this client leads, such as its address.
-            lease: Seconds after which the next candidate leads if this client is gone.
+            lease: Time after which the next candidate leads if this client is gone.
         """
         return Leadership(self, name, candidate, lease)
 

@@ -1,9 +1,8 @@
 """Arguments that all services share: names, time spans and payloads."""
 
-import re
-from datetime import timedelta
 from typing import Final, TypeAlias
 
+from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import UsageError
 from quorate.payloads import PAYLOAD_BYTES_MAX, check_type, decode, encode
 
@@ -19,21 +18,16 @@ __all__ = [
     "to_seconds",
 ]
 
-Span: TypeAlias = float | str | timedelta
-"""A time span: seconds, a timedelta, or text such as "250ms", "30s", "5m", "2h" and "7d"."""
+Span: TypeAlias = TimeSpan
 
 NAME_BYTES_MAX: Final = 128
 _SPAN_S_MAX: Final = 100 * 365 * 86_400
-_UNITS_S: Final = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
-_SPAN: Final = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d)")
 
 
 def to_seconds(span: Span, what: str, *, least: float = 0.0) -> float:
     """Return a span in seconds. Raise UsageError, which names the argument `what`, if it is invalid."""
-    value = span.total_seconds() if isinstance(span, timedelta) else span
-    if isinstance(value, str) and (match := _SPAN.fullmatch(value)):
-        value = float(match[1]) * _UNITS_S[match[2]]
-    if not isinstance(value, int | float) or not least <= value <= _SPAN_S_MAX:
+    value = parse_span(span, what)
+    if not least <= value <= _SPAN_S_MAX:
         raise UsageError(f'{what} must be from {least:g} s to 100 years, in seconds or like "5m", got {span!r}')
     return float(value)
 

@@ -9,6 +9,7 @@ from quorate.api.blocking.batch import K, Mapper, V, arrow_reader, map_span, red
 from quorate.api.blocking.bridge import Twin, blocking, finished, iterated, wrapped
 from quorate.api.range_backup import restore_backup, save_backup
 from quorate.client import Held, Isolation, RangeKeyspace, RangeTransaction
+from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict
 
 T = TypeVar("T")
@@ -35,7 +36,7 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
 
         return self._loop.run(collect())
 
-    def put(self, key: bytes | str, value: bytes | str | int, *, ttl: float | None = None) -> None:
+    def put(self, key: bytes | str, value: bytes | str | int, *, ttl: TimeSpan | None = None) -> None:
         """Set a key when the transaction commits; see `RangeTransaction.put`."""
         self._inner.put(key, value, ttl=ttl)
 
@@ -149,7 +150,7 @@ class SyncRangeKeyspace(Twin[RangeKeyspace]):
         body: Callable[[SyncRangeTransaction], T],
         *,
         isolation: Isolation | None = None,
-        retry_for: float = 10.0,
+        retry_for: TimeSpan = 10.0,
         while_held: Held | None = None,
     ) -> T:
         """Run a function in a transaction, again after each conflict; see `RangeKeyspace.run`."""

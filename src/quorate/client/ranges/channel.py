@@ -10,7 +10,7 @@ from quorate.client.executor import Executor
 from quorate.client.keyspace import Key, to_bytes, to_ttl_ms
 from quorate.client.ranges.bundles import Bundler
 from quorate.client.ranges.indexes import Indexer
-from quorate.kernel import seconds
+from quorate.kernel import TimeSpan, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, TooLarge, Unreachable, UsageError, WrongType
 from quorate.protocols.transactions import (
     COMMAND,
@@ -120,7 +120,7 @@ class Channel:
         """Return an id, after `prepare`. It does not depend on the wall clock of this process."""
         return make_id(self.time, self.executor.rng.getrandbits(64))
 
-    def to_stored(self, value: Key | int, ttl: float | None) -> bytes:
+    def to_stored(self, value: Key | int, ttl: TimeSpan | None) -> bytes:
         """Return a string as it is stored, after `prepare`. The expiry uses the time of the keyspace."""
         if ttl is None:
             return STRING + to_bytes(value)

@@ -15,6 +15,7 @@ from quorate.client.ranges.feed import Committed, earliest
 from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.pages import STORED_SPANS, check_pages, value_at
 from quorate.client.ranges.transaction import Isolation, RangeTransaction
+from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import Conflict, TimedOut, UsageError
 from quorate.protocols.transactions import (
     SECOND_US,
@@ -57,7 +58,7 @@ class Attempts:
         self,
         channel: Channel,
         isolation: Isolation | None,
-        retry_for: float,
+        retry_for: TimeSpan,
         db: "Database | None" = None,
         while_held: Held | None = None,
     ) -> None:
@@ -92,18 +93,18 @@ class RangeKeyspace:
         self.db = db
         self._channel = Channel(executor, name)
 
-    async def get(self, key: Key, *, as_of: Moment | None = None, staleness: float = 0.0) -> bytes | None:
+    async def get(self, key: Key, *, as_of: Moment | None = None, staleness: TimeSpan = 0.0) -> bytes | None:
         """Return the value of a key, or None. Without options, the read is linearizable.
 
         Args:
             key: The key.
             as_of: Read the value that it had at this time.
-            staleness: Accept a value that is up to this many seconds old, so that a follower can answer alone.
+            staleness: Accept a value that is at most this old, so that a follower can answer alone.
         """
         return (await self.get_many([key], as_of=as_of, staleness=staleness))[0]
 
     async def get_many(
-        self, keys: Iterable[Key], *, as_of: Moment | None = None, staleness: float = 0.0
+        self, keys: Iterable[Key], *, as_of: Moment | None = None, staleness: TimeSpan = 0.0
     ) -> list[bytes | None]:
         """Return the values of several keys from one snapshot; see `get`."""
         names, at = to_keys(keys), to_time(as_of)
@@ -116,8 +117,8 @@ class RangeKeyspace:
         found = {key: to_value(key, value) for key, _time, value in page.rows if value is not None}
         return [found.get(name) for name in names]
 
-    async def put(self, key: Key, value: Key | int, *, ttl: float | None = None) -> int:
-        """Set a key; return the commit time. It expires after `ttl` seconds; without `ttl`, never."""
+    async def put(self, key: Key, value: Key | int, *, ttl: TimeSpan | None = None) -> int:
+        """Set a key; return the commit time. It expires after `ttl`; without `ttl`, never."""
         if ttl is not None:
             await self._channel.prepare()
         return await self._write(to_key(key), self._channel.to_stored(value, ttl))
@@ -215,13 +216,13 @@ class RangeKeyspace:
         """Read the whole keyspace; return a sentence for each large Redis collection with leaked or missing pages."""
         return await check_pages(self._channel, await self.now())
 
-    async def feed(self, since: Moment, prefix: Key = b"", *, poll: float = 1.0) -> AsyncIterator[Committed]:
+    async def feed(self, since: Moment, prefix: Key = b"", *, poll: TimeSpan = 1.0) -> AsyncIterator[Committed]:
         """Yield whole transactions in commit order, forever. A poll that finds none yields an item without writes.
 
         Args:
             since: Start after this time: that of the last item that was handled, or the `as_of` of a scan.
             prefix: Only the writes to these keys. Each poll visits all of them on the nodes.
-            poll: Seconds between polls, once the feed has caught up.
+            poll: Time between polls, once the feed has caught up.
         """
         reached, pause = to_time(since), _checked_span(poll, "poll")
         while True:
@@ -246,7 +247,7 @@ class RangeKeyspace:
         """Return a transaction for `async with`. A block cannot be repeated, so it may raise Conflict; see `run`."""
         return RangeTransaction(self._channel, isolation, db=self.db, while_held=while_held)
 
-    def attempts(self, isolation: Isolation | None, retry_for: float, while_held: Held | None = None) -> Attempts:
+    def attempts(self, isolation: Isolation | None, retry_for: TimeSpan, while_held: Held | None = None) -> Attempts:
         """Return the state of a retry loop, for wrappers that cannot use `run`."""
         return Attempts(self._channel, isolation, retry_for, self.db, while_held)
 
@@ -255,7 +256,7 @@ class RangeKeyspace:
         body: Callable[[RangeTransaction], Awaitable[T]],
         *,
         isolation: Isolation | None = None,
-        retry_for: float = RETRY_FOR_S,
+        retry_for: TimeSpan = RETRY_FOR_S,
         while_held: Held | None = None,
     ) -> T:
         """Run a function in a transaction, again after each conflict. At most one attempt commits.
@@ -263,7 +264,7 @@ class RangeKeyspace:
         Args:
             body: It may run several times, so it should have no other effects.
             isolation: Default: that of the keyspace.
-            retry_for: Seconds after which a conflict is raised.
+            retry_for: Time after which a conflict is raised.
             while_held: Commit only while this client holds a lock; otherwise raise Fenced.
         """
         attempts = self.attempts(isolation, retry_for, while_held)
@@ -319,7 +320,8 @@ def format_time(time: int) -> str:
         return str(time)
 
 
-def _checked_span(span: float, what: str) -> float:
-    if not isinstance(span, int | float) or not 0 <= span <= 86_400:
+def _checked_span(span: TimeSpan, what: str) -> float:
+    span_s = parse_span(span, what)
+    if not 0 <= span_s <= 86_400:
         raise UsageError(f"{what} must be from 0 to 86400 seconds, got {span!r}")
-    return span
+    return span_s

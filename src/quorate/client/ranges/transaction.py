@@ -15,7 +15,7 @@ from quorate.client.locks import Held
 from quorate.client.participants import add_command
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
 from quorate.client.ranges.indexes import Catalog, Term, entry_of, entry_span, to_terms
-from quorate.kernel import seconds
+from quorate.kernel import TimeSpan, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Refused, TimedOut, TooLarge, UsageError
 from quorate.protocols.transactions import (
     CATALOG,
@@ -293,8 +293,8 @@ class RangeTransaction:
                 self.read_time = self._channel.time
         return self.read_time
 
-    def put(self, key: Key, value: Key | int, *, ttl: float | None = None) -> None:
-        """Set a key when the transaction commits. It expires `ttl` seconds after this call; without `ttl`, never."""
+    def put(self, key: Key, value: Key | int, *, ttl: TimeSpan | None = None) -> None:
+        """Set a key when the transaction commits. It expires `ttl` after this call; without `ttl`, never."""
         self._require_open()
         is_early = ttl is not None and not self._channel.isolation
         stored = self._writes[to_key(key)] = self._channel.to_stored(value, None if is_early else ttl)

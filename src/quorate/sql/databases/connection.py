@@ -9,6 +9,7 @@ import apsw
 
 from quorate import client
 from quorate.api import App, SyncDatabase, SyncRangeKeyspace, SyncRangeTransaction, SyncTransaction
+from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, QuorateError, UsageError
 from quorate.sql import dbapi
 from quorate.sql.databases.errors import to_sqlite
@@ -191,7 +192,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     source: Source,
     name: str | None = None,
     *,
-    timeout: float = 5.0,
+    timeout: TimeSpan = 5.0,
     detect_types: int = 0,
     isolation_level: str | None = "",
     check_same_thread: bool = True,
@@ -206,13 +207,15 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     Args:
         source: A client, an app, a keyspace in ranges, a URL, or a transaction that commits the rows, such as `job.tx`.
         name: The name of the database; by default the one in the URL.
-        timeout: Seconds for which a write waits for other writers.
+        timeout: Time for which a write waits for other writers.
         factory: A subclass of `Database`.
         cache_bytes: Sets the size of the cache that all databases of the client share. It begins as 64 MiB.
     """
     place = _place_of(source, name)
-    if not isinstance(timeout, int | float):
-        raise TypeError(f"timeout must be a number of seconds, got {timeout!r}")
+    try:
+        timeout = parse_span(timeout, "timeout")
+    except UsageError as cause:  # as in sqlite3
+        raise TypeError(str(cause)) from None
     if cache_bytes is not None:
         if not isinstance(cache_bytes, int) or cache_bytes < 1 << 20:
             raise UsageError(f"cache_bytes must be at least {1 << 20}, got {cache_bytes!r}")
@@ -243,9 +246,9 @@ def names(source: Source) -> list[str]:
     return place.run(list_names(place.db, place.keyspace))
 
 
-def drop(source: Source, name: str | None = None, *, timeout: float = 5.0) -> None:
+def drop(source: Source, name: str | None = None, *, timeout: TimeSpan = 5.0) -> None:
     """Remove a database, if it exists. Open connections then see an empty one. After an error, call it again."""
     if isinstance(source, SyncTransaction):
         raise UsageError("a database cannot be dropped inside a transaction")
     place = _place_of(source, name)
-    place.run(store_of(place.db, place.keyspace, place.name).drop(timeout))
+    place.run(store_of(place.db, place.keyspace, place.name).drop(parse_span(timeout, "timeout")))
