@@ -87,6 +87,7 @@ class Server:
         if listen.redis:
             self._resp = RespServer(env, self.node, _resp_config(config), self.node.timings, self.users)
             self._resp.tracer = self.node.tracer
+            self._resp.announced_address = lambda: config.redis.get(config.node, "")
             if min(config.limits.value_bytes_max, config.limits.client_output_bytes_max) < Limits().value_bytes_max:
                 old_code("resp").apply_limits(self._resp, config.limits)
             self._resp.report = lambda: report_of(self.overview(has_names=True), self.node.config, self.history)
@@ -209,6 +210,7 @@ def _http_reaches_data(config: Config) -> bool:
 def _resp_config(config: Config) -> RespConfig:
     limits = config.limits
     return RespConfig(
+        sentinel_names=tuple(dict.fromkeys([*config.sentinel_names, config.cluster])),
         connection_count_max=limits.client_count_max,
         client_bytes_max=limits.client_bytes_max,
         all_clients_bytes_max=limits.all_clients_bytes_max,

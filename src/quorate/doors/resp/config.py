@@ -48,6 +48,8 @@ class RespConfig:
     linger_timeout: Duration = Duration(5 * SECOND)
     # How long `RespServer.stop` waits for requests in flight.
     stop_timeout: Duration = Duration(2 * SECOND)
+    # The service names that SENTINEL MASTERS lists.
+    sentinel_names: tuple[str, ...] = ("mymaster",)
     # Deprecated; see docs/deprecated.md.
     output_bytes_max: int = 256 << 20
     push_bytes_max: int = 32 << 20

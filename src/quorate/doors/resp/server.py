@@ -15,6 +15,7 @@ from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.memory import ClientMemory
 from quorate.doors.resp.notifications import Notifications
 from quorate.doors.resp.pubsub import PubSub
+from quorate.doors.resp.sentinel import Sentinel
 from quorate.doors.resp.settings import Settings
 from quorate.doors.resp.tracking import Tracking
 from quorate.doors.resp.watches import Watches
@@ -65,6 +66,9 @@ class RespServer:
         self.users = users or Users(env, configured_users(passwords, {}))
         self.accounts = Accounts(self, self.users)
         self.pubsub = PubSub()
+        self.sentinel = Sentinel(self)
+        # Returns the address at which the configuration says that clients reach this node, if it does.
+        self.announced_address: Callable[[], str] = lambda: ""
         self.watches = Watches(backend)
         self.timings = timings or Timings(env.clock)
         self.tracer: Tracer | None = None
@@ -230,6 +234,7 @@ class RespServer:
         """Once per second, disconnect clients that have not read replies or sent requests for too long."""
         self._housekeeping_timer = self.clock.call_after(_HOUSEKEEPING_INTERVAL, self._run_housekeeping)
         self.memory.recount()
+        self.sentinel.look()
         now = self.clock.now()
         if self.blocking.count == 0 or self.backend.info().leader is not None:
             self._led_at_ns = now

@@ -23,6 +23,7 @@ RELOADABLE: Final = (
     "log.level",
     "log.slow_request_ms",
     "password",
+    "sentinel_names",
     "storage.checkpoint_entry_count",
     "storage.checkpoint_log_bytes",
     "storage.memory_bytes_max",

@@ -209,6 +209,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     listen: Listen = Listen()
     # Redis addresses of all nodes, sent to clients on request: id → host:port.
     redis: dict[int, str] = {}
+    # The service names that redis-py and other clients of Redis Sentinel may use, besides the name of the cluster.
+    sentinel_names: tuple[str, ...] = ("mymaster", "master", "quorate")
     tls: TLS = TLS()
     access: Access = Access()
     signing: Signing = Signing()

@@ -6,6 +6,7 @@ Every node accepts commands for every key and forwards them to the leader if nec
 from typing import Final, NamedTuple
 
 from quorate.doors.resp.connection import Connection
+from quorate.doors.resp.sentinel import own_address
 from quorate.doors.resp.table import Container, always, door_command
 from quorate.doors.resp.wire import DoorReply, Verbatim
 from quorate.kernel import NodeId
@@ -39,12 +40,7 @@ def _member(node: NodeId, address: str, *, is_leader: bool, is_me: bool, is_reac
 def _members(connection: Connection) -> list[_Member]:
     """Return all members, the leader first, then by id."""
     info = connection.server.backend.info()
-    transport = connection.transport
-    mine = str(connection.server.address or "")
-    # With a wildcard listen address, only the connection knows the address that the client used.
-    found = transport.get_extra_info("sockname") if transport is not None else None
-    if found:
-        mine = f"{found[0]}:{found[1]}"
+    mine = own_address(connection)
     members = [_member(info.node, mine, is_leader=info.leader == info.node, is_me=True, is_reachable=True)]
     for peer in info.peers:
         is_leader = peer.node == info.leader
