@@ -1,22 +1,25 @@
 """The Python API of the store, and the executors that carry its commands."""
 
+from quorate.client import signatures
 from quorate.client.audit import AuditLog
 from quorate.client.binding import abandon, fork_count
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, back_off
-from quorate.client.database import CLOSE_GRACE_S, Database, Item, Versioned
+from quorate.client.database import CLOSE_GRACE_S, Database
 from quorate.client.executor import Consistency, Executor, KeyChange
+from quorate.client.items import Item, Versioned
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level, Siblings
 from quorate.client.local import LocalExecutor
 from quorate.client.lock_cycles import enclosing_blocks, set_enclosing_blocks
 from quorate.client.locks import Held, Lock
 from quorate.client.participants import SqlConnection, add_command
-from quorate.client.ranges.indexes import Catalog, Indexer, entry_of, entry_span
+from quorate.client.ranges.indexes import Catalog, Indexer, Term, entry_of, entry_span
 from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, to_time, transactional
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, operation_name, program_span, to_span_context
 from quorate.client.transaction import Transaction
+from quorate.client.values import Key, Value
 from quorate.client.watch import Watch
 from quorate.client.wire import Connection
 from quorate.deprecated import keep_old_names
@@ -36,6 +39,7 @@ __all__ = [
     "Indexer",
     "Isolation",
     "Item",
+    "Key",
     "KeyChange",
     "Keyspace",
     "KeyspaceSession",
@@ -50,7 +54,9 @@ __all__ = [
     "SessionForgotten",
     "Siblings",
     "SqlConnection",
+    "Term",
     "Transaction",
+    "Value",
     "Versioned",
     "Watch",
     "abandon",
@@ -65,6 +71,7 @@ __all__ = [
     "operation_name",
     "program_span",
     "set_enclosing_blocks",
+    "signatures",
     "to_span_context",
     "to_time",
     "transactional",

@@ -3,17 +3,20 @@
 import asyncio
 import contextlib
 import contextvars
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from types import TracebackType
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, Self, TypeVar
 
+from quorate.client import signatures
 from quorate.client.audit import AuditLog
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, Turns
 from quorate.client.executor import Consistency, Executor
-from quorate.client.keyspace import Keyspace, to_bytes, to_ttl_ms
+from quorate.client.items import Item, Versioned, items_in, to_bounds
+from quorate.client.keyspace import Keyspace, to_ttl_ms
 from quorate.client.locks import Held, Keeper, Lock
 from quorate.client.ranges.keyspace import RangeKeyspace
-from quorate.client.transaction import Transaction, check_held, to_command
+from quorate.client.transaction import Transaction, check_held, read_each, to_command
+from quorate.client.values import Key, Value, check_limit, encode_value, to_bytes, to_names, value_reader
 from quorate.client.watch import Watch
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import (
@@ -21,35 +24,19 @@ from quorate.kernel.errors import (
     ConnectionLost,
     Overloaded,
     QuorateError,
+    Refused,
     TimedOut,
     Unreachable,
     UsageError,
 )
-from quorate.store import Command, prefix_end, transaction
+from quorate.store import Command, transaction
 
-Key = str | bytes
 T = TypeVar("T")
-SCAN_PAGE_COUNT = 256
 CLOSE_GRACE_S = 10.0
 """How long `close` and SIGTERM wait for running jobs, steps and events before they cancel them."""
 
 
 _FOLLOW_AGAIN_S = 0.2
-
-
-class Versioned(NamedTuple):
-    """A value and the revision of its last change; (None, 0) if the key is absent."""
-
-    value: bytes | None
-    version: int
-
-
-class Item(NamedTuple):
-    """A key with its state. The value is None if it is not a string (a hash, a list …)."""
-
-    key: bytes
-    value: bytes | None
-    version: int
 
 
 class Database:
@@ -95,19 +82,47 @@ class Database:
         """Whether `close` was called."""
         return self._is_closed
 
-    async def get(self, key: Key, *, consistency: Consistency = "linearizable") -> bytes | None:
-        """Return the value of a key, or None if it is absent."""
-        return (await self.get_versioned(key, consistency=consistency)).value
+    @signatures.get
+    async def get(self, key: Key, kind: Any = None, *, consistency: Consistency = "linearizable") -> Any:
+        """Return the value of a key, or None if it is absent.
 
-    async def get_versioned(self, key: Key, *, consistency: Consistency = "linearizable") -> Versioned:
-        """Return the value and the version of a key."""
-        value, version = await self.executor.read([b"QUORATE.GET", to_bytes(key)], consistency)
-        return Versioned(value, version)
+        Args:
+            key: The key.
+            kind: The type of the result, such as a dataclass or `str`; without it, bytes. A value that does not fit
+                raises BadPayload.
+            consistency: "local" allows an old value.
+        """
+        return (await self.get_versioned(key, kind, consistency=consistency)).value
+
+    @signatures.get_versioned
+    async def get_versioned(
+        self, key: Key, kind: Any = None, *, consistency: Consistency = "linearizable"
+    ) -> Versioned[Any]:
+        """Return the value and the version of a key; see `get`."""
+        name, read = to_bytes(key), value_reader(kind)
+        value, version = await self.executor.read([b"QUORATE.GET", name], consistency)
+        return Versioned(read(name, value), version)
+
+    @signatures.get_many
+    async def get_many(
+        self, keys: Iterable[Key], kind: Any = None, *, consistency: Consistency = "linearizable"
+    ) -> list[Any]:
+        """Return the values of several keys; see `get`. Keys of one keyspace and Raft group are read at one time."""
+        names, read = to_names(keys), value_reader(kind)
+        try:
+            values = await self.executor.read([b"MGET", *names], consistency) if names else []
+        except Refused:  # they are in several keyspaces or groups
+            values = [value for value, _version in await read_each(self.executor, names, consistency)]
+        else:
+            missing = [name for name, value in zip(names, values, strict=True) if value is None]
+            if missing and await self.executor.read([b"EXISTS", *missing], consistency):
+                await read_each(self.executor, missing, consistency)  # unlike MGET, it raises WrongType
+        return [read(name, value) for name, value in zip(names, values, strict=True)]
 
     async def put(
         self,
         key: Key,
-        value: Key | int,
+        value: Value,
         *,
         if_version: int | None = None,
         ttl: TimeSpan | None = None,
@@ -117,12 +132,12 @@ class Database:
 
         Args:
             key: The key.
-            value: The value; an int is stored in decimal.
+            value: Bytes; a str, stored as UTF-8; an int, in decimal; or a dataclass, model, dict or list, as JSON.
             if_version: Write only if the key has this version (0: absent); otherwise raise Conflict.
             ttl: Time until the key expires; None for never.
             while_held: Write only while this client holds a lock; otherwise raise Fenced.
         """
-        args = [b"QUORATE.PUT", to_bytes(key), to_bytes(value)]
+        args = [b"QUORATE.PUT", to_bytes(key), encode_value(value)]
         if if_version is not None:
             args += [b"VERSION", str(if_version).encode()]
         if ttl is not None:
@@ -150,42 +165,50 @@ class Database:
         total: int = await self.executor.write([b"INCRBY", to_bytes(key), str(by).encode()])
         return total
 
-    async def scan(self, prefix: Key = b"", *, start: Key | None = None, end: Key | None = None) -> AsyncIterator[Item]:
+    @signatures.scan_items
+    async def scan(
+        self,
+        prefix: Key = b"",
+        kind: Any = None,
+        *,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
+    ) -> AsyncIterator[Item[Any]]:
         """Yield keys in order, start <= key < end. Each page is linearizable, but not the scan as a whole.
 
         Args:
             prefix: Only keys with this prefix.
+            kind: The type of the values; see `get`.
             start: Lower bound, inclusive; None for no bound.
             end: Upper bound, exclusive; None or empty for no bound.
+            limit: At most this many keys.
         """
-        first = max(to_bytes(prefix), to_bytes(start) if start is not None else b"")
-        ends = [bound for bound in (prefix_end(to_bytes(prefix)), to_bytes(end or b"")) if bound]
-        last = min(ends, default=b"")
-        while True:
-            args = [b"QUORATE.SCAN", first, last, str(SCAN_PAGE_COUNT).encode()]
-            page = await self.executor.read(args, "linearizable")
-            for key, value, version in page:
-                yield Item(key, value, version)
-            if len(page) < SCAN_PAGE_COUNT:
+        check_limit(limit)
+        read, yielded_count = value_reader(kind), 0
+        async for item in items_in(self.executor, *to_bounds(prefix, start, end), limit):
+            yield item if kind is None else item._replace(value=read(item.key, item.value))
+            yielded_count += 1
+            if yielded_count == limit:
                 return
-            first = page[-1][0] + b"\x00"
 
     def watch(self, prefix: Key = b"") -> Watch:
         """Return a watch of the keys with a prefix: `async with db.watch(…) as changes`, then read, then iterate."""
         return Watch(self.executor, to_bytes(prefix))
 
-    async def follow(self, prefix: Key = b"") -> AsyncIterator[Item]:
+    @signatures.scan_items
+    async def follow(self, prefix: Key = b"", kind: Any = None) -> AsyncIterator[Item[Any]]:
         """Yield all keys with a prefix, then every key that changes; a removed key has version 0.
 
         No last state of a key is missed, also through failures: after an interruption it reads all keys again and
         yields those that have changed. Several changes in quick succession may be reported as one. It stores the
-        versions of all these keys. It ends when the database is closed.
+        versions of all these keys. It ends when the database is closed. For `kind`, see `get`.
         """
         versions: dict[bytes, int] = {}
         while not self._is_closed:
             with contextlib.suppress(ConnectionLost, Unreachable, TimedOut, Overloaded):
                 async with self.watch(prefix) as changes:
-                    found = {item.key: item async for item in self.scan(prefix)}
+                    found = {item.key: item async for item in self.scan(prefix, kind)}
                     for item in found.values():
                         if versions.get(item.key) != item.version:
                             versions[item.key] = item.version
@@ -196,7 +219,7 @@ class Database:
                     async for change in changes:
                         if change.revision <= versions.get(change.key, 0):
                             continue  # an earlier read has already returned this change
-                        now = [item async for item in self.scan(start=change.key, end=change.key + b"\0")]
+                        now = [item async for item in self.scan(b"", kind, start=change.key, end=change.key + b"\0")]
                         item = now[0] if now else Item(change.key, None, 0)
                         if versions.get(item.key, 0) != item.version:
                             versions[item.key] = item.version
@@ -248,11 +271,16 @@ class Database:
         return Contender(self.executor, self._turns)
 
     async def run(
-        self, body: Callable[[Transaction], Awaitable[T]], *, attempt_count_max: int = CONFLICT_COUNT_MAX
+        self,
+        body: Callable[[Transaction], Awaitable[T]],
+        *,
+        attempt_count_max: int = CONFLICT_COUNT_MAX,
+        while_held: Held | None = None,
     ) -> T:
         """Run a transaction body until it commits without a conflict. The body may run several times.
 
-        Bodies that had a conflict on the same key take turns, so that all of them succeed.
+        Bodies that had a conflict on the same key take turns, so that all of them succeed. For `while_held`, see
+        `transaction`.
 
         Raises:
             Conflict: Another client changed a key during every attempt, or the body raised it 20 times.
@@ -260,7 +288,7 @@ class Database:
         with self._contender() as contender:
             while True:
                 try:
-                    async with self.transaction() as attempt:
+                    async with self.transaction(while_held=while_held) as attempt:
                         return await body(attempt)
                 except Conflict:
                     if not contender.may_repeat(attempt, attempt_count_max):

@@ -1,14 +1,15 @@
 """Keyspaces selected by name, with the same calls for Raft and leaderless ones."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
+from quorate.client import signatures
 from quorate.client.executor import Executor
 from quorate.client.session_tokens import TOKENS_MAX, Guarantees, SessionMarks
+from quorate.client.values import Key, Value, encode_value, to_bytes, to_names, value_reader
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, Overloaded, UsageError
 
-Key: TypeAlias = str | bytes
 Level: TypeAlias = int | str
 """Number of copies that must answer: a number, or a word such as ONE, QUORUM, ALL."""
 
@@ -35,17 +36,6 @@ class Described(NamedTuple):
     keeps_siblings: bool
     is_causal: bool
     repairs_first: bool
-
-
-def to_bytes(data: Key | int) -> bytes:
-    """Return a key or value as bytes: str as UTF-8, int in decimal."""
-    if isinstance(data, bytes):
-        return data
-    if isinstance(data, str):
-        return data.encode()
-    if isinstance(data, int) and not isinstance(data, bool):
-        return str(data).encode()
-    raise UsageError(f"keys and values must be bytes, str or int, not {type(data).__name__}")
 
 
 def to_ttl_ms(ttl: TimeSpan) -> int:
@@ -75,21 +65,31 @@ class Keyspace:
 
     # -- strings --------
 
-    async def get(self, key: Key, *, level: Level = "") -> bytes | None:
-        """Return the value of a key, or the sum of a counter; None if absent. Raise SiblingsFound if it has several."""
-        value: bytes | None = await self._ask([b"GET", to_bytes(key)], level)
-        return value
+    @signatures.get
+    async def get(self, key: Key, kind: Any = None, *, level: Level = "") -> Any:
+        """Return the value of a key, or the sum of a counter; None if absent. Raise SiblingsFound if it has several.
 
-    async def put(self, key: Key, value: Key | int, *, level: Level = "", token: bytes = b"") -> None:
+        The value is bytes, or has the type `kind`.
+        """
+        name, read = to_bytes(key), value_reader(kind)
+        return read(name, await self._ask([b"GET", name], level))
+
+    @signatures.get_many
+    async def get_many(self, keys: Iterable[Key], kind: Any = None, *, level: Level = "") -> list[Any]:
+        """Return the values of several keys, which are read one after another; see `get`."""
+        read = value_reader(kind)
+        return [read(name, await self._ask([b"GET", name], level)) for name in to_names(keys)]
+
+    async def put(self, key: Key, value: Value, *, level: Level = "", token: bytes = b"") -> None:
         """Set a key.
 
         Args:
             key: The key.
-            value: The value; an int is stored in decimal.
+            value: The value; see `Database.put`.
             level: Number of copies that must have it on disk; empty for the declared level.
             token: Token of the values to replace. With siblings, all other values are kept.
         """
-        await self._do([b"SET", to_bytes(key), to_bytes(value)], level, token)
+        await self._do([b"SET", to_bytes(key), encode_value(value)], level, token)
 
     async def delete(self, key: Key, *, level: Level = "", token: bytes = b"") -> bool:
         """Delete a key of any type; return whether the nearest copy had it."""
@@ -100,9 +100,9 @@ class Keyspace:
         token, values = await self._ask([b"QUORATE.SIBLINGS", to_bytes(key)], level)
         return Siblings(list(values), token)
 
-    async def resolve(self, key: Key, token: bytes, value: Key | int | None, *, level: Level = "") -> int:
+    async def resolve(self, key: Key, token: bytes, value: Value | None, *, level: Level = "") -> int:
         """Replace the values that a token covers with one value, or delete them; return how many values remain."""
-        args = [b"QUORATE.RESOLVE", to_bytes(key), token, *([to_bytes(value)] if value is not None else [])]
+        args = [b"QUORATE.RESOLVE", to_bytes(key), token, *([encode_value(value)] if value is not None else [])]
         return int(await self._do(args, level, token))
 
     # -- counters --------

@@ -1,24 +1,33 @@
 """The optimistic transaction of `Database`, which jobs, steps and consumers use too."""
 
 import asyncio
+from collections.abc import AsyncIterator, Iterable
+from dataclasses import dataclass, field
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
-from quorate.client.executor import Executor
-from quorate.client.keyspace import Key, to_bytes
+from quorate.client import signatures
+from quorate.client.executor import Consistency, Executor
+from quorate.client.items import items_in, to_bounds
+from quorate.client.keyspace import to_ttl_ms
 from quorate.client.locks import Held
 from quorate.client.participants import Participant
+from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.ranges.transaction import RangeTransaction
-from quorate.kernel.errors import Conflict, Refused, TooLarge, UsageError
-from quorate.store import Command, NilArray, transaction
+from quorate.client.values import Key, Value, check_limit, encode_value, to_bytes, to_names, value_reader
+from quorate.kernel import TimeSpan
+from quorate.kernel.errors import Conflict, Refused, TooLarge, UsageError, WrongType
+from quorate.protocols.transactions import KEY_COUNT_MAX
+from quorate.store import Command, NilArray, phantoms, transaction
 
 if TYPE_CHECKING:
     from quorate.client.database import Database
 
 TRANSACTION_BYTES_MAX = 22_000_000
 """Maximum size of a transaction. It is sent as one argument, which nodes accept up to 21 MiB."""
+_READS_AT_ONCE_COUNT = 256
 
 
 def to_command(args: tuple[Key | int, ...]) -> list[bytes]:
@@ -32,6 +41,27 @@ def check_held(value: object) -> None:
     """Raise UsageError unless a value is a lock that was acquired."""
     if not isinstance(value, Held):
         raise UsageError(f"while_held must be what `async with db.lock(…) as held` returns, got {value!r}")
+
+
+async def read_each(executor: Executor, keys: list[bytes], consistency: Consistency) -> list[Any]:
+    """Return the value and the version of each key, wherever it is."""
+    if len(keys) == 1:
+        return [await executor.read([b"QUORATE.GET", keys[0]], consistency)]
+    found: list[Any] = []
+    for at in range(0, len(keys), _READS_AT_ONCE_COUNT):
+        reads = [executor.read([b"QUORATE.GET", key], consistency) for key in keys[at : at + _READS_AT_ONCE_COUNT]]
+        found += await asyncio.gather(*reads)
+    return found
+
+
+@dataclass(slots=True)
+class _Scanned:
+    """The part of a span that a scan has passed, and the stored keys in it."""
+
+    first: bytes
+    # None before the first result; b"" if the span has no end.
+    reached: bytes | None = None
+    keys: list[bytes] = field(default_factory=list)
 
 
 class Transaction:
@@ -48,9 +78,12 @@ class Transaction:
         self._executor = executor
         self._watches: dict[bytes, int] = {}
         self._values: dict[bytes, bytes | None] = {}
+        self._scans: list[_Scanned] = []
         self._commands: list[Command] = []
         self._holds = [while_held.hold] if while_held is not None else []
         self._has_ended = self._is_applied = self._is_left = False
+        # The end of the block does not repeat a commit that has failed: it may have happened.
+        self._has_tried = False
         # Whether a commit was refused, because a key had changed.
         self.has_conflict = False
 
@@ -58,20 +91,100 @@ class Transaction:
         if self._has_ended:
             raise UsageError("the transaction has ended; write to it inside its block or handler")
         self._commands.append(Command(0, args))
+        self._has_tried = False
 
-    async def get(self, key: Key) -> bytes | None:
-        """Return the value of a key, including the transaction's own writes."""
-        name = to_bytes(key)
-        if name not in self._values:
-            value, version = await self._executor.read([b"QUORATE.GET", name], "linearizable")
-            self._watches[name] = version
-            self._values[name] = value
-        return self._values[name]
+    @signatures.get
+    async def get(self, key: Key, kind: Any = None, *, lock: bool = False) -> Any:
+        """Return the value of a key, including the transaction's own writes.
 
-    def put(self, key: Key, value: Key | int) -> None:
-        """Set a key when the transaction is applied."""
-        name, data = to_bytes(key), to_bytes(value)
-        self._add([b"SET", name, data])
+        Args:
+            key: The key.
+            kind: The type of the result; see `Database.get`.
+            lock: As in `RangeTransaction.get`. It changes nothing here: the commit compares every key that was read,
+                and `Database.run` makes competing transactions take turns.
+        """
+        return (await self.get_many([key], kind, lock=lock))[0]
+
+    @signatures.get_many
+    async def get_many(self, keys: Iterable[Key], kind: Any = None, *, lock: bool = False) -> list[Any]:
+        """Return the values of several keys; see `get`."""
+        del lock
+        names, read = to_names(keys), value_reader(kind)
+        missing = [name for name in dict.fromkeys(names) if name not in self._values]
+        found = await read_each(self._executor, missing, "linearizable")
+        for name, (value, version) in zip(missing, found, strict=True):
+            self._note_read(name, value, version)
+        return [read(name, self._values[name]) for name in names]
+
+    def _note_read(self, key: bytes, value: bytes | None, version: int) -> None:
+        """Keep what is known of a key already: an earlier read, an expected version, or an own write."""
+        self._watches.setdefault(key, version)
+        self._values.setdefault(key, value)
+
+    @signatures.scan_pairs
+    async def scan(
+        self, prefix: Key = b"", kind: Any = None, *, start: Key = b"", end: Key | None = None, limit: int | None = None
+    ) -> AsyncIterator[tuple[bytes, Any]]:
+        """Yield keys and values in order, including earlier writes of this transaction; `end` is not included.
+
+        The commit fails if a key was added, changed or removed in the part that was read. That part must be in one
+        keyspace.
+        """
+        check_limit(limit)
+        read, (first, last), yielded_count = value_reader(kind), to_bounds(prefix, start, end), 0
+        if end in {"", b""} or b"" < last <= first:
+            return
+        self._scans.append(scanned := _Scanned(first))
+        async for key, value in self._merged(scanned, last, limit):
+            scanned.reached = key + b"\0"
+            if value is not None:
+                yield key, read(key, value)
+                yielded_count += 1
+                if yielded_count == limit:
+                    return
+        scanned.reached = last
+
+    async def _merged(
+        self, scanned: _Scanned, last: bytes, limit: int | None
+    ) -> AsyncIterator[tuple[bytes, bytes | None]]:
+        """Yield the stored keys of a span together with those that this transaction knows, as it sees them."""
+        known = sorted((key for key in self._values if scanned.first <= key and not b"" < last <= key), reverse=True)
+        async for key, value, version in items_in(self._executor, scanned.first, last, limit):
+            while known and known[-1] <= key:
+                if (own := known.pop()) != key:
+                    yield own, self._values[own]
+            if value is None and key not in self._values:
+                raise WrongType(f"{key!r} holds a Redis collection; read it with a Redis client")
+            if len(self._watches) >= KEY_COUNT_MAX and key not in self._watches:
+                raise TooLarge(
+                    f"a transaction with a scan may read {KEY_COUNT_MAX:,} keys; give a limit, or use db.scan()"
+                )
+            self._note_read(key, value, version)
+            scanned.keys.append(key)
+            yield key, self._values[key]
+        for own in reversed(known):
+            yield own, self._values[own]
+
+    @signatures.find
+    async def find(
+        self,
+        index: str,
+        value: Term = None,
+        kind: Any = None,
+        *,
+        low: Term = None,
+        high: Term = None,
+        prefix: Key = b"",
+        limit: int | None = None,
+    ) -> list[tuple[bytes, Any]]:
+        """Raise UsageError, because an index belongs to a keyspace in ranges; see `tx_in`."""
+        del value, kind, low, high, prefix, limit
+        raise UsageError(f"only keyspaces in ranges have indexes; use tx.tx_in(keyspace).find({index!r}, …)")
+
+    def put(self, key: Key, value: Value, *, ttl: TimeSpan | None = None) -> None:
+        """Set a key when the transaction is applied. It expires after `ttl`; without `ttl`, never."""
+        name, data = to_bytes(key), encode_value(value)
+        self._add([b"SET", name, data] if ttl is None else [b"SET", name, data, b"PX", b"%d" % to_ttl_ms(ttl)])
         self._values[name] = data
 
     def delete(self, key: Key) -> None:
@@ -97,12 +210,12 @@ class Transaction:
         self._watches[to_bytes(key)] = version
 
     def tx_in(self, keyspace: RangeKeyspace | str) -> RangeTransaction:
-        """Return the part of this transaction in a keyspace in ranges. It has scans and indexes, and no key prefix."""
+        """Return the part of this transaction in a keyspace in ranges. It has indexes, and no key prefix."""
         name = keyspace if isinstance(keyspace, str) else keyspace.name
         if self.db is None:
             raise UsageError("only a transaction from db.transaction() can have a part in ranges")
         if not isinstance(inner := self.participants.get((InnerTransaction, name)), InnerTransaction):
-            self.enlist((InnerTransaction, name), inner := InnerTransaction(self.db.ranges(name)._channel, self.db))
+            self.enlist((InnerTransaction, name), inner := InnerTransaction(self.db.ranges(name)._channel, self))
         return inner
 
     def enlist(self, name: object, participant: Participant) -> None:
@@ -120,7 +233,7 @@ class Transaction:
     @property
     def is_empty(self) -> bool:
         """Whether it has neither read nor written a key."""
-        return not (self._commands or self._watches or self.participants)
+        return not (self._commands or self._watches or self._scans or self.participants)
 
     async def changed_key(self) -> bytes | None:
         """Return the first key that has changed since the transaction read it, or None."""
@@ -135,6 +248,9 @@ class Transaction:
 
     async def commit(self) -> list[Any]:
         """Apply the transaction and return the replies. Raise Conflict if a key that it read has changed."""
+        if self._is_applied:
+            raise UsageError("the transaction has been committed already")
+        self._has_tried = True
         if not self.participants:
             return await self._commit([])
         try:
@@ -143,24 +259,30 @@ class Transaction:
             self.has_conflict = True
             self.leave()
             raise
-        self._is_applied = True
         self.leave()
         return replies
 
     async def _commit(self, parts: list["Transaction"]) -> list[Any]:
         watches = [(0, key, version) for one in (*parts, self) for key, version in one._watches.items()]
-        added = [command for part in parts for command in part._commands]
+        added = [
+            phantoms.check(scan.first, scan.reached, scan.keys) for scan in self._scans if scan.reached is not None
+        ]
+        added += [command for part in parts for command in part._commands]
         command = transaction(0, watches, [*added, *self._commands], self._holds, is_atomic=True)
         if len(command.args[1]) > TRANSACTION_BYTES_MAX:
             raise TooLarge(
                 f"a transaction may have at most {TRANSACTION_BYTES_MAX:,} bytes, got {len(command.args[1]):,}; "
                 "nothing was applied"
             )
-        replies = await self._executor.write(command.args)
+        try:
+            replies = await self._executor.write(command.args)
+        except Conflict as cause:
+            self.has_conflict = self.has_conflict or phantoms.FOUND in str(cause)
+            raise
         if replies is None or isinstance(replies, NilArray):
             self.has_conflict = True
             raise Conflict("a key that was read has changed; nothing was applied")
-        self.replies, self._has_ended = list(replies[len(added) :]), True
+        self.replies, self._has_ended, self._is_applied = list(replies[len(added) :]), True, True
         return self.replies
 
     async def __aenter__(self) -> Self:
@@ -171,7 +293,7 @@ class Transaction:
     ) -> None:
         had_ended, self._has_ended = self._has_ended, True
         try:
-            if kind is None and not had_ended and not self.is_empty:
+            if kind is None and not (had_ended or self._has_tried or self.is_empty):
                 await self.commit()
         finally:
             self.leave()

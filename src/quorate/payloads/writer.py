@@ -32,13 +32,14 @@ _find_long_integer: Final = re.compile(rb"-\d{4300}").search
 _pack: Final = msgspec.msgpack.Encoder().encode
 
 
-def encode(value: object, what: str, kind: Any = UNKNOWN) -> bytes:
+def encode(value: object, what: str, kind: Any = UNKNOWN, *, is_limited: bool = True) -> bytes:
     """Return a value as JSON. Raise UsageError for a type that cannot be stored, and TooLarge.
 
     Args:
         value: The value.
         what: Names it in errors.
         kind: The annotation of the receiver. With it, members of unions and subclasses are stored with their names.
+        is_limited: Whether `PAYLOAD_BYTES_MAX` applies.
     """
     try:
         shape = _UNKNOWN if kind is UNKNOWN else shape_of(kind)
@@ -46,7 +47,7 @@ def encode(value: object, what: str, kind: Any = UNKNOWN) -> bytes:
     except (TypeError, ValueError, RecursionError) as cause:
         reason = str(cause).removeprefix("Encoding ").replace("is unsupported", "are not supported")
         raise UsageError(f"{what} cannot be stored as JSON: {reason}") from cause
-    if len(data) > PAYLOAD_BYTES_MAX:
+    if is_limited and len(data) > PAYLOAD_BYTES_MAX:
         raise TooLarge(f"{what} may have at most {PAYLOAD_BYTES_MAX:,} bytes as JSON, got {len(data):,}")
     return data
 

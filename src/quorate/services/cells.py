@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from quorate.client import Database, Item, Transaction, back_off
+from quorate.client import Database, Item, Transaction, Value, back_off, signatures
 from quorate.kernel.errors import Conflict, IndefiniteError, OperationError, QuorateError, UsageError
 from quorate.placement import Placement, Rendezvous
 from quorate.services.telemetry import observe
@@ -64,11 +64,12 @@ class CustomerTransaction:
     def __init__(self, tx: Transaction, customer: str) -> None:
         self._tx, self._prefix = tx, _marker_key(customer) + ":"
 
-    async def get(self, key: str) -> bytes | None:
+    @signatures.get
+    async def get(self, key: str, kind: Any = None) -> Any:
         """Return the value of a key, including the transaction's own writes."""
-        return await self._tx.get(self._prefix + key)
+        return await self._tx.get(self._prefix + key, kind)
 
-    def put(self, key: str, value: str | bytes | int) -> None:
+    def put(self, key: str, value: Value) -> None:
         """Set a key when the transaction is applied."""
         self._tx.put(self._prefix + key, value)
 

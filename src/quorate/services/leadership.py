@@ -6,6 +6,7 @@ import sys
 from types import TracebackType
 
 from quorate.client import Database, Held, Lock
+from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Fenced
 from quorate.services.registry.sigterm import leaving_on_sigterm
 from quorate.services.running import OUTAGES, RETRY_S
@@ -20,7 +21,7 @@ def leader_key(name: str) -> bytes:
 class Leadership(Lock):
     """A candidate's lock. A candidate may wait for months, so it also waits through outages of the cluster."""
 
-    def __init__(self, db: Database, name: str, candidate: str, lease: float) -> None:
+    def __init__(self, db: Database, name: str, candidate: str, lease: TimeSpan) -> None:
         super().__init__(db.executor, leader_key(name), lease, releases=db.releases, keeper=db.keeper)
         self._db = db
         self._candidate = check_name(candidate, "candidate")

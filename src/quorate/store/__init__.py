@@ -28,6 +28,7 @@ from quorate.store.command import (
     known_name,
     needs_format,
 )
+from quorate.store.commands import phantoms
 from quorate.store.commands.arguments import ScanOptions
 from quorate.store.commands.etcd import ETCD_STATE
 from quorate.store.commands.queues import queue_counts
@@ -144,6 +145,7 @@ __all__ = [
     "needs_format",
     "needs_space",
     "page_audit",
+    "phantoms",
     "place_of",
     "prefix_end",
     "queue_counts",

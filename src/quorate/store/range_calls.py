@@ -9,6 +9,7 @@ from quorate.kernel import FORMAT, LogIndex
 from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX, RESERVED, Rows
 from quorate.storage import MemoryBase
 from quorate.store.command import COMMANDS, Command, keys_of
+from quorate.store.commands import phantoms
 from quorate.store.commands.transactions import Watch, run_together, transaction_body, version_of
 from quorate.store.limits import ARGUMENT_BYTES_MAX, LONG_VALUES_FORMAT, OLD_VALUE_BYTES_MAX, Limits, PageLimits
 from quorate.store.pages.head import Head
@@ -81,6 +82,7 @@ _OTHERS: Final = (
     b"RENAME",
     b"RENAMENX",
     b"QUORATE.EXPECT",
+    phantoms.COMMAND,
     *WITH_VERSIONS,
 )
 _LISTINGS: Final = (b"SCAN", b"KEYS", b"DBSIZE")
@@ -256,6 +258,8 @@ def _run(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot
     def run(command: Command) -> Reply:
         if command.args[0] == _VERSIONS:
             return [version_of(space, key) or -1 - read.at for key in command.args[1:]]
+        if command.args[0] == phantoms.COMMAND and len(command.args) > 2:
+            return phantoms.compare(command.args, (key for key in times if space.find(key) is not None))
         return store.run(command)
 
     def has_changed(watch: Watch) -> bool:

@@ -10,6 +10,7 @@ from types import SimpleNamespace, TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 
 from quorate.api.asynchronous import connect, join, open_
+from quorate.api.blocking import signatures
 from quorate.api.blocking.audit import SyncAuditLog
 from quorate.api.blocking.bridge import BorrowedLoop, Loop, blocking, finished, iterated, wrapped
 from quorate.api.blocking.queues import SyncQueue, threaded
@@ -20,7 +21,7 @@ from quorate.api.blocking.store import SyncKeyspace, SyncLeadership, SyncLock, S
 from quorate.api.blocking.streams import SyncStream
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
 from quorate.api.process_client import ProcessClient
-from quorate.client import CLOSE_GRACE_S, CONFLICT_COUNT_MAX, SqlConnection
+from quorate.client import CLOSE_GRACE_S, CONFLICT_COUNT_MAX, Held, SqlConnection
 from quorate.kernel.errors import Conflict, UsageError
 from quorate.services import Actor, AnyWorkflow, Client, Span, Startable, Workflow, WorkflowWorker, stop_on_sigterm
 
@@ -54,8 +55,9 @@ class SyncDatabase(SyncStateServices):
     async def _enter(self) -> Client:
         return await self._context.__aenter__()
 
-    get = blocking(Client.get)
-    get_versioned = blocking(Client.get_versioned)
+    get = signatures.get(Client.get)
+    get_versioned = signatures.get_versioned(Client.get_versioned)
+    get_many = signatures.get_many(Client.get_many)
     put = blocking(Client.put)
     delete = blocking(Client.delete)
     increment = blocking(Client.increment)
@@ -79,8 +81,8 @@ class SyncDatabase(SyncStateServices):
     semaphore = wrapped(Client.semaphore, SyncLock)
     transaction = wrapped(Client.transaction, SyncTransaction)
 
-    scan = iterated(Client.scan)
-    follow = iterated(Client.follow)
+    scan = signatures.scan_items(Client.scan)
+    follow = signatures.scan_items(Client.follow)
     workflow_runs = iterated(Client.workflow_runs)
     workflow_page = blocking(Client.workflow_page)
     workflow_counts = blocking(Client.workflow_counts)
@@ -152,13 +154,19 @@ class SyncDatabase(SyncStateServices):
 
         return blocking_proxy(self._loop, self._loop.run(find()))
 
-    def run(self, body: Callable[[SyncTransaction], T], *, attempt_count_max: int = CONFLICT_COUNT_MAX) -> T:
+    def run(
+        self,
+        body: Callable[[SyncTransaction], T],
+        *,
+        attempt_count_max: int = CONFLICT_COUNT_MAX,
+        while_held: Held | None = None,
+    ) -> T:
         """Run a transaction body until it commits without a conflict."""
         contender = self._inner._contender()
         try:
             while True:
                 try:
-                    with self.transaction() as attempt:
+                    with self.transaction(while_held=while_held) as attempt:
                         return finished(body(attempt))
                 except Conflict:
                     if not contender.may_repeat(attempt._inner, attempt_count_max):

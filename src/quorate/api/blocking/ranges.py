@@ -5,10 +5,11 @@ from concurrent.futures import Executor
 from types import TracebackType
 from typing import Any, NoReturn, Self, TypeVar
 
+from quorate.api.blocking import signatures
 from quorate.api.blocking.batch import K, Mapper, V, arrow_reader, map_span, reduce_pairs
 from quorate.api.blocking.bridge import Twin, blocking, finished, iterated, wrapped
 from quorate.api.range_backup import restore_backup, save_backup
-from quorate.client import Held, Isolation, RangeKeyspace, RangeTransaction
+from quorate.client import Held, Isolation, Key, RangeKeyspace, RangeTransaction, Value
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict
 
@@ -21,10 +22,11 @@ restore_backup_sync = blocking(restore_backup)
 class SyncRangeTransaction(Twin[RangeTransaction]):
     """See `RangeTransaction`."""
 
-    get = blocking(RangeTransaction.get)
-    get_many = blocking(RangeTransaction.get_many)
-    find = blocking(RangeTransaction.find)
-    scan = iterated(RangeTransaction.scan)
+    get = signatures.get(RangeTransaction.get)
+    get_many = signatures.get_many(RangeTransaction.get_many)
+    find = signatures.find(RangeTransaction.find)
+    scan = signatures.scan_pairs(RangeTransaction.scan)
+    commit = blocking(RangeTransaction.commit)
     reverse_page = blocking(RangeTransaction.reverse_page)
     check_reads = blocking(RangeTransaction.check_reads)
 
@@ -36,21 +38,36 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
 
         return self._loop.run(collect())
 
-    def put(self, key: bytes | str, value: bytes | str | int, *, ttl: TimeSpan | None = None) -> None:
+    def put(self, key: Key, value: Value, *, ttl: TimeSpan | None = None) -> None:
         """Set a key when the transaction commits; see `RangeTransaction.put`."""
         self._inner.put(key, value, ttl=ttl)
 
-    def delete(self, key: bytes | str) -> None:
+    def delete(self, key: Key) -> None:
         """Remove a key when the transaction commits."""
         self._inner.delete(key)
 
-    def execute(self, *args: bytes | str | int) -> None:
+    def execute(self, *args: Key | int) -> None:
         """Run any Redis command with the commit; see `RangeTransaction.execute`."""
         self._inner.execute(*args)
 
     def require(self, held: Held) -> None:
         """Commit only while this client holds a lock; otherwise the commit raises Fenced."""
         self._inner.require(held)
+
+    def expect(self, key: Key, version: int) -> None:
+        """Commit only if a key has this version; see `RangeTransaction.expect`."""
+        self._inner.expect(key, version)
+
+    def tx_in(self, keyspace: "SyncRangeKeyspace | str") -> "SyncRangeTransaction":
+        """Return the part of this transaction in a keyspace in ranges; see `Transaction.tx_in`."""
+        return SyncRangeTransaction(
+            self._loop, self._inner.tx_in(keyspace if isinstance(keyspace, str) else keyspace._inner)
+        )
+
+    @property
+    def replies(self) -> list[Any]:
+        """After the commit, the replies to `execute` and to the commands of services."""
+        return self._inner.replies
 
     def forget_read(self, key: bytes) -> None:
         """Leave a key out of the comparison at the commit, because its value was only a hint."""
@@ -89,15 +106,15 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
 class SyncRangeKeyspace(Twin[RangeKeyspace]):
     """See `RangeKeyspace`."""
 
-    get = blocking(RangeKeyspace.get)
-    get_many = blocking(RangeKeyspace.get_many)
-    find = blocking(RangeKeyspace.find)
+    get = signatures.get(RangeKeyspace.get)
+    get_many = signatures.get_many(RangeKeyspace.get_many)
+    find = signatures.find(RangeKeyspace.find)
     put = blocking(RangeKeyspace.put)
     delete = blocking(RangeKeyspace.delete)
     now = blocking(RangeKeyspace.now)
     ranges = blocking(RangeKeyspace.ranges)
     check_pages = blocking(RangeKeyspace.check_pages)
-    scan = iterated(RangeKeyspace.scan)
+    scan = signatures.scan_pairs(RangeKeyspace.scan)
     changes = iterated(RangeKeyspace.changes)
     feed = iterated(RangeKeyspace.feed)
     transaction = wrapped(RangeKeyspace.transaction, SyncRangeTransaction)

@@ -4,32 +4,38 @@ import contextlib
 import sys
 from collections.abc import Iterator
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
+from quorate.api.blocking import signatures
 from quorate.api.blocking.bridge import Loop, Twin, blocking, wrapped
 from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.client import (
     Held,
+    Key,
     KeyChange,
     Keyspace,
     KeyspaceSession,
     Lock,
     Transaction,
+    Value,
     Watch,
 )
+from quorate.kernel import TimeSpan
 from quorate.services import leaving_on_sigterm
-
-Key = str | bytes
 
 
 class SyncTransaction(Twin[Transaction]):
     """See `Transaction`."""
 
-    get = blocking(Transaction.get)
+    get = signatures.get(Transaction.get)
+    get_many = signatures.get_many(Transaction.get_many)
+    scan = signatures.scan_pairs(Transaction.scan)
+    find = signatures.find(Transaction.find)
+    commit = blocking(Transaction.commit)
 
-    def put(self, key: Key, value: Key | int) -> None:
-        """Set a key when the transaction is applied."""
-        self._inner.put(key, value)
+    def put(self, key: Key, value: Value, *, ttl: TimeSpan | None = None) -> None:
+        """Set a key when the transaction is applied; see `Transaction.put`."""
+        self._inner.put(key, value, ttl=ttl)
 
     def delete(self, key: Key) -> None:
         """Remove a key when the transaction is applied."""
@@ -38,6 +44,19 @@ class SyncTransaction(Twin[Transaction]):
     def execute(self, *args: Key | int) -> None:
         """Run any Redis command when the transaction is applied."""
         self._inner.execute(*args)
+
+    def require(self, held: Held) -> None:
+        """Apply the transaction only while this client holds a lock; otherwise it raises Fenced."""
+        self._inner.require(held)
+
+    def expect(self, key: Key, version: int) -> None:
+        """Apply the transaction only if a key has this version; otherwise it raises Conflict."""
+        self._inner.expect(key, version)
+
+    @property
+    def replies(self) -> list[Any]:
+        """After the commit, the replies to its commands."""
+        return self._inner.replies
 
     def tx_in(self, keyspace: SyncRangeKeyspace | str) -> SyncRangeTransaction:
         """Return the part of this transaction in a keyspace in ranges; see `Transaction.tx_in`."""
@@ -127,7 +146,8 @@ class SyncKeyspace(Twin[Keyspace]):
         """The name of the keyspace."""
         return self._inner.name
 
-    get = blocking(Keyspace.get)
+    get = signatures.get(Keyspace.get)
+    get_many = signatures.get_many(Keyspace.get_many)
     put = blocking(Keyspace.put)
     delete = blocking(Keyspace.delete)
     siblings = blocking(Keyspace.siblings)

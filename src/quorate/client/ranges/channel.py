@@ -7,9 +7,10 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.client.executor import Executor
-from quorate.client.keyspace import Key, to_bytes, to_ttl_ms
+from quorate.client.keyspace import to_ttl_ms
 from quorate.client.ranges.bundles import Bundler
 from quorate.client.ranges.indexes import Indexer
+from quorate.client.values import Key, Value, check_limit, encode_value, to_bytes, to_names
 from quorate.kernel import TimeSpan, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, TooLarge, Unreachable, UsageError, WrongType
 from quorate.protocols.transactions import (
@@ -120,12 +121,12 @@ class Channel:
         """Return an id, after `prepare`. It does not depend on the wall clock of this process."""
         return make_id(self.time, self.executor.rng.getrandbits(64))
 
-    def to_stored(self, value: Key | int, ttl: TimeSpan | None) -> bytes:
+    def to_stored(self, value: Value, ttl: TimeSpan | None) -> bytes:
         """Return a string as it is stored, after `prepare`. The expiry uses the time of the keyspace."""
         if ttl is None:
-            return STRING + to_bytes(value)
+            return STRING + encode_value(value)
         now_ms = self.time // 1_000 + (self.executor.env.clock.now() - self._heard_at) // 1_000_000
-        return EXPIRING + (now_ms + to_ttl_ms(ttl)).to_bytes(8) + STRING + to_bytes(value)
+        return EXPIRING + (now_ms + to_ttl_ms(ttl)).to_bytes(8) + STRING + encode_value(value)
 
     async def pages(self, scan: Scan) -> AsyncIterator[Rows]:
         """Yield the pages of a scan, all at the time of the first one."""
@@ -146,9 +147,7 @@ def to_key(key: Key) -> bytes:
 
 def to_keys(keys: Iterable[Key]) -> list[bytes]:
     """Return several keys as bytes; see `to_key`."""
-    if isinstance(keys, str | bytes):
-        raise UsageError(f"keys must be a list, got {keys!r}; use get for one key, or scan for a prefix")
-    return [to_key(key) for key in keys]
+    return [to_key(key) for key in to_names(keys)]
 
 
 def _to_bound(key: Key) -> bytes:
@@ -166,8 +165,7 @@ def to_span(prefix: Key, start: Key, end: Key | None) -> Span:
 
 def page_size(limit: int | None) -> int:
     """Return the rows per page for a scan with a limit."""
-    if limit is not None and (not isinstance(limit, int) or limit < 1):
-        raise UsageError(f"limit must be 1 or more, or None, got {limit!r}")
+    check_limit(limit)
     return min(limit or PAGE_ROW_COUNT, PAGE_ROW_COUNT)
 
 

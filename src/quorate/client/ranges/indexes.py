@@ -7,11 +7,15 @@ A commit names the version of the catalog that it used, and ranges refuse outdat
 and its range takes no part in their commits. See docs/decisions/0023-secondary-indexes.md.
 """
 
+import enum
 import hashlib
 import math
 from collections.abc import Awaitable, Callable
+from datetime import date, datetime
 from typing import Any, Final, NamedTuple, TypeAlias
+from uuid import UUID
 
+import msgspec
 from msgspec.structs import replace
 
 from quorate.kernel import Codec
@@ -33,7 +37,7 @@ from quorate.protocols.transactions import (
     term_of,
 )
 
-Term: TypeAlias = str | float | None
+Term: TypeAlias = str | float | enum.Enum | UUID | date | None
 
 _AFTER: Final = b"\xff"
 _DIGEST_BYTES: Final = 16
@@ -75,11 +79,18 @@ def entry_of(field: str, key: bytes, stored: bytes | None) -> bytes:
     return entry[: KEY_BYTES_MAX - _DIGEST_BYTES] + hashlib.blake2b(key, digest_size=_DIGEST_BYTES).digest()
 
 
+def _as_stored(term: Term) -> Any:
+    # The texts of times are not ordered as the times are, and one instant has several.
+    is_converted = isinstance(term, enum.Enum | UUID | date) and not isinstance(term, datetime)
+    return msgspec.to_builtins(term) if is_converted else term
+
+
 def to_terms(value: Term, low: Term, high: Term) -> tuple[bytes, bytes]:
     """Return the first and last term of a search. With one bound, it covers only values of that type."""
+    value, low, high = (_as_stored(one) for one in (value, low, high))
     for one in (value, low, high):
         if not isinstance(one, str | int | float | None) or (isinstance(one, float) and math.isnan(one)):
-            raise UsageError(f"an index holds strings, numbers and None, got {one!r}")
+            raise UsageError(f"an index holds strings, numbers and None, also as enums, UUIDs and dates, got {one!r}")
     try:
         exact, first, last = (encode_ordered([one]) for one in (value, low, high))
     except (OverflowError, UnicodeError) as cause:

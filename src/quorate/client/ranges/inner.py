@@ -1,21 +1,23 @@
 """A transaction over ranges inside the transaction of a job, a step, an event or `db.transaction()`."""
 
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Any, Self
 
+from quorate.client.locks import Held
 from quorate.client.ranges.channel import Channel
 from quorate.client.ranges.transaction import RangeTransaction
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
-    from quorate.client.database import Database
+    from quorate.client.ranges.keyspace import RangeKeyspace
     from quorate.client.transaction import Transaction
 
 
 class InnerTransaction(RangeTransaction):
     """A serializable transaction over ranges that commits with a transaction of the store; see `Participant`."""
 
-    def __init__(self, channel: Channel, db: "Database") -> None:
-        super().__init__(channel, "serializable", db=db)
+    def __init__(self, channel: Channel, outer: "Transaction | RangeTransaction") -> None:
+        super().__init__(channel, "serializable", db=outer.db)
+        self._outer = outer
         self._stage = "open"
         self._part: Transaction | None = None
 
@@ -33,9 +35,17 @@ class InnerTransaction(RangeTransaction):
         """Return True: the outer transaction commits."""
         return True
 
-    def require(self, held: object) -> None:
+    def require(self, held: Held) -> None:
+        """Commit the outer transaction only while this client holds a lock."""
+        self._outer.require(held)
+
+    def tx_in(self, keyspace: "RangeKeyspace | str") -> RangeTransaction:
+        """Return the part of the outer transaction in a keyspace."""
+        return self._outer.tx_in(keyspace)
+
+    async def commit(self) -> list[Any]:
         """Raise UsageError."""
-        raise UsageError("call require() on the outer transaction; it applies to this one too")
+        raise UsageError("this is a part of another transaction; call commit() on that one")
 
     async def prepare(self) -> "Transaction":
         """Return the commit of this transaction, and the commands of the services that have joined it."""

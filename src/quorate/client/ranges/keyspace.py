@@ -7,14 +7,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
 
+from quorate.client import signatures
 from quorate.client.executor import Executor
-from quorate.client.keyspace import Key
 from quorate.client.locks import Held
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
 from quorate.client.ranges.feed import Committed, earliest
 from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.pages import STORED_SPANS, check_pages, value_at
 from quorate.client.ranges.transaction import Isolation, RangeTransaction
+from quorate.client.values import Key, Value, value_reader
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import Conflict, TimedOut, UsageError
 from quorate.protocols.transactions import (
@@ -93,21 +94,24 @@ class RangeKeyspace:
         self.db = db
         self._channel = Channel(executor, name)
 
-    async def get(self, key: Key, *, as_of: Moment | None = None, staleness: TimeSpan = 0.0) -> bytes | None:
+    @signatures.get
+    async def get(self, key: Key, kind: Any = None, *, as_of: Moment | None = None, staleness: TimeSpan = 0.0) -> Any:
         """Return the value of a key, or None. Without options, the read is linearizable.
 
         Args:
             key: The key.
+            kind: The type of the result; see `Database.get`.
             as_of: Read the value that it had at this time.
             staleness: Accept a value that is at most this old, so that a follower can answer alone.
         """
-        return (await self.get_many([key], as_of=as_of, staleness=staleness))[0]
+        return (await self.get_many([key], kind, as_of=as_of, staleness=staleness))[0]
 
+    @signatures.get_many
     async def get_many(
-        self, keys: Iterable[Key], *, as_of: Moment | None = None, staleness: TimeSpan = 0.0
-    ) -> list[bytes | None]:
+        self, keys: Iterable[Key], kind: Any = None, *, as_of: Moment | None = None, staleness: TimeSpan = 0.0
+    ) -> list[Any]:
         """Return the values of several keys from one snapshot; see `get`."""
-        names, at = to_keys(keys), to_time(as_of)
+        names, at, read = to_keys(keys), to_time(as_of), value_reader(kind)
         staleness_us = int(_checked_span(staleness, "staleness") * SECOND_US)
         if at and staleness_us:
             raise UsageError("give as_of or staleness, not both")
@@ -115,9 +119,9 @@ class RangeKeyspace:
             return []
         page = await self._channel.ask(Get(sorted(set(names)), at, staleness_us, is_latest=not (at or staleness_us)))
         found = {key: to_value(key, value) for key, _time, value in page.rows if value is not None}
-        return [found.get(name) for name in names]
+        return [read(name, found.get(name)) for name in names]
 
-    async def put(self, key: Key, value: Key | int, *, ttl: TimeSpan | None = None) -> int:
+    async def put(self, key: Key, value: Value, *, ttl: TimeSpan | None = None) -> int:
         """Set a key; return the commit time. It expires after `ttl`; without `ttl`, never."""
         if ttl is not None:
             await self._channel.prepare()
@@ -138,20 +142,22 @@ class RangeKeyspace:
             raise TimedOut("the outcome is no longer known; the write may have committed")
         return vote.time or (await self.run(body)).commit_time
 
+    @signatures.scan_pairs
     async def scan(
         self,
         prefix: Key = b"",
+        kind: Any = None,
         *,
         start: Key = b"",
         end: Key | None = None,
         limit: int | None = None,
         as_of: Moment | None = None,
-    ) -> AsyncIterator[tuple[bytes, bytes]]:
+    ) -> AsyncIterator[tuple[bytes, Any]]:
         """Yield keys and values in order, all as of one time (default: `now`); `end` is not included."""
-        yielded_count = 0
+        read, yielded_count = value_reader(kind), 0
         async for page in self._channel.pages(Scan(*to_span(prefix, start, end), to_time(as_of), page_size(limit))):
             for key, _time, value in page.rows:
-                yield key, to_value(key, value or b"")
+                yield key, read(key, to_value(key, value or b""))
                 yielded_count += 1
                 if yielded_count == limit:
                     return
@@ -169,22 +175,25 @@ class RangeKeyspace:
         spans = [(max(first, one.start), min(last, one.end or last)) for one in await self.ranges()]
         return [{"start": start, "end": end, "as_of": at} for start, end in spans if start < end]
 
+    @signatures.find
     async def find(
         self,
         index: str,
         value: Term = None,
+        kind: Any = None,
         *,
         low: Term = None,
         high: Term = None,
         prefix: Key = b"",
         limit: int | None = None,
         as_of: Moment | None = None,
-    ) -> list[tuple[bytes, bytes]]:
+    ) -> list[tuple[bytes, Any]]:
         """Return the keys and values that an index lists, from one snapshot, ordered by the field and then by key.
 
         Args:
             index: Its declared name.
             value: The value of the field. None finds null, arrays, objects, and JSON that does not parse.
+            kind: The type of the values; see `Database.get`.
             low: Instead of `value`, the lowest value. It needs a global index.
             high: The highest value, which is included.
             prefix: Only these keys. With a local index, only their ranges are asked.
@@ -193,7 +202,9 @@ class RangeKeyspace:
         """
         async with self.transaction(isolation="snapshot") as tx:
             tx.read_time = to_time(as_of)
-            return await tx.find(index, value, low=low, high=high, prefix=prefix, limit=limit)
+            found: list[tuple[bytes, Any]]
+            found = await tx.find(index, value, kind, low=low, high=high, prefix=prefix, limit=limit)
+        return found
 
     async def changes(
         self, since: Moment, until: Moment, prefix: Key = b"", *, start: Key = b"", end: Key | None = None
@@ -279,8 +290,8 @@ class RangeKeyspace:
 def transactional(function: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
     """Decorate a function, asynchronous or not, whose first argument is a transaction.
 
-    Called with a keyspace, it runs in a transaction of its own (see `RangeKeyspace.run`). Called with a transaction, it
-    becomes a part of that one.
+    Called with a database or a keyspace in ranges, it runs in a transaction of its own (see their `run`). Called with a
+    transaction of either kind, it becomes a part of that one.
     """
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise UsageError(f"{function.__name__} is a generator, which would run after the commit; return a list")
@@ -293,7 +304,9 @@ def transactional(function: Callable[Concatenate[Any, P], T]) -> Callable[Concat
                 raise UsageError(f"{function.__name__} is asynchronous, but its transaction is not; remove `async`")
             return function(target, *args, **options)
         if is_async != inspect.iscoroutinefunction(target.run):
-            raise UsageError(f"{function.__name__} and its keyspace must both be asynchronous, or both synchronous")
+            raise UsageError(
+                f"{function.__name__} and its database or keyspace must both be asynchronous, or both synchronous"
+            )
         result: T = target.run(lambda tx: function(tx, *args, **options))
         return result
 

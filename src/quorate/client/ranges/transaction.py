@@ -8,13 +8,15 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from itertools import count
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Literal, NoReturn, Self, TypeAlias, get_args
+from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self, TypeAlias, get_args
 
-from quorate.client.keyspace import Key, to_ttl_ms
+from quorate.client import signatures
+from quorate.client.keyspace import to_ttl_ms
 from quorate.client.locks import Held
 from quorate.client.participants import add_command
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
 from quorate.client.ranges.indexes import Catalog, Term, entry_of, entry_span, to_terms
+from quorate.client.values import Key, Value, ValueReader, value_reader
 from quorate.kernel import TimeSpan, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Refused, TimedOut, TooLarge, UsageError
 from quorate.protocols.transactions import (
@@ -32,12 +34,14 @@ from quorate.protocols.transactions import (
     Scan,
     Span,
     Vote,
+    joined_spans,
     term_of,
 )
 from quorate.store import range_calls
 
 if TYPE_CHECKING:
     from quorate.client.database import Database
+    from quorate.client.ranges.keyspace import RangeKeyspace
     from quorate.client.transaction import Transaction
 
 Isolation: TypeAlias = Literal["read-committed", "snapshot", "serializable", "strict-serializable"]
@@ -89,6 +93,11 @@ class RangeTransaction:
         self._renewal: asyncio.Task[None] | None = None
         self._first_read = asyncio.Lock()
         self.db = db
+        # After the commit: the replies to `execute` and to the commands of services.
+        self.replies: list[Any] = []
+        self._expected: dict[bytes, int] = {}
+        # Its parts in other keyspaces, by name.
+        self._others: dict[str, RangeTransaction] = {}
         # They add to the transaction of the default keyspace that commits with this one.
         self._steps: list[Callable[[Transaction], Awaitable[None]]] = []
         # Values and times to live that were set before the time of the keyspace was known.
@@ -114,9 +123,8 @@ class RangeTransaction:
 
     def maybe_end_locally(self) -> bool:
         """End if there is nothing to write, check or release; return whether it did."""
-        if self._stage != "ended" and (
-            self._writes or self._claimed or self._steps or self.isolation == "strict-serializable"
-        ):
+        has_work = self._writes or self._claimed or self._steps or self._expected
+        if self._stage != "ended" and (has_work or self.isolation == "strict-serializable"):
             return False
         self._stage = "ended"
         return True
@@ -136,6 +144,8 @@ class RangeTransaction:
         if self._stage == "ended":
             return
         self._stage = "ended"
+        for other in self._others.values():
+            other._stage = "ended"
         if self._renewal is not None:
             self._renewal.cancel()
         try:
@@ -146,32 +156,41 @@ class RangeTransaction:
                 with contextlib.suppress(OperationError):  # their lease ends them
                     await self._channel.ask(Claim(self._owner, sorted(self._claimed), is_release=True))
 
+    async def commit(self) -> list[Any]:
+        """Commit before the end of the block, and return `replies`. Raise Conflict."""
+        self._require_open()
+        await self.__aexit__(None, None, None)
+        return self.replies
+
     def _require_open(self) -> None:
         if self._stage != "open":
             raise UsageError("a transaction can be used only inside its `with` block")
 
     # -- reads and writes --------
 
-    async def get(self, key: Key, *, lock: bool = False) -> bytes | None:
+    @signatures.get
+    async def get(self, key: Key, kind: Any = None, *, lock: bool = False) -> Any:
         """Return the value of a key, or None.
 
         Args:
             key: The key.
+            kind: The type of the result; see `Database.get`.
             lock: Wait for older transactions that locked it, and keep other writers away. At every isolation level,
                 a commit with writes then fails if the key has changed.
         """
-        return (await self.get_many([key], lock=lock))[0]
+        return (await self.get_many([key], kind, lock=lock))[0]
 
-    async def get_many(self, keys: Iterable[Key], *, lock: bool = False) -> list[bytes | None]:
+    @signatures.get_many
+    async def get_many(self, keys: Iterable[Key], kind: Any = None, *, lock: bool = False) -> list[Any]:
         """Return the values of several keys with one request; see `get`."""
         self._require_open()
-        names = to_keys(keys)
+        names, read = to_keys(keys), value_reader(kind)
         found = {name: self._writes[name] for name in names if name in self._writes}
         if missing := set(names).difference(found):
             if lock:
                 await self._lock(missing)
             found |= await self._read(sorted(missing), is_guarded=lock)
-        return [value and to_value(name, value) for name in names for value in [found[name]]]
+        return [read(name, value and to_value(name, value)) for name in names for value in [found[name]]]
 
     async def _read(self, keys: list[bytes], *, is_guarded: bool) -> dict[bytes, bytes | None]:
         is_fresh = self.isolation == "read-committed"
@@ -184,14 +203,16 @@ class RangeTransaction:
             self._guarded.update(keys)
         return {key: value for key, _time, value in page.rows}
 
+    @signatures.scan_pairs
     def scan(
-        self, prefix: Key = b"", *, start: Key = b"", end: Key | None = None, limit: int | None = None
-    ) -> AsyncIterator[tuple[bytes, bytes]]:
+        self, prefix: Key = b"", kind: Any = None, *, start: Key = b"", end: Key | None = None, limit: int | None = None
+    ) -> AsyncIterator[tuple[bytes, Any]]:
         """Yield keys and values in order, including earlier writes of this transaction; `end` is not included.
 
         At the serializable levels, the commit fails if a key was added, changed or removed in the part that was read.
         """
-        return _rows_of(self._pages(to_span(prefix, start, end), page_size(limit), self._writes), limit)
+        pages = self._pages(to_span(prefix, start, end), page_size(limit), self._writes)
+        return _rows_of(pages, limit, value_reader(kind))
 
     async def _pages(
         self,
@@ -235,16 +256,18 @@ class RangeTransaction:
             rows += [(key, value) for key, value in sorted(found.items(), reverse=True) if value]
         return [(key, to_value(key, stored)) for key, stored in rows[:limit]]
 
+    @signatures.find
     async def find(
         self,
         index: str,
         value: Term = None,
+        kind: Any = None,
         *,
         low: Term = None,
         high: Term = None,
         prefix: Key = b"",
         limit: int | None = None,
-    ) -> Page:
+    ) -> list[tuple[bytes, Any]]:
         """Search an index, including earlier writes of this transaction; see `RangeKeyspace.find`.
 
         At the serializable levels, the commit fails if the result has changed; with a local index, if any key with the
@@ -260,7 +283,7 @@ class RangeTransaction:
             pages = self._pages(span, row_count, own, where=(field, terms[0]))
         else:
             raise UsageError(f'the local index {index} finds only equal values; low and high need kind = "global"')
-        return [row async for row in _rows_of(pages, limit)]
+        return [row async for row in _rows_of(pages, limit, value_reader(kind))]
 
     async def _indexed_pages(
         self, field: str, terms: tuple[bytes, bytes], span: Span, row_count: int
@@ -293,7 +316,7 @@ class RangeTransaction:
                 self.read_time = self._channel.time
         return self.read_time
 
-    def put(self, key: Key, value: Key | int, *, ttl: TimeSpan | None = None) -> None:
+    def put(self, key: Key, value: Value, *, ttl: TimeSpan | None = None) -> None:
         """Set a key when the transaction commits. It expires `ttl` after this call; without `ttl`, never."""
         self._require_open()
         is_early = ttl is not None and not self._channel.isolation
@@ -325,6 +348,26 @@ class RangeTransaction:
             tx.require(held)
 
         self._join(require)
+
+    def expect(self, key: Key, version: int) -> None:
+        """Commit only if a key has this version, the time of its last commit (0: absent); otherwise raise Conflict."""
+        self._require_open()
+        self._expected[to_key(key)] = version
+
+    def tx_in(self, keyspace: "RangeKeyspace | str") -> "RangeTransaction":
+        """Return the part of this transaction in a keyspace in ranges; see `Transaction.tx_in`."""
+        from quorate.client.ranges.inner import InnerTransaction  # a subclass
+
+        name = keyspace if isinstance(keyspace, str) else keyspace.name
+        if name != self._channel.name and name not in self._others:
+
+            async def enlist(tx: "Transaction") -> None:
+                tx.enlist((InnerTransaction, name), inner)
+
+            self._join(enlist)
+            assert self.db is not None, "`_join` has checked it"
+            inner = self._others[name] = InnerTransaction(self.db.ranges(name)._channel, self)
+        return self._others.get(name, self)
 
     def _join(self, step: "Callable[[Transaction], Awaitable[None]]") -> None:
         """Call a function at the commit, with the transaction of the default keyspace that commits with this one."""
@@ -377,7 +420,7 @@ class RangeTransaction:
         points, spans = self._reads_outside(ignored)
         parts = [Keys(points[at : at + KEY_COUNT_MAX]) for at in range(0, len(points), KEY_COUNT_MAX)]
         places = range(0, len(spans), _CHECKED_SPAN_COUNT)
-        for part in parts + [Keys(spans=_joined(spans[at : at + _CHECKED_SPAN_COUNT])) for at in places]:
+        for part in parts + [Keys(spans=joined_spans(spans[at : at + _CHECKED_SPAN_COUNT])) for at in places]:
             self._raise_for(await self._channel.ask(Check(part, self.read_time)))
 
     async def inherit_reads(self, earlier: "RangeTransaction", *, ignored: Span) -> None:
@@ -388,7 +431,7 @@ class RangeTransaction:
         # `Check` would miss a commit in progress that gets a time before `at`. A read at that time waits for it.
         if changed := await self._changed(points, earlier.read_time):
             earlier.raise_conflict(changed[0])
-        for span in _joined(spans):
+        for span in joined_spans(spans):
             async for page in self._channel.pages(Scan(*span, at, 1, earlier.read_time)):
                 if page.rows:
                     earlier.raise_conflict(page.rows[0][0])
@@ -420,13 +463,25 @@ class RangeTransaction:
 
     def _compared(self) -> Keys:
         if self.isolation.endswith("serializable"):
-            return Keys(sorted(self._reads), _joined(self._spans))
+            return Keys(sorted(self._reads), joined_spans(self._spans))
         has_snapshot = self.isolation == "snapshot" and self.read_time
         return Keys(sorted(self._guarded.union(self._writes if has_snapshot else ())))
+
+    async def _check_expected(self) -> None:
+        """Compare the expected versions with the snapshot. The commit then compares the keys with it too."""
+        if not self._expected:
+            return
+        page = await self._channel.ask(Get(sorted(self._expected), await self._fix_time()))
+        self._reads.update(self._expected)
+        self._guarded.update(self._expected)
+        for key, time, value in page.rows:
+            if (time if value else 0) != self._expected[key]:
+                self.raise_conflict(key)
 
     async def _as_transaction(self) -> "Transaction":
         """Return a transaction of the store with the commands of services, and then the commit of this one."""
         assert self.db is not None, "`_join` has checked it"
+        await self._check_expected()
         tx, compared = self.db.transaction(), self._compared()
         for step in self._steps:
             await step(tx)
@@ -451,6 +506,7 @@ class RangeTransaction:
             if not tx.has_conflict:
                 raise
             self.raise_conflict(None)
+        self.replies = replies[:-1] if self._writes or self._compared() else replies
         if self._writes:
             self.commit_time = replies[-1]
             self._channel.seen = max(self._channel.seen, self.commit_time)
@@ -460,9 +516,10 @@ class RangeTransaction:
         if self._steps:
             await self._commit_jointly()
             return
+        await self._check_expected()
         compared = self._compared()
         needs_check = self.isolation == "strict-serializable" and not self._channel.has_commit_wait
-        if not self._writes and not (compared and needs_check):
+        if not self._writes and not (compared and (needs_check or self._expected)):
             return
         self._require_small(compared)
         if not self._writes:
@@ -494,23 +551,14 @@ class RangeTransaction:
                 raise TimedOut("the outcome is no longer known; the transaction may have committed")
 
 
-async def _rows_of(pages: AsyncIterator[Page], limit: int | None) -> AsyncIterator[tuple[bytes, bytes]]:
-    """Yield the keys and strings of pages, up to a limit."""
+async def _rows_of(
+    pages: AsyncIterator[Page], limit: int | None, read: ValueReader
+) -> AsyncIterator[tuple[bytes, Any]]:
+    """Yield the keys and values of pages, up to a limit."""
     yielded_count = 0
     async for page in pages:
         for key, stored in page:
-            yield key, to_value(key, stored)
+            yield key, read(key, to_value(key, stored))
             yielded_count += 1
             if yielded_count == limit:
                 return
-
-
-def _joined(spans: list[Span]) -> list[Span]:
-    """Return the same keys as sorted spans that do not overlap."""
-    joined: list[Span] = []
-    for start, end in sorted(spans):
-        if joined and start <= joined[-1][1]:
-            joined[-1] = (joined[-1][0], max(joined[-1][1], end))
-        elif start < end:
-            joined.append((start, end))
-    return joined

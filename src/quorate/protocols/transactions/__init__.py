@@ -48,6 +48,7 @@ from quorate.protocols.transactions.messages import (
     Vote,
     Votes,
     born_at,
+    joined_spans,
     make_id,
     split_group,
 )
@@ -118,6 +119,7 @@ __all__ = [
     "decide",
     "encode_ordered",
     "expired_keys",
+    "joined_spans",
     "make_id",
     "split_expiry",
     "split_group",

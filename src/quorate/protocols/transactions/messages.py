@@ -79,6 +79,17 @@ class Keys(msgspec.Struct, array_like=True, gc=False):
         return Keys(points, [(max(a, start), min(b, end)) for a, b in self.spans if a < end and start < b])
 
 
+def joined_spans(spans: list[Span]) -> list[Span]:
+    """Return the same keys as sorted spans that do not overlap."""
+    joined: list[Span] = []
+    for start, end in sorted(spans):
+        if joined and start <= joined[-1][1]:
+            joined[-1] = (joined[-1][0], max(joined[-1][1], end))
+        elif start < end:
+            joined.append((start, end))
+    return joined
+
+
 def with_group(keys: Keys, group: int) -> Keys:
     """Return the keys of a joint commit, as its ranges store them: with a span beyond all keys that names its group."""
     return Keys(keys.points, [*keys.spans, (END, END + group.to_bytes(4))])

@@ -25,6 +25,9 @@ _STRING_OR_BRACKET: Final = re.compile(_STRING.pattern + rb"|[\[{]|[\]}]", re.DO
 # Translate brackets to the signed bytes 1 and -1, and delete all other bytes.
 _STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _OTHERS: Final = bytes(range(256)).translate(None, b"[{]}")
+_MARK: Final = float("inf")
+_MARK_START: Final = b'[1e999,"'
+_parse_marks: Final = msgspec.json.Decoder(float_hook=float).decode
 
 
 def split_expiry(stored: bytes) -> tuple[int, bytes]:
@@ -58,14 +61,34 @@ def term_of(stored: bytes | None, field: str) -> bytes:
     if value[:1] != STRING or not (text := value[1:].lstrip()).startswith(b"{"):
         return b""
     try:
-        found = msgspec.json.decode(_shallow(text))
+        found = _parse(_shallow(text))
         for name in field.split("."):
             if not isinstance(found, dict) or name not in found:
                 return b""
-            found = found[name]
+            found = _unmarked(found[name])
         return encode_ordered([None if isinstance(found, list | dict) else found])
     except (msgspec.DecodeError, ValueError, OverflowError):
         return encode_ordered([None])
+
+
+def _parse(text: bytes) -> Any:
+    """Parse JSON, in which the marks of typed values (`payloads/marks.py`) become arrays that begin with `_MARK`."""
+    try:
+        return msgspec.json.decode(text)
+    except msgspec.ValidationError:
+        if _MARK_START not in text:
+            raise
+    return _parse_marks(text)
+
+
+def _unmarked(tree: Any) -> Any:
+    """Return the object, time or path that a mark stands for, as plain JSON; None for infinity."""
+    match tree:
+        case [float(first), "type", _, content] if first == _MARK:
+            return _unmarked(content)
+        case [float(first), "datetime" | "time" | "path", str(text), *_] if first == _MARK:
+            return text
+    return None if tree in (_MARK, -_MARK) else tree
 
 
 def _shallow(text: bytes) -> bytes:

@@ -51,6 +51,7 @@ from quorate.protocols.transactions import (
     born_at,
     split_expiry,
 )
+from quorate.server.ranges.call_reads import read_for
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.key_listing import KeyListing
@@ -307,18 +308,22 @@ class Clients:
         deadline = self._shared.now() + self._shared.context.config.request_timeout
         for attempt in count():
             if not attempt or await gateway.claim(Claim(owner, keys)) == DONE:
-                read = await gateway.get(Get(keys, is_latest=True)) if keys else Rows(0, [])
+                read, compared = await self.read_for(calls)
                 replies, writes = await self.run_calls(calls, read)
                 if not writes and attempt:
                     await gateway.claim(Claim(owner, keys, is_release=True))
                 if not writes:
                     return replies
-                if time := await self._maybe_commit(Keys(keys), read.at, writes, owner):
+                if time := await self._maybe_commit(compared, read.at, writes, owner):
                     return [call.dated(reply, time) for call, reply in zip(calls, replies, strict=True)]
             if self._shared.now() > deadline:
                 break
             await asyncio.sleep(rng.random() * min(1 + attempt, 16) / 1_000)
         raise Conflict("other clients kept changing the keys of this request; it was not executed")
+
+    async def read_for(self, calls: Sequence[range_calls.Call]) -> tuple[Rows, Keys]:
+        """Return the rows for calls, and the keys that their commit must compare."""
+        return await read_for(self.gateway, calls, self._prefix)
 
     async def run_calls(self, calls: Sequence[range_calls.Call], read: Rows) -> range_calls.Outcome:
         """Return the replies to calls and their writes. Raise Unreachable for an expiry that would come too early."""

@@ -24,7 +24,7 @@ from quorate.kernel.errors import (
     UsageError,
     from_code,
 )
-from quorate.protocols.transactions import COMMAND, DONE, Claim, Commit, Coordinator, Get, Keys, Rows, Vote
+from quorate.protocols.transactions import COMMAND, DONE, Claim, Commit, Coordinator, Vote
 from quorate.server.part import PartContext
 from quorate.server.routing.shares import Share
 from quorate.store import NIL_ARRAY, CommandError, Reply, ReplyError, decisions, named_keys, place_of, range_calls
@@ -150,9 +150,9 @@ class JointCommit:
             part.is_claimed = True
             if await gateway.claim(Claim(part.owner, keys)) != DONE:
                 return _AGAIN
-        read = await gateway.get(Get(keys, is_latest=True)) if keys else Rows(0, [])
+        read, compared = await part.clients.read_for([call])
         (reply,), writes = await part.clients.run_calls([call], read)
-        part.commit = Commit(gateway.new_id(), read.at, Keys(keys), writes, part.owner)
+        part.commit = Commit(gateway.new_id(), read.at, compared, writes, part.owner)
         return reply
 
     async def _prepare(self, part: _Part) -> Vote:

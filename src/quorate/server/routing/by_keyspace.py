@@ -16,7 +16,18 @@ from quorate.server.part import KeyspacePart, Lanes
 from quorate.server.routing.sequencer import Sequencers, Slot
 from quorate.server.routing.shares import JointRequest, Share, shares_of
 from quorate.server.routing.without_scripts import NO_SCRIPTS, has_scripts
-from quorate.store import Answer, Caller, Command, CommandSpec, ReplyError, find, leaderless, named_keys
+from quorate.store import (
+    Answer,
+    Caller,
+    Command,
+    CommandSpec,
+    ReplyError,
+    find,
+    leaderless,
+    named_keys,
+    phantoms,
+    prefix_end,
+)
 
 LaneName: TypeAlias = Literal["write", "read", "local"]
 """How a command is sent to Raft. Other parts treat all three alike, except that a local read asks one copy."""
@@ -182,6 +193,8 @@ class Chooser:
             return None
         if not claims[0].prefix:
             return claims[0]
+        if name == phantoms.COMMAND and len(command.args) > 2:
+            return _holder_of_span(claims, *command.args[1:3])
         found: dict[str | None, Chosen | None] = {}
         for key in named_keys(command):
             owner = next((one for one in claims if key.startswith(one.prefix)), None)
@@ -293,6 +306,21 @@ def rekeyed(args: list[bytes], rename: Callable[[bytes], bytes], spec: CommandSp
     for place in range(first, min(last + 1, len(args)), step):
         renamed[place] = rename(args[place])
     return renamed
+
+
+def _holder_of_span(claims: tuple[Chosen, ...], start: bytes, end: bytes) -> Chosen | ReplyError | None:
+    """Return the keyspace that has all keys of a span, None for Raft, or an error."""
+    for one in claims:
+        limit = prefix_end(one.prefix)
+        if start.startswith(one.prefix) and (limit is None or b"" < end <= limit):
+            return one
+        if (limit is None or start < limit) and not b"" < end <= one.prefix:
+            return ReplyError(
+                "CROSSKEYSPACE",
+                f"a scan in a transaction has keys inside and outside of keyspace {one.name}; scan its prefix and the "
+                "other keys separately. Nothing was done",
+            )
+    return None
 
 
 def _refusal(command: bytes, chosen: Chosen) -> ReplyError:

@@ -20,7 +20,7 @@ _FLAGS: Final = {"readonly": "read", **{flag: flag for flag in ("write", "fast",
 _REPORTS: Final = "client|list config|get lastsave latency|history latency|latest role slowlog|get slowlog|len"
 # A member is a subcommand, a command with all its subcommands, or a file in `store/commands`.
 _MEMBERS: Final = {
-    "keyspace": "keys.py scan.py expire.py flush.py",
+    "keyspace": "phantoms.py keys.py scan.py expire.py flush.py",
     "string": "strings.py counters.py quorate.expect quorate.get quorate.put",
     "list": "lists.py sort.py blmove blmpop blpop brpop brpoplpush",
     "set": "sets.py sort.py",
@@ -33,7 +33,7 @@ _MEMBERS: Final = {
     "service": "events.py queues.py tenures.py throttle.py",
     "scripting": "scripts.py fcall fcall_ro function script",
     "transaction": "discard exec multi unwatch watch quorate.exec",
-    "connection": "asking auth client command echo hello ping quit readonly readwrite reset select wait",
+    "connection": "asking auth client command echo hello ping quit readonly readwrite reset select sentinel wait",
     "pubsub": "pubsub",
     "read": "quorate.watch",
     "monitor": f"{_REPORTS} cluster info quorate.members|list time",

@@ -117,7 +117,7 @@ class Guard(NamedTuple):
         level = LEVELS.get(spec.name, outer + 1)
         if level <= outer:
             raise DeniedError("command", name)
-        if name in _FOR_ALL or "no_auth" in spec.flags:
+        if name in _FOR_ALL or spec.name == "sentinel" or "no_auth" in spec.flags:
             return
         if name in WRAPPERS:
             self._check_wrapper(db, name, args, level)
@@ -251,7 +251,7 @@ def _needs(spec: CommandSpec, args: list[bytes]) -> Iterator[_Need]:
                 yield _span("R", prefix)
         case "quorate.eappend" | "quorate.eread", [_, prefix, *_]:
             yield _span(first, prefix)
-        case "quorate.scan", [_, start, end, _]:
+        case "quorate.scan" | "quorate.only", [_, start, end, *_]:
             yield _Need("R", start, end)
         case "keys", [_, pattern]:
             yield _span("R", fixed_prefix(pattern))

@@ -1,0 +1,51 @@
+"""What the reads of `Database` return, and how it lists keys."""
+
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
+
+from quorate.client.executor import Executor
+from quorate.client.values import Key, to_bytes
+from quorate.store import prefix_end
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    V = typing_extensions.TypeVar("V", default=bytes)
+else:  # defaults need Python 3.13
+    V = TypeVar("V")
+
+SCAN_PAGE_COUNT: Final = 256
+
+
+class Versioned(NamedTuple, Generic[V]):
+    """A value and the revision of its last change; (None, 0) if the key is absent."""
+
+    value: V | None
+    version: int
+
+
+class Item(NamedTuple, Generic[V]):
+    """A key with its state. The value is None if it is not a string (a hash, a list …)."""
+
+    key: bytes
+    value: V | None
+    version: int
+
+
+def to_bounds(prefix: Key, start: Key | None, end: Key | None) -> tuple[bytes, bytes]:
+    """Return the first key of a scan, and the key before which it ends; b"" if it has no end."""
+    first = max(to_bytes(prefix), to_bytes(start) if start is not None else b"")
+    ends = [bound for bound in (prefix_end(to_bytes(prefix)), to_bytes(end or b"")) if bound]
+    return first, min(ends, default=b"")
+
+
+async def items_in(executor: Executor, first: bytes, last: bytes, limit: int | None) -> AsyncIterator[Item]:
+    """Yield all keys between two bounds. The limit of the caller only sets the size of the pages."""
+    page_count = min(limit or SCAN_PAGE_COUNT, SCAN_PAGE_COUNT)
+    while True:
+        page = await executor.read([b"QUORATE.SCAN", first, last, b"%d" % page_count], "linearizable")
+        for key, value, version in page:
+            yield Item(key, value, version)
+        if len(page) < page_count:
+            return
+        first = page[-1][0] + b"\x00"

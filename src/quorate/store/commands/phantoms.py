@@ -1,0 +1,46 @@
+"""The check of a scan at the commit of a transaction.
+
+The transaction watches the keys that its scan has returned, which covers changes and removals. This command covers the
+keys that were added (phantoms). A keyspace in ranges runs it on the first such key that its gateway finds, and compares
+the span in the commit.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from quorate.store.command import Command, command
+from quorate.store.limits import ORDERED
+from quorate.store.reply import OK, CommandError, Reply, ReplyError
+from quorate.store.state.ordered_keys import keys_in_order
+from quorate.store.state.space import Space
+
+COMMAND: Final = b"QUORATE.ONLY"
+FOUND: Final = "a key was added to the span of a scan"
+
+
+def check(start: bytes, end: bytes, keys: Sequence[bytes]) -> Command:
+    """Return the command that fails if a span has other keys than these. An empty end means no upper bound."""
+    return Command(0, [COMMAND, start, end, *keys])
+
+
+@command(
+    "QUORATE.ONLY start end [key …]: fails with CONFLICT if there are other keys in the span", -3, "readonly", since=3
+)
+def _only(space: Space, args: list[bytes]) -> Reply:
+    if space.store.limits.group_count > 1:
+        raise CommandError(
+            "ERR",
+            "a transaction cannot scan the default keyspace if group_count is above 1, because the keys of a span are "
+            "in all groups; read the keys with get_many, or keep them in ranges",
+        )
+    space.store.spend(ORDERED * len(args))
+    return compare(args, keys_in_order(space, args[1], args[2] or None))
+
+
+def compare(args: list[bytes], keys: Iterable[bytes]) -> Reply:
+    """Return the reply to the command, given existing keys in and around its span."""
+    _, start, end, *listed = args
+    known = set(listed)
+    if any(key not in known and start <= key and not b"" < end <= key for key in keys):
+        return ReplyError("CONFLICT", FOUND)
+    return OK
