@@ -52,8 +52,18 @@ if TYPE_CHECKING:
         WrongType,
     )
     from quorate.resilience import Rejected
-    from quorate.services import CallCycle, Drop, InDoubt, JobFailed, KeyReused, RemoteError, Undo
-    from quorate.services.workflows import Failed, Paused, StepCancelled
+    from quorate.services import (
+        CallCycle,
+        Drop,
+        Failed,
+        InDoubt,
+        JobFailed,
+        KeyReused,
+        Paused,
+        RemoteError,
+        StepCancelled,
+        Undo,
+    )
     from quorate.sim import simulate
 
 __version__ = "0.2.0"
@@ -118,8 +128,18 @@ _PACKAGES = {
     "api": ("App", "connect", "join", "open", "restore_backup", "save_backup"),
     "client": ("SessionForgotten", "transactional"),
     "resilience": ("Rejected",),
-    "services": ("CallCycle", "Drop", "InDoubt", "JobFailed", "KeyReused", "RemoteError", "Undo"),
-    "services.workflows": ("Failed", "Paused", "StepCancelled"),
+    "services": (
+        "CallCycle",
+        "Drop",
+        "Failed",
+        "InDoubt",
+        "JobFailed",
+        "KeyReused",
+        "Paused",
+        "RemoteError",
+        "StepCancelled",
+        "Undo",
+    ),
     "sim": ("simulate",),
 }
 

@@ -114,6 +114,23 @@ async def test_a_limit_that_is_checked_by_a_scan_holds_through_a_crash(bed):
 
 @pytest.mark.slow
 @simulated()
+async def test_a_phantom_repeats_a_job_without_using_up_its_attempts(bed):
+    queue, counts = bed.db.queue("count", attempts=1), []
+
+    @queue.worker()
+    async def count(job):
+        counts.append(len(await keys_of(job.tx.scan("k"))))
+        if len(counts) == 1:
+            await bed.db.put("k1", 1)
+        job.tx.put("count", counts[-1])
+
+    await queue.put(None)
+    await asyncio.sleep(3)
+    assert (counts, await bed.db.get("count", int)) == ([0, 1], 1)
+
+
+@pytest.mark.slow
+@simulated()
 async def test_a_scan_over_two_keyspaces_is_refused_and_parts_lead_to_each_other(bed):
     with pytest.raises(Refused, match="separately"):
         await bed.db.run(lambda tx: keys_of(tx.scan()))

@@ -107,7 +107,7 @@ class Database:
     async def get_many(
         self, keys: Iterable[Key], kind: Any = None, *, consistency: Consistency = "linearizable"
     ) -> list[Any]:
-        """Return the values of several keys; see `get`. Keys of one keyspace and Raft group are read at one time."""
+        """Return the values of several keys; see `get`. Those of one keyspace and group come from one state."""
         names, read = to_names(keys), value_reader(kind)
         try:
             values = await self.executor.read([b"MGET", *names], consistency) if names else []

@@ -264,11 +264,11 @@ class Transaction:
 
     async def _commit(self, parts: list["Transaction"]) -> list[Any]:
         watches = [(0, key, version) for one in (*parts, self) for key, version in one._watches.items()]
-        added = [
+        checks = [
             phantoms.check(scan.first, scan.reached, scan.keys) for scan in self._scans if scan.reached is not None
         ]
-        added += [command for part in parts for command in part._commands]
-        command = transaction(0, watches, [*added, *self._commands], self._holds, is_atomic=True)
+        added = [command for part in parts for command in part._commands]
+        command = transaction(0, watches, [*checks, *added, *self._commands], self._holds, is_atomic=True)
         if len(command.args[1]) > TRANSACTION_BYTES_MAX:
             raise TooLarge(
                 f"a transaction may have at most {TRANSACTION_BYTES_MAX:,} bytes, got {len(command.args[1]):,}; "
@@ -282,7 +282,8 @@ class Transaction:
         if replies is None or isinstance(replies, NilArray):
             self.has_conflict = True
             raise Conflict("a key that was read has changed; nothing was applied")
-        self.replies, self._has_ended, self._is_applied = list(replies[len(added) :]), True, True
+        replies, self._is_applied = replies[len(checks) :], True
+        self.replies, self._has_ended = list(replies[len(added) :]), True
         return self.replies
 
     async def __aenter__(self) -> Self:

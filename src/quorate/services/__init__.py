@@ -40,7 +40,19 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.streams.events import Event, StoredEvent
     from quorate.services.streams.stream import GroupCounts, Stream
     from quorate.services.values import Span, decode, encode, to_seconds
-    from quorate.services.workflows import AnyWorkflow, Run, Startable, Undo, Workflow, WorkflowWorker, step, workflow
+    from quorate.services.workflows import (
+        AnyWorkflow,
+        Failed,
+        Paused,
+        Run,
+        Startable,
+        StepCancelled,
+        Undo,
+        Workflow,
+        WorkflowWorker,
+        step,
+        workflow,
+    )
     from quorate.services.workflows.index import count_runs, run_counts_key
     from quorate.services.workflows.isolation import refuse_in_workflow, running_loop
     from quorate.services.workflows.listing import workflow_counts, workflow_page
@@ -64,6 +76,7 @@ __all__ = [
     "CustomerTransaction",
     "Drop",
     "Event",
+    "Failed",
     "FailedJob",
     "FencedObject",
     "FencingMiddleware",
@@ -79,6 +92,7 @@ __all__ = [
     "JobPage",
     "KeyReused",
     "Limit",
+    "Paused",
     "Plan",
     "Queue",
     "Registration",
@@ -89,6 +103,7 @@ __all__ = [
     "Service",
     "Span",
     "Startable",
+    "StepCancelled",
     "StoredEvent",
     "Stream",
     "Timeline",

@@ -1,5 +1,6 @@
 """A transaction over ranges inside the transaction of a job, a step, an event or `db.transaction()`."""
 
+import weakref
 from typing import TYPE_CHECKING, Any, Self
 
 from quorate.client.locks import Held
@@ -17,9 +18,17 @@ class InnerTransaction(RangeTransaction):
 
     def __init__(self, channel: Channel, outer: "Transaction | RangeTransaction") -> None:
         super().__init__(channel, "serializable", db=outer.db)
-        self._outer = outer
+        # Weak, so that a transaction that is dropped releases its participants at once.
+        self._outer = weakref.ref(outer)
         self._stage = "open"
         self._part: Transaction | None = None
+
+    @property
+    def outer(self) -> "Transaction | RangeTransaction":
+        """The transaction that commits this one."""
+        if (outer := self._outer()) is None:
+            raise UsageError("the transaction has ended; use it inside its block or handler")
+        return outer
 
     async def __aenter__(self) -> Self:
         return self
@@ -37,11 +46,11 @@ class InnerTransaction(RangeTransaction):
 
     def require(self, held: Held) -> None:
         """Commit the outer transaction only while this client holds a lock."""
-        self._outer.require(held)
+        self.outer.require(held)
 
     def tx_in(self, keyspace: "RangeKeyspace | str") -> RangeTransaction:
         """Return the part of the outer transaction in a keyspace."""
-        return self._outer.tx_in(keyspace)
+        return self.outer.tx_in(keyspace)
 
     async def commit(self) -> list[Any]:
         """Raise UsageError."""
