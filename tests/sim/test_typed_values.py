@@ -12,6 +12,7 @@ import msgspec
 import pydantic
 import pytest
 
+import quorate.sync
 from quorate import BadPayload, UsageError, WrongType
 from quorate.client.values import encode_value, value_reader
 from quorate.protocols.transactions import STRING, encode_ordered, term_of
@@ -140,3 +141,13 @@ async def test_every_reader_returns_objects(bed):
     await db.execute("RPUSH", "list", "x")
     with pytest.raises(WrongType):
         await db.get_many(["u:ada", "list"])
+
+
+@pytest.mark.real
+def test_keyspaces_hold_objects_too():
+    keyspaces = {"raft": {"prefix": "r:"}, "carts": {"replication": {"by": "leaderless", "replicas": 1}}}
+    with quorate.sync.open(":memory:", keyspaces=keyspaces) as db:
+        for keyspace in map(db.keyspace, keyspaces):
+            keyspace.put("ada", ADA)
+            assert [keyspace.get("ada", User), *keyspace.get_many(["ada", "no"], User)] == [ADA, ADA, None]
+        assert db.keyspace("carts").siblings("ada", User).values == [ADA]

@@ -6,8 +6,8 @@ from quorate.client.binding import abandon, fork_count
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, back_off
 from quorate.client.database import CLOSE_GRACE_S, Database
 from quorate.client.executor import Consistency, Executor, KeyChange
-from quorate.client.items import Item, Versioned
-from quorate.client.keyspace import Keyspace, KeyspaceSession, Level, Siblings
+from quorate.client.items import Item, Siblings, Versioned
+from quorate.client.keyspace import Keyspace, KeyspaceSession, Level
 from quorate.client.local import LocalExecutor
 from quorate.client.lock_cycles import enclosing_blocks, set_enclosing_blocks
 from quorate.client.locks import Held, Lock

@@ -1,4 +1,4 @@
-"""What the reads of `Database` return, and how it lists keys."""
+"""What reads return, and how `Database` and `Transaction` list keys."""
 
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
@@ -30,6 +30,13 @@ class Item(NamedTuple, Generic[V]):
     key: bytes
     value: V | None
     version: int
+
+
+class Siblings(NamedTuple, Generic[V]):
+    """The concurrent values of a key, and a token that covers them."""
+
+    values: list[V]
+    token: bytes
 
 
 def to_bounds(prefix: Key, start: Key | None, end: Key | None) -> tuple[bytes, bytes]:

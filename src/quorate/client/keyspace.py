@@ -5,6 +5,7 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from quorate.client import signatures
 from quorate.client.executor import Executor
+from quorate.client.items import Siblings
 from quorate.client.session_tokens import TOKENS_MAX, Guarantees, SessionMarks
 from quorate.client.values import Key, Value, encode_value, to_bytes, to_names, value_reader
 from quorate.kernel import TimeSpan, parse_span
@@ -20,13 +21,6 @@ KEYS_MAX: Final = 100_000
 """Maximum number of keys that a session tracks. Above it, requests for new keys are refused."""
 
 TTL_S_MAX: Final = 10_000_000_000
-
-
-class Siblings(NamedTuple):
-    """The concurrent values of a key, and a token that covers them."""
-
-    values: list[bytes]
-    token: bytes
 
 
 class Described(NamedTuple):
@@ -95,10 +89,12 @@ class Keyspace:
         """Delete a key of any type; return whether the nearest copy had it."""
         return bool(await self._do([b"DEL", to_bytes(key)], level, token))
 
-    async def siblings(self, key: Key, *, level: Level = "") -> Siblings:
-        """Return all concurrent values of a key."""
-        token, values = await self._ask([b"QUORATE.SIBLINGS", to_bytes(key)], level)
-        return Siblings(list(values), token)
+    @signatures.siblings
+    async def siblings(self, key: Key, kind: Any = None, *, level: Level = "") -> Siblings[Any]:
+        """Return all concurrent values of a key; see `get`."""
+        name, read = to_bytes(key), value_reader(kind)
+        token, values = await self._ask([b"QUORATE.SIBLINGS", name], level)
+        return Siblings([read(name, value) for value in values], token)
 
     async def resolve(self, key: Key, token: bytes, value: Value | None, *, level: Level = "") -> int:
         """Replace the values that a token covers with one value, or delete them; return how many values remain."""

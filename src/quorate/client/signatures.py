@@ -6,7 +6,7 @@ The decorators change nothing at run time. They spare each method three overload
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
 
-from quorate.client.items import Item, Versioned
+from quorate.client.items import Item, Siblings, Versioned
 from quorate.client.ranges.indexes import Term
 from quorate.client.values import Key
 
@@ -52,6 +52,17 @@ class GetVersioned(Protocol[P]):
     def __call__(self, key: Key, kind: type[T] = ..., *_: P.args, **__: P.kwargs) -> Call[Versioned[T]]: ...
     @overload
     def __call__(self, key: Key, kind: object = ..., *_: P.args, **__: P.kwargs) -> Call[Versioned[Any]]: ...
+
+
+class GetSiblings(Protocol[P]):
+    """The type of `siblings`."""
+
+    @overload
+    def __call__(self, key: Key, kind: None = ..., *_: P.args, **__: P.kwargs) -> Call[Siblings[bytes]]: ...
+    @overload
+    def __call__(self, key: Key, kind: type[T] = ..., *_: P.args, **__: P.kwargs) -> Call[Siblings[T]]: ...
+    @overload
+    def __call__(self, key: Key, kind: object = ..., *_: P.args, **__: P.kwargs) -> Call[Siblings[Any]]: ...
 
 
 class ScanItems(Protocol[P]):
@@ -118,6 +129,11 @@ def get_many(method: Callable[Concatenate[Any, Any, Any, P], object]) -> GetMany
 def get_versioned(method: Callable[Concatenate[Any, Any, Any, P], object]) -> GetVersioned[P]:
     """Give a method the type `GetVersioned`."""
     return cast("GetVersioned[P]", method)
+
+
+def siblings(method: Callable[Concatenate[Any, Any, Any, P], object]) -> GetSiblings[P]:
+    """Give a method the type `GetSiblings`."""
+    return cast("GetSiblings[P]", method)
 
 
 def scan_items(method: Callable[Concatenate[Any, Any, Any, P], object]) -> ScanItems[P]:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
 
 from quorate.api.blocking.bridge import blocking, iterated
-from quorate.client import Item, Key, Term, Versioned, signatures
+from quorate.client import Item, Key, Siblings, Term, Versioned, signatures
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -41,6 +41,17 @@ class SyncGetVersioned(Protocol[P]):
     def __call__(self, key: Key, kind: type[T] = ..., *_: P.args, **__: P.kwargs) -> Versioned[T]: ...
     @overload
     def __call__(self, key: Key, kind: object = ..., *_: P.args, **__: P.kwargs) -> Versioned[Any]: ...
+
+
+class SyncGetSiblings(Protocol[P]):
+    """The type of `siblings`."""
+
+    @overload
+    def __call__(self, key: Key, kind: None = ..., *_: P.args, **__: P.kwargs) -> Siblings[bytes]: ...
+    @overload
+    def __call__(self, key: Key, kind: type[T] = ..., *_: P.args, **__: P.kwargs) -> Siblings[T]: ...
+    @overload
+    def __call__(self, key: Key, kind: object = ..., *_: P.args, **__: P.kwargs) -> Siblings[Any]: ...
 
 
 class SyncScanItems(Protocol[P]):
@@ -101,6 +112,11 @@ def get_many(method: signatures.GetMany[P]) -> SyncGetMany[P]:
 def get_versioned(method: signatures.GetVersioned[P]) -> SyncGetVersioned[P]:
     """Return the synchronous version of a method."""
     return cast("SyncGetVersioned[P]", blocking(cast("Any", method)))
+
+
+def siblings(method: signatures.GetSiblings[P]) -> SyncGetSiblings[P]:
+    """Return the synchronous version of a method."""
+    return cast("SyncGetSiblings[P]", blocking(cast("Any", method)))
 
 
 def scan_items(method: signatures.ScanItems[P]) -> SyncScanItems[P]:

@@ -150,7 +150,7 @@ class SyncKeyspace(Twin[Keyspace]):
     get_many = signatures.get_many(Keyspace.get_many)
     put = blocking(Keyspace.put)
     delete = blocking(Keyspace.delete)
-    siblings = blocking(Keyspace.siblings)
+    siblings = signatures.siblings(Keyspace.siblings)
     resolve = blocking(Keyspace.resolve)
     increment = blocking(Keyspace.increment)
     add = blocking(Keyspace.add)
