@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any, Generic, Literal, ParamSpec, TypeVar
 
+from quorate.api.blocking import signatures
 from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated, wrapped
 from quorate.api.blocking.store import SyncTransaction
 from quorate.kernel.errors import OperationError, UsageError
@@ -95,7 +96,7 @@ class SyncFlags(Twin[Flags]):
 class SyncCustomerTransaction(Twin[CustomerTransaction]):
     """See `CustomerTransaction`."""
 
-    get = blocking(CustomerTransaction.get)
+    get = signatures.get(CustomerTransaction.get)
 
     def __init__(self, loop: Loop, inner: CustomerTransaction) -> None:
         super().__init__(loop, inner)
