@@ -68,6 +68,12 @@ async def test_the_methods_do_the_same(bed):
                     await tx.get(p + "1")
                     if writes:
                         tx.put(p + "1", "lost")
+        with pytest.raises(Conflict):  # noqa: PT012
+            async with place.transaction() as tx:
+                await tx.get(p + "9")
+                tx.expect(p + "5", versions[2])
+                await place.put(p + "5", "after the snapshot")
+                tx.put(p + "1", "lost")
         with pytest.raises(Fenced):
             async with place.transaction() as tx:
                 tx.require(held)
@@ -120,13 +126,13 @@ async def test_a_phantom_repeats_a_job_without_using_up_its_attempts(bed):
     @queue.worker()
     async def count(job):
         counts.append(len(await keys_of(job.tx.scan("k"))))
-        if len(counts) == 1:
-            await bed.db.put("k1", 1)
+        if len(counts) < 25:  # a Conflict that a handler raises by itself is repeated only 20 times
+            await bed.db.put(f"k{len(counts)}", 1)
         job.tx.put("count", counts[-1])
 
     await queue.put(None)
-    await asyncio.sleep(3)
-    assert (counts, await bed.db.get("count", int)) == ([0, 1], 1)
+    await asyncio.sleep(10)
+    assert (counts, await bed.db.get("count", int)) == (list(range(25)), 24)
 
 
 @pytest.mark.slow
