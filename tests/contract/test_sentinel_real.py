@@ -20,7 +20,7 @@ def test_redis_py_logs_in_and_follows_a_failover(make_cluster):
     with pytest.raises(redis.AuthenticationError):
         redis.Redis(*addresses[1]).execute_command("SENTINEL", "MASTERS")
     admin = redis.Redis(*addresses[1], username="admin", password=ADMIN_PASSWORD)
-    admin.execute_command("ACL", "SETUSER", "reader", "on", ">words", "~*", "+@read")
+    admin.execute_command("ACL", "SETUSER", "reader", "on", ">words", "+@connection")
     login = {"username": "reader", "password": "words", "socket_timeout": 30, "retry": None}
     sentinel = Sentinel(addresses.values(), min_other_sentinels=2, sentinel_kwargs=login, password="secret")
 

@@ -68,7 +68,7 @@ async def test_the_methods_do_the_same(bed):
                     await tx.get(p + "1")
                     if writes:
                         tx.put(p + "1", "lost")
-        with pytest.raises(Conflict):  # noqa: PT012
+        with pytest.raises(Conflict):
             async with place.transaction() as tx:
                 await tx.get(p + "9")
                 tx.expect(p + "5", versions[2])

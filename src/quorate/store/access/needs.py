@@ -117,7 +117,7 @@ class Guard(NamedTuple):
         level = LEVELS.get(spec.name, outer + 1)
         if level <= outer:
             raise DeniedError("command", name)
-        if name in _FOR_ALL or spec.name == "sentinel" or "no_auth" in spec.flags:
+        if name in _FOR_ALL or "no_auth" in spec.flags:
             return
         if name in WRAPPERS:
             self._check_wrapper(db, name, args, level)
