@@ -3,20 +3,22 @@
 import asyncio
 import contextlib
 import contextvars
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from types import TracebackType
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, Self, TypeVar
 
+from quorate.client import signatures
 from quorate.client.audit import AuditLog
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, Turns
 from quorate.client.executor import Consistency, Executor
-from quorate.client.keyspace import Keyspace, to_bytes, to_ttl_ms
+from quorate.client.items import Item, Versioned, items_in, to_bounds
+from quorate.client.keyspace import Keyspace, to_ttl_ms
 from quorate.client.locks import Held, Keeper, Lock
-from quorate.client.participants import Participant
-from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
-from quorate.client.ranges.transaction import RangeTransaction
+from quorate.client.transaction import Transaction, check_held, read_each, to_command
+from quorate.client.values import Key, Value, check_limit, encode_value, to_bytes, to_names, value_reader
 from quorate.client.watch import Watch
+from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import (
     Conflict,
     ConnectionLost,
@@ -24,37 +26,17 @@ from quorate.kernel.errors import (
     QuorateError,
     Refused,
     TimedOut,
-    TooLarge,
     Unreachable,
     UsageError,
 )
-from quorate.store import Command, NilArray, prefix_end, transaction
+from quorate.store import Command, transaction
 
-Key = str | bytes
 T = TypeVar("T")
-SCAN_PAGE_COUNT = 256
-TRANSACTION_BYTES_MAX = 22_000_000
-"""Maximum size of a transaction. It is sent as one argument, which nodes accept up to 21 MiB."""
 CLOSE_GRACE_S = 10.0
 """How long `close` and SIGTERM wait for running jobs, steps and events before they cancel them."""
 
 
 _FOLLOW_AGAIN_S = 0.2
-
-
-class Versioned(NamedTuple):
-    """A value and the revision of its last change; (None, 0) if the key is absent."""
-
-    value: bytes | None
-    version: int
-
-
-class Item(NamedTuple):
-    """A key with its state. The value is None if it is not a string (a hash, a list …)."""
-
-    key: bytes
-    value: bytes | None
-    version: int
 
 
 class Database:
@@ -100,40 +82,68 @@ class Database:
         """Whether `close` was called."""
         return self._is_closed
 
-    async def get(self, key: Key, *, consistency: Consistency = "linearizable") -> bytes | None:
-        """Return the value of a key, or None if it is absent."""
-        return (await self.get_versioned(key, consistency=consistency)).value
+    @signatures.get
+    async def get(self, key: Key, kind: Any = None, *, consistency: Consistency = "linearizable") -> Any:
+        """Return the value of a key, or None if it is absent.
 
-    async def get_versioned(self, key: Key, *, consistency: Consistency = "linearizable") -> Versioned:
-        """Return the value and the version of a key."""
-        value, version = await self.executor.read([b"QUORATE.GET", to_bytes(key)], consistency)
-        return Versioned(value, version)
+        Args:
+            key: The key.
+            kind: The type of the result, such as a dataclass or `str`; without it, bytes. A value that does not fit
+                raises BadPayload.
+            consistency: "local" allows an old value.
+        """
+        return (await self.get_versioned(key, kind, consistency=consistency)).value
+
+    @signatures.get_versioned
+    async def get_versioned(
+        self, key: Key, kind: Any = None, *, consistency: Consistency = "linearizable"
+    ) -> Versioned[Any]:
+        """Return the value and the version of a key; see `get`."""
+        name, read = to_bytes(key), value_reader(kind)
+        value, version = await self.executor.read([b"QUORATE.GET", name], consistency)
+        return Versioned(read(name, value), version)
+
+    @signatures.get_many
+    async def get_many(
+        self, keys: Iterable[Key], kind: Any = None, *, consistency: Consistency = "linearizable"
+    ) -> list[Any]:
+        """Return the values of several keys; see `get`. Those of one keyspace and group come from one state."""
+        names, read = to_names(keys), value_reader(kind)
+        try:
+            values = await self.executor.read([b"MGET", *names], consistency) if names else []
+        except Refused:  # they are in several keyspaces or groups
+            values = [value for value, _version in await read_each(self.executor, names, consistency)]
+        else:
+            missing = [name for name, value in zip(names, values, strict=True) if value is None]
+            if missing and await self.executor.read([b"EXISTS", *missing], consistency):
+                await read_each(self.executor, missing, consistency)  # unlike MGET, it raises WrongType
+        return [read(name, value) for name, value in zip(names, values, strict=True)]
 
     async def put(
         self,
         key: Key,
-        value: Key | int,
+        value: Value,
         *,
         if_version: int | None = None,
-        ttl: float | None = None,
+        ttl: TimeSpan | None = None,
         while_held: Held | None = None,
     ) -> int:
         """Set a key; return its new version.
 
         Args:
             key: The key.
-            value: The value; an int is stored in decimal.
+            value: Bytes; a str, stored as UTF-8; an int, in decimal; or a dataclass, model, dict or list, as JSON.
             if_version: Write only if the key has this version (0: absent); otherwise raise Conflict.
-            ttl: Seconds until the key expires; None for never.
+            ttl: Time until the key expires; None for never.
             while_held: Write only while this client holds a lock; otherwise raise Fenced.
         """
-        args = [b"QUORATE.PUT", to_bytes(key), to_bytes(value)]
+        args = [b"QUORATE.PUT", to_bytes(key), encode_value(value)]
         if if_version is not None:
             args += [b"VERSION", str(if_version).encode()]
         if ttl is not None:
             args += [b"TTL", str(to_ttl_ms(ttl)).encode()]
         if while_held is not None:
-            _check_held(while_held)
+            check_held(while_held)
             args = transaction(0, [], [Command(0, args)], [while_held.hold]).args
         reply: Any = await self.executor.write(args)
         if while_held is not None:
@@ -155,42 +165,50 @@ class Database:
         total: int = await self.executor.write([b"INCRBY", to_bytes(key), str(by).encode()])
         return total
 
-    async def scan(self, prefix: Key = b"", *, start: Key | None = None, end: Key | None = None) -> AsyncIterator[Item]:
+    @signatures.scan_items
+    async def scan(
+        self,
+        prefix: Key = b"",
+        kind: Any = None,
+        *,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
+    ) -> AsyncIterator[Item[Any]]:
         """Yield keys in order, start <= key < end. Each page is linearizable, but not the scan as a whole.
 
         Args:
             prefix: Only keys with this prefix.
+            kind: The type of the values; see `get`.
             start: Lower bound, inclusive; None for no bound.
             end: Upper bound, exclusive; None or empty for no bound.
+            limit: At most this many keys.
         """
-        first = max(to_bytes(prefix), to_bytes(start) if start is not None else b"")
-        ends = [bound for bound in (prefix_end(to_bytes(prefix)), to_bytes(end or b"")) if bound]
-        last = min(ends, default=b"")
-        while True:
-            args = [b"QUORATE.SCAN", first, last, str(SCAN_PAGE_COUNT).encode()]
-            page = await self.executor.read(args, "linearizable")
-            for key, value, version in page:
-                yield Item(key, value, version)
-            if len(page) < SCAN_PAGE_COUNT:
+        check_limit(limit)
+        read, yielded_count = value_reader(kind), 0
+        async for item in items_in(self.executor, *to_bounds(prefix, start, end), limit):
+            yield item if kind is None else item._replace(value=read(item.key, item.value))
+            yielded_count += 1
+            if yielded_count == limit:
                 return
-            first = page[-1][0] + b"\x00"
 
     def watch(self, prefix: Key = b"") -> Watch:
         """Return a watch of the keys with a prefix: `async with db.watch(…) as changes`, then read, then iterate."""
         return Watch(self.executor, to_bytes(prefix))
 
-    async def follow(self, prefix: Key = b"") -> AsyncIterator[Item]:
+    @signatures.scan_items
+    async def follow(self, prefix: Key = b"", kind: Any = None) -> AsyncIterator[Item[Any]]:
         """Yield all keys with a prefix, then every key that changes; a removed key has version 0.
 
         No last state of a key is missed, also through failures: after an interruption it reads all keys again and
         yields those that have changed. Several changes in quick succession may be reported as one. It stores the
-        versions of all these keys. It ends when the database is closed.
+        versions of all these keys. It ends when the database is closed. For `kind`, see `get`.
         """
         versions: dict[bytes, int] = {}
         while not self._is_closed:
             with contextlib.suppress(ConnectionLost, Unreachable, TimedOut, Overloaded):
                 async with self.watch(prefix) as changes:
-                    found = {item.key: item async for item in self.scan(prefix)}
+                    found = {item.key: item async for item in self.scan(prefix, kind)}
                     for item in found.values():
                         if versions.get(item.key) != item.version:
                             versions[item.key] = item.version
@@ -201,7 +219,7 @@ class Database:
                     async for change in changes:
                         if change.revision <= versions.get(change.key, 0):
                             continue  # an earlier read has already returned this change
-                        now = [item async for item in self.scan(start=change.key, end=change.key + b"\0")]
+                        now = [item async for item in self.scan(b"", kind, start=change.key, end=change.key + b"\0")]
                         item = now[0] if now else Item(change.key, None, 0)
                         if versions.get(item.key, 0) != item.version:
                             versions[item.key] = item.version
@@ -224,28 +242,28 @@ class Database:
             self._ranges[name] = RangeKeyspace(self.executor, name, self)
         return self._ranges[name]
 
-    def lock(self, name: Key, *, lease: float = 15.0, wait: bool = True) -> Lock:
+    def lock(self, name: Key, *, lease: TimeSpan = 15.0, wait: bool = True) -> Lock:
         """Return a lock: `async with db.lock("invoices") as held`. At most one client of the cluster holds it.
 
         Args:
             name: The name of the lock.
-            lease: Seconds after which others get the lock if this client is gone. It is renewed in the background.
+            lease: Time after which others get the lock if this client is gone. It is renewed in the background.
             wait: If False, raise Conflict if another client holds it.
         """
         return Lock(self.executor, to_bytes(name), lease, wait=wait, releases=self.releases, keeper=self.keeper)
 
-    def semaphore(self, name: Key, slots: int, *, lease: float = 15.0) -> Lock:
+    def semaphore(self, name: Key, slots: int, *, lease: TimeSpan = 15.0) -> Lock:
         """Return one of the places of a semaphore. At most `slots` clients hold one; all must give the same number."""
         return Lock(self.executor, to_bytes(name), lease, slots, releases=self.releases, keeper=self.keeper)
 
-    def transaction(self, *, while_held: Held | None = None) -> "Transaction":
+    def transaction(self, *, while_held: Held | None = None) -> Transaction:
         """Return a transaction. Leaving its block applies all writes, or none if a key that it read has changed.
 
         Args:
             while_held: Apply it only while this client holds a lock; otherwise raise Fenced.
         """
         if while_held is not None:
-            _check_held(while_held)
+            check_held(while_held)
         return Transaction(self.executor, while_held, self)
 
     def _contender(self) -> Contender:
@@ -253,11 +271,16 @@ class Database:
         return Contender(self.executor, self._turns)
 
     async def run(
-        self, body: "Callable[[Transaction], Awaitable[T]]", *, attempt_count_max: int = CONFLICT_COUNT_MAX
+        self,
+        body: Callable[[Transaction], Awaitable[T]],
+        *,
+        attempt_count_max: int = CONFLICT_COUNT_MAX,
+        while_held: Held | None = None,
     ) -> T:
         """Run a transaction body until it commits without a conflict. The body may run several times.
 
-        Bodies that had a conflict on the same key take turns, so that all of them succeed.
+        Bodies that had a conflict on the same key take turns, so that all of them succeed. For `while_held`, see
+        `transaction`.
 
         Raises:
             Conflict: Another client changed a key during every attempt, or the body raised it 20 times.
@@ -265,7 +288,7 @@ class Database:
         with self._contender() as contender:
             while True:
                 try:
-                    async with self.transaction() as attempt:
+                    async with self.transaction(while_held=while_held) as attempt:
                         return await body(attempt)
                 except Conflict:
                     if not contender.may_repeat(attempt, attempt_count_max):
@@ -274,7 +297,7 @@ class Database:
 
     async def execute(self, *args: Key | int) -> Any:
         """Run any Redis command through the log and return its reply as plain values."""
-        return await self.executor.write(_to_command(args))
+        return await self.executor.write(to_command(args))
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Run background work of a service. `close` cancels it, and waits for it while the cluster is still usable."""
@@ -287,9 +310,10 @@ class Database:
         task.add_done_callback(self._tasks.pop)
         return task
 
-    async def stop_workers(self, grace: float = CLOSE_GRACE_S) -> None:
-        """Stop all workers, schedules and consumers. After `grace` seconds cancel their work, but wait for threads."""
-        if not isinstance(grace, int | float) or not grace >= 0:
+    async def stop_workers(self, grace: TimeSpan = CLOSE_GRACE_S) -> None:
+        """Stop all workers, schedules and consumers. After `grace` cancel their work, but wait for threads."""
+        grace = parse_span(grace, "grace")
+        if not grace >= 0:
             raise UsageError(f"grace must be a number of seconds, got {grace!r}")
         while self.workers:
             await asyncio.gather(*(stop(grace) for stop in self.workers))
@@ -321,157 +345,3 @@ class Database:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
-
-
-def _to_command(args: tuple[Key | int, ...]) -> list[bytes]:
-    if not args:
-        raise UsageError("execute() needs a command")
-    return [to_bytes(args[0]).upper(), *map(to_bytes, args[1:])]
-
-
-def _check_held(value: object) -> None:
-    if not isinstance(value, Held):
-        raise UsageError(f"while_held must be what `async with db.lock(…) as held` returns, got {value!r}")
-
-
-class Transaction:
-    """An optimistic transaction, applied at the end of its block. It raises Conflict if a key that it read has changed.
-
-    An exception inside the block cancels it. Its keys may be in the default keyspace and in ranges. Those of the
-    default keyspace must be in one Raft group; this matters only if `group_count` is above 1.
-    """
-
-    def __init__(self, executor: Executor, while_held: Held | None = None, db: Database | None = None) -> None:
-        self.replies: list[Any] = []
-        self.db = db
-        self.participants: dict[object, Participant] = {}
-        self._executor = executor
-        self._watches: dict[bytes, int] = {}
-        self._values: dict[bytes, bytes | None] = {}
-        self._commands: list[Command] = []
-        self._holds = [while_held.hold] if while_held is not None else []
-        self._has_ended = self._is_applied = self._is_left = False
-        # Whether a commit was refused, because a key had changed.
-        self.has_conflict = False
-
-    def _add(self, args: list[bytes]) -> None:
-        if self._has_ended:
-            raise UsageError("the transaction has ended; write to it inside its block or handler")
-        self._commands.append(Command(0, args))
-
-    async def get(self, key: Key) -> bytes | None:
-        """Return the value of a key, including the transaction's own writes."""
-        name = to_bytes(key)
-        if name not in self._values:
-            value, version = await self._executor.read([b"QUORATE.GET", name], "linearizable")
-            self._watches[name] = version
-            self._values[name] = value
-        return self._values[name]
-
-    def put(self, key: Key, value: Key | int) -> None:
-        """Set a key when the transaction is applied."""
-        name, data = to_bytes(key), to_bytes(value)
-        self._add([b"SET", name, data])
-        self._values[name] = data
-
-    def delete(self, key: Key) -> None:
-        """Delete a key when the transaction is applied."""
-        name = to_bytes(key)
-        self._add([b"DEL", name])
-        self._values[name] = None
-
-    def execute(self, *args: Key | int) -> None:
-        """Run any Redis command when the transaction is applied. `get` does not see its effect.
-
-        Its reply is in `replies`. If it fails, nothing is applied and the transaction raises its error.
-        """
-        self._add(_to_command(args))
-
-    def require(self, held: Held) -> None:
-        """Apply the transaction only while this client holds a lock; otherwise it raises Fenced."""
-        _check_held(held)
-        self._holds.append(held.hold)
-
-    def expect(self, key: Key, version: int) -> None:
-        """Apply the transaction only if a key of any type has this version; otherwise it raises Conflict."""
-        self._watches[to_bytes(key)] = version
-
-    def tx_in(self, keyspace: RangeKeyspace | str) -> RangeTransaction:
-        """Return the part of this transaction in a keyspace in ranges. It has scans and indexes, and no key prefix."""
-        name = keyspace if isinstance(keyspace, str) else keyspace.name
-        if self.db is None:
-            raise UsageError("only a transaction from db.transaction() can have a part in ranges")
-        if not isinstance(inner := self.participants.get((InnerTransaction, name)), InnerTransaction):
-            self.enlist((InnerTransaction, name), inner := InnerTransaction(self.db.ranges(name)._channel, self.db))
-        return inner
-
-    def enlist(self, name: object, participant: Participant) -> None:
-        """Add a participant, which adds its commands at the commit."""
-        if self._has_ended or self._is_left:
-            raise UsageError("the transaction has ended; write to it inside its block or handler")
-        self.participants[name] = participant
-
-    def leave(self) -> None:
-        """Release what the participants hold. The owner of a transaction calls it when it will send no more commits."""
-        self._is_left = True
-        for participant in list(self.participants.values()):
-            participant.finish(is_applied=self._is_applied)
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether it has neither read nor written a key."""
-        return not (self._commands or self._watches or self.participants)
-
-    async def changed_key(self) -> bytes | None:
-        """Return the first key that has changed since the transaction read it, or None."""
-        keys = sorted(self._watches)
-        try:
-            versions = await self._executor.read([b"QUORATE.VERSIONS", *keys], "linearizable") if keys else []
-        except Refused:  # they are in several keyspaces
-            reads = [self._executor.read([b"QUORATE.VERSIONS", key], "linearizable") for key in keys]
-            versions = [version for (version,) in await asyncio.gather(*reads)]
-        pairs = zip(keys, versions, strict=True)
-        return next((key for key, version in pairs if max(version, 0) != max(self._watches[key], 0)), None)
-
-    async def commit(self) -> list[Any]:
-        """Apply the transaction and return the replies. Raise Conflict if a key that it read has changed."""
-        if not self.participants:
-            return await self._commit([])
-        try:
-            replies = await self._commit([await one.prepare() for one in self.participants.values()])
-        except Conflict:
-            self.has_conflict = True
-            self.leave()
-            raise
-        self._is_applied = True
-        self.leave()
-        return replies
-
-    async def _commit(self, parts: list["Transaction"]) -> list[Any]:
-        watches = [(0, key, version) for one in (*parts, self) for key, version in one._watches.items()]
-        added = [command for part in parts for command in part._commands]
-        command = transaction(0, watches, [*added, *self._commands], self._holds, is_atomic=True)
-        if len(command.args[1]) > TRANSACTION_BYTES_MAX:
-            raise TooLarge(
-                f"a transaction may have at most {TRANSACTION_BYTES_MAX:,} bytes, got {len(command.args[1]):,}; "
-                "nothing was applied"
-            )
-        replies = await self._executor.write(command.args)
-        if replies is None or isinstance(replies, NilArray):
-            self.has_conflict = True
-            raise Conflict("a key that was read has changed; nothing was applied")
-        self.replies, self._has_ended = list(replies[len(added) :]), True
-        return self.replies
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        had_ended, self._has_ended = self._has_ended, True
-        try:
-            if kind is None and not had_ended and not self.is_empty:
-                await self.commit()
-        finally:
-            self.leave()

@@ -1,13 +1,16 @@
 """Keyspaces selected by name, with the same calls for Raft and leaderless ones."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
+from quorate.client import signatures
 from quorate.client.executor import Executor
+from quorate.client.items import Siblings
 from quorate.client.session_tokens import TOKENS_MAX, Guarantees, SessionMarks
+from quorate.client.values import Key, Value, encode_value, to_bytes, to_names, value_reader
+from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, Overloaded, UsageError
 
-Key: TypeAlias = str | bytes
 Level: TypeAlias = int | str
 """Number of copies that must answer: a number, or a word such as ONE, QUORUM, ALL."""
 
@@ -20,13 +23,6 @@ KEYS_MAX: Final = 100_000
 TTL_S_MAX: Final = 10_000_000_000
 
 
-class Siblings(NamedTuple):
-    """The concurrent values of a key, and a token that covers them."""
-
-    values: list[bytes]
-    token: bytes
-
-
 class Described(NamedTuple):
     """The settings of a keyspace that a client needs."""
 
@@ -36,22 +32,12 @@ class Described(NamedTuple):
     repairs_first: bool
 
 
-def to_bytes(data: Key | int) -> bytes:
-    """Return a key or value as bytes: str as UTF-8, int in decimal."""
-    if isinstance(data, bytes):
-        return data
-    if isinstance(data, str):
-        return data.encode()
-    if isinstance(data, int) and not isinstance(data, bool):
-        return str(data).encode()
-    raise UsageError(f"keys and values must be bytes, str or int, not {type(data).__name__}")
-
-
-def to_ttl_ms(ttl: float) -> int:
-    """Convert a time to live from seconds. Raise UsageError."""
-    if not isinstance(ttl, int | float) or not 0 < ttl < TTL_S_MAX:
+def to_ttl_ms(ttl: TimeSpan) -> int:
+    """Return a time to live in milliseconds. Raise UsageError."""
+    ttl_s = parse_span(ttl, "ttl")
+    if not 0 < ttl_s < TTL_S_MAX:
         raise UsageError(f"ttl must be a number of seconds above 0 and below {TTL_S_MAX:,}, got {ttl!r}")
-    return max(1, round(ttl * 1000))
+    return max(1, round(ttl_s * 1000))
 
 
 class Keyspace:
@@ -73,34 +59,46 @@ class Keyspace:
 
     # -- strings --------
 
-    async def get(self, key: Key, *, level: Level = "") -> bytes | None:
-        """Return the value of a key, or the sum of a counter; None if absent. Raise SiblingsFound if it has several."""
-        value: bytes | None = await self._ask([b"GET", to_bytes(key)], level)
-        return value
+    @signatures.get
+    async def get(self, key: Key, kind: Any = None, *, level: Level = "") -> Any:
+        """Return the value of a key, or the sum of a counter; None if absent. Raise SiblingsFound if it has several.
 
-    async def put(self, key: Key, value: Key | int, *, level: Level = "", token: bytes = b"") -> None:
+        The value is bytes, or has the type `kind`.
+        """
+        name, read = to_bytes(key), value_reader(kind)
+        return read(name, await self._ask([b"GET", name], level))
+
+    @signatures.get_many
+    async def get_many(self, keys: Iterable[Key], kind: Any = None, *, level: Level = "") -> list[Any]:
+        """Return the values of several keys, which are read one after another; see `get`."""
+        read = value_reader(kind)
+        return [read(name, await self._ask([b"GET", name], level)) for name in to_names(keys)]
+
+    async def put(self, key: Key, value: Value, *, level: Level = "", token: bytes = b"") -> None:
         """Set a key.
 
         Args:
             key: The key.
-            value: The value; an int is stored in decimal.
+            value: The value; see `Database.put`.
             level: Number of copies that must have it on disk; empty for the declared level.
             token: Token of the values to replace. With siblings, all other values are kept.
         """
-        await self._do([b"SET", to_bytes(key), to_bytes(value)], level, token)
+        await self._do([b"SET", to_bytes(key), encode_value(value)], level, token)
 
     async def delete(self, key: Key, *, level: Level = "", token: bytes = b"") -> bool:
         """Delete a key of any type; return whether the nearest copy had it."""
         return bool(await self._do([b"DEL", to_bytes(key)], level, token))
 
-    async def siblings(self, key: Key, *, level: Level = "") -> Siblings:
-        """Return all concurrent values of a key."""
-        token, values = await self._ask([b"QUORATE.SIBLINGS", to_bytes(key)], level)
-        return Siblings(list(values), token)
+    @signatures.siblings
+    async def siblings(self, key: Key, kind: Any = None, *, level: Level = "") -> Siblings[Any]:
+        """Return all concurrent values of a key; see `get`."""
+        name, read = to_bytes(key), value_reader(kind)
+        token, values = await self._ask([b"QUORATE.SIBLINGS", name], level)
+        return Siblings([read(name, value) for value in values], token)
 
-    async def resolve(self, key: Key, token: bytes, value: Key | int | None, *, level: Level = "") -> int:
+    async def resolve(self, key: Key, token: bytes, value: Value | None, *, level: Level = "") -> int:
         """Replace the values that a token covers with one value, or delete them; return how many values remain."""
-        args = [b"QUORATE.RESOLVE", to_bytes(key), token, *([to_bytes(value)] if value is not None else [])]
+        args = [b"QUORATE.RESOLVE", to_bytes(key), token, *([encode_value(value)] if value is not None else [])]
         return int(await self._do(args, level, token))
 
     # -- counters --------

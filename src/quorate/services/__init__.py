@@ -9,6 +9,7 @@ from quorate.deprecated import keep_old_names
 from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate.payloads import decode_for_display
     from quorate.services import workflows
     from quorate.services.actors.actor import Actor, CallCycle
     from quorate.services.cache import Cached
@@ -18,8 +19,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.fencing import FencedObject, FencingMiddleware, fence_sql
     from quorate.services.flags import FlagRule, Flags
     from quorate.services.idempotency import IdempotencyMiddleware
-    from quorate.services.once import InDoubt
-    from quorate.services.payloads import decode_for_display
+    from quorate.services.once import InDoubt, KeyReused
     from quorate.services.queues.lookup import NOT_RETURNED, JobFailed, JobInfo, JobPage, stored_job, stored_jobs
     from quorate.services.queues.queue import Counts, FailedJob, Limit, Queue
     from quorate.services.queues.schedules import Plan
@@ -40,7 +40,19 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.streams.events import Event, StoredEvent
     from quorate.services.streams.stream import GroupCounts, Stream
     from quorate.services.values import Span, decode, encode, to_seconds
-    from quorate.services.workflows import AnyWorkflow, Run, Startable, Undo, Workflow, WorkflowWorker, step, workflow
+    from quorate.services.workflows import (
+        AnyWorkflow,
+        Failed,
+        Paused,
+        Run,
+        Startable,
+        StepCancelled,
+        Undo,
+        Workflow,
+        WorkflowWorker,
+        step,
+        workflow,
+    )
     from quorate.services.workflows.index import count_runs, run_counts_key
     from quorate.services.workflows.isolation import refuse_in_workflow, running_loop
     from quorate.services.workflows.listing import workflow_counts, workflow_page
@@ -64,6 +76,7 @@ __all__ = [
     "CustomerTransaction",
     "Drop",
     "Event",
+    "Failed",
     "FailedJob",
     "FencedObject",
     "FencingMiddleware",
@@ -77,7 +90,9 @@ __all__ = [
     "JobFailed",
     "JobInfo",
     "JobPage",
+    "KeyReused",
     "Limit",
+    "Paused",
     "Plan",
     "Queue",
     "Registration",
@@ -88,6 +103,7 @@ __all__ = [
     "Service",
     "Span",
     "Startable",
+    "StepCancelled",
     "StoredEvent",
     "Stream",
     "Timeline",
