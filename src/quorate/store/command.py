@@ -6,8 +6,9 @@ name, the log does not interpret the command, and the state machine looks up its
 
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, field
+from enum import Flag, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, final
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar, final
 
 import msgspec
 
@@ -40,6 +41,18 @@ class Batch(msgspec.Struct, array_like=True, gc=False):
 BATCHES: Codec[Batch] = Codec(Batch)
 
 
+class Where(Flag):
+    """The kinds of keyspace in which a command works."""
+
+    DEFAULT = auto()
+    # A gateway runs the handler on the keys that the call names, so it must not use any other state.
+    RANGES = auto()
+    # It has a second handler, in `store/leaderless`.
+    LEADERLESS = auto()
+    ORDERED = DEFAULT | RANGES
+    ANYWHERE = ORDERED | LEADERLESS
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class CommandSpec:
     """The description of a command, with the fields of Redis' own COMMAND table."""
@@ -63,6 +76,9 @@ class CommandSpec:
     summary: str = ""
     # The format that introduced it. A store with an older one must treat it as older versions do: as unknown.
     since: int = 1
+    works_in: Where = Where.DEFAULT
+    # Its classes in the rules of users, such as `string`, besides those that follow from the flags.
+    classes: tuple[str, ...] = ()
     # Returns keys in other positions, such as the one after STORE.
     more_keys: Callable[[Sequence[bytes]], list[bytes]] | None = None
     # Returns why the subcommand in a call is refused; None for commands without subcommands.
@@ -129,6 +145,8 @@ def command(
     more_keys: Callable[[Sequence[bytes]], list[bytes]] | None = None,
     check: Callable[[Sequence[bytes]], ReplyError | None] | None = None,
     since: int = 1,
+    works_in: Where = Where.DEFAULT,
+    classes: str = "",
     **variant: object,
 ) -> Callable[[H], H]:
     """Register a handler in `COMMANDS`. Several commands may share a handler.
@@ -142,6 +160,8 @@ def command(
         more_keys: returns keys in other positions.
         check: returns why a subcommand is refused.
         since: the format that introduced the command.
+        works_in: the kinds of keyspace that run it; the others refuse it.
+        classes: its classes in the rules of users, separated by spaces.
         variant: keyword arguments for the handler, which tell it apart from other commands that share it.
     """
 
@@ -159,6 +179,8 @@ def command(
             more_keys=more_keys,
             check=check,
             since=since,
+            works_in=works_in,
+            classes=tuple(classes.split()),
             handler=partial(handler, **variant) if variant else handler,
         )
         assert spec.upper_name not in COMMANDS, "a command is registered once"
@@ -166,6 +188,15 @@ def command(
         return handler
 
     return register
+
+
+class _Declare(Protocol):
+    def __call__(self, usage: str, arity: int, flags: str, *keys: Any, **options: Any) -> Callable[[H], H]: ...
+
+
+def family(classes: str, works_in: Where = Where.DEFAULT) -> _Declare:
+    """Return `command` with other defaults, for related commands."""
+    return partial(command, classes=classes, works_in=works_in)
 
 
 def find(name: bytes) -> StoreCommand | None:

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeAlias
 from quorate.kernel import FORMAT, LogIndex
 from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX, RESERVED, Rows
 from quorate.storage import MemoryBase
-from quorate.store.command import COMMANDS, Command, keys_of
+from quorate.store.command import COMMANDS, Command, Where, keys_of
 from quorate.store.commands import phantoms
 from quorate.store.commands.transactions import Watch, run_together, transaction_body, version_of
 from quorate.store.limits import ARGUMENT_BYTES_MAX, LONG_VALUES_FORMAT, OLD_VALUE_BYTES_MAX, Limits, PageLimits
@@ -58,33 +58,6 @@ WITH_VERSIONS: Final = (_VERSIONS, b"QUORATE.GET", b"QUORATE.PUT", b"QUORATE.DEL
 """The commands that return or compare versions. The version of a key in ranges is the time of its last commit."""
 UNCOMMITTED: Final = 1 << 61
 """Versions from this one on stand for the time of the commit that is being made; see `dated`."""
-# The commands that use nothing but the values of their keys: all of these modules, and some others.
-_MODULES: Final = (
-    "bits",
-    "counters",
-    "expire",
-    "geo",
-    "hashes",
-    "lists",
-    "sets",
-    "sorted_algebra",
-    "sorted_ranges",
-    "sorted_sets",
-    "strings",
-)
-_STREAM_MODULES: Final = ("stream_arguments", "stream_groups", "stream_information", "streams")
-_OTHERS: Final = (
-    b"DEL",
-    b"UNLINK",
-    b"EXISTS",
-    b"TOUCH",
-    b"TYPE",
-    b"RENAME",
-    b"RENAMENX",
-    b"QUORATE.EXPECT",
-    phantoms.COMMAND,
-    *WITH_VERSIONS,
-)
 _LISTINGS: Final = (b"SCAN", b"KEYS", b"DBSIZE")
 
 
@@ -144,14 +117,12 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: 
         spec = COMMANDS.get(command[0]) if command else None
         if spec is None:
             return unknown_command(command or [b""])
-        module = getattr(spec.handler, "func", spec.handler).__module__.rpartition(".")[2]
-        if module in _STREAM_MODULES:
-            if cluster_format < rows.FORMAT:
-                return ReplyError("ERR", f"keyspace {keyspace} can hold streams after `quorate rollout finalize`")
-        elif command[0] in _LISTINGS:
+        if command[0] in _LISTINGS:
             return ReplyError("ERR", f"'{spec.name}' is not available inside MULTI in keyspace {keyspace} (ranges)")
-        elif module not in _MODULES and command[0] not in _OTHERS:
+        if Where.RANGES not in spec.works_in or command[0] == b"QUORATE.EXEC":
             return ReplyError("ERR", f"'{spec.name}' is not available in keyspace {keyspace}, which is in ranges")
+        if ("stream" in spec.classes or spec.name in ("xgroup", "xinfo")) and cluster_format < rows.FORMAT:
+            return ReplyError("ERR", f"keyspace {keyspace} can hold streams after `quorate rollout finalize`")
         keys += keys_of(spec, command)
     if len(keys) > KEY_COUNT_MAX or any(len(key) > KEY_BYTES_MAX for key in keys):
         return ReplyError("TOOLARGE", f"a request may have {KEY_COUNT_MAX:,} keys of at most {KEY_BYTES_MAX} bytes")

@@ -18,29 +18,21 @@ PORT_FLAGS: Final[dict[str, tuple[str, ...]]] = {
 
 _FLAGS: Final = {"readonly": "read", **{flag: flag for flag in ("write", "fast", "blocking", "admin", "pubsub")}}
 _REPORTS: Final = "client|list config|get lastsave latency|history latency|latest role slowlog|get slowlog|len"
-# A member is a subcommand, a command with all its subcommands, or a file in `store/commands`.
+# Subcommands, and commands with all their subcommands, that do not declare the class themselves.
 _MEMBERS: Final = {
-    "keyspace": "phantoms.py keys.py scan.py expire.py flush.py",
-    "string": "strings.py counters.py quorate.expect quorate.get quorate.put",
-    "list": "lists.py sort.py blmove blmpop blpop brpop brpoplpush",
-    "set": "sets.py sort.py",
-    "sortedset": "sorted_sets.py sorted_ranges.py sorted_algebra.py sort.py bzmpop bzpopmax bzpopmin",
-    "hash": "hashes.py",
-    "bitmap": "bits.py",
-    "hyperloglog": "hyperloglog.py",
-    "geo": "geo.py",
-    "stream": "streams.py stream_groups.py stream_information.py",
-    "service": "events.py queues.py tenures.py throttle.py",
-    "scripting": "scripts.py fcall fcall_ro function script",
+    "list": "blmove blmpop blpop brpop brpoplpush",
+    "sortedset": "bzmpop bzpopmax bzpopmin",
+    "scripting": "fcall fcall_ro function script",
     "transaction": "discard exec multi unwatch watch quorate.exec",
     "connection": "asking auth client command echo hello ping quit readonly readwrite reset select sentinel wait",
     "pubsub": "pubsub",
     "read": "quorate.watch",
     "monitor": f"{_REPORTS} cluster info quorate.members|list time",
     "admin": f"{_REPORTS} client|unblock",
-    "dangerous": "sort.py flushall flushdb info keys",
+    "dangerous": "flushall flushdb info keys",
 }
-CLASS_NAMES: Final = tuple(sorted({*_MEMBERS, *_FLAGS.values(), "slow"}))
+_DECLARED: Final = ("bitmap", "geo", "hash", "hyperloglog", "keyspace", "service", "set", "stream", "string")
+CLASS_NAMES: Final = tuple(sorted({*_DECLARED, *_MEMBERS, *_FLAGS.values(), "slow"}))
 
 
 def all_names() -> list[str]:
@@ -63,8 +55,7 @@ def classes_of(name: str) -> frozenset[str]:
     flags, labels = PORT_FLAGS.get(name, ("admin",)), {name, name.partition("|")[0]}
     if spec is not None:
         flags = spec.flags
-        labels.add(getattr(spec.handler, "func", spec.handler).__module__.rpartition(".")[2] + ".py")
-    found = {_FLAGS[flag] for flag in flags if flag in _FLAGS}
+    found = {_FLAGS[flag] for flag in flags if flag in _FLAGS} | set(spec.classes if spec else ())
     found |= {title for title, members in _MEMBERS.items() if labels.intersection(members.split())}
     if "admin" in found:
         found = (found | {"dangerous"}) - {"read", "write", "connection"}

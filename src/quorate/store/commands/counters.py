@@ -1,17 +1,19 @@
 """INCR, DECR and their variants: strings that contain numbers."""
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.long_double import add, extended, printed
 from quorate.store.commands.numbers import INT_MAX, INT_MIN, integer
 from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
 
+command = family("string", Where.ORDERED)
 
-@command("INCR key", 2, "write denyoom fast", ONE, sign=1)
-@command("DECR key", 2, "write denyoom fast", ONE, sign=-1)
-@command("INCRBY key increment", 3, "write denyoom fast", ONE, sign=1)
-@command("DECRBY key decrement", 3, "write denyoom fast", ONE, sign=-1)
+
+@command("INCR key", 2, "write denyoom fast", ONE, sign=1, works_in=Where.ANYWHERE)
+@command("DECR key", 2, "write denyoom fast", ONE, sign=-1, works_in=Where.ANYWHERE)
+@command("INCRBY key increment", 3, "write denyoom fast", ONE, sign=1, works_in=Where.ANYWHERE)
+@command("DECRBY key decrement", 3, "write denyoom fast", ONE, sign=-1, works_in=Where.ANYWHERE)
 def _add(space: Space, args: list[bytes], *, sign: int) -> Reply:
     delta = sign * integer(args[2]) if len(args) == 3 else sign
     if delta > INT_MAX:

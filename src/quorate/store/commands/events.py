@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Final
 from zlib import crc32
 
-from quorate.store.command import command
+from quorate.store.command import family
 from quorate.store.commands.arguments import ONE, check_key, check_size
 from quorate.store.commands.numbers import integer
 from quorate.store.commands.stream_arguments import SEARCHED, rows
@@ -22,6 +22,8 @@ from quorate.store.reply import CommandError, Reply
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end
 from quorate.store.state.space import Space
 from quorate.store.state.streams import Stream, encode_fields
+
+command = family("service")
 
 _SEGMENT_BYTES: Final = 256 * 1024
 # A segment accepts events for this fraction of the retention, so an event is removed at most this much too late.

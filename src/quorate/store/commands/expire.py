@@ -1,10 +1,12 @@
 """EXPIRE, TTL, PERSIST and their variants."""
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import INT_MAX, INT_MIN, integer
 from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
+
+command = family("keyspace", Where.ORDERED)
 
 
 @command("EXPIRE key seconds [NX | XX | GT | LT]", -3, "write fast", ONE, unit_ms=1000)
@@ -51,10 +53,10 @@ def _options(texts: list[bytes]) -> set[str]:
     return words
 
 
-@command("TTL key", 2, "readonly fast", ONE, in_seconds=True)
-@command("PTTL key", 2, "readonly fast", ONE)
-@command("EXPIRETIME key", 2, "readonly fast", ONE, in_seconds=True, is_absolute=True)
-@command("PEXPIRETIME key", 2, "readonly fast", ONE, is_absolute=True)
+@command("TTL key", 2, "readonly fast", ONE, in_seconds=True, works_in=Where.ANYWHERE)
+@command("PTTL key", 2, "readonly fast", ONE, works_in=Where.ANYWHERE)
+@command("EXPIRETIME key", 2, "readonly fast", ONE, in_seconds=True, is_absolute=True, works_in=Where.ANYWHERE)
+@command("PEXPIRETIME key", 2, "readonly fast", ONE, is_absolute=True, works_in=Where.ANYWHERE)
 def _ttl(space: Space, args: list[bytes], *, in_seconds: bool = False, is_absolute: bool = False) -> Reply:
     entry = space.find(args[1])
     if entry is None:

@@ -6,7 +6,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from quorate.store.command import COMMANDS, command
+from quorate.store.command import COMMANDS, Where, family
 from quorate.store.commands.arguments import ONE, TWO, store_collection
 from quorate.store.commands.geo_grid import (
     LATITUDE_MAX,
@@ -24,6 +24,8 @@ from quorate.store.limits import LOOKED_UP, ORDERED
 from quorate.store.reply import NIL_ARRAY, CommandError, Coordinate, Reply
 from quorate.store.state.space import Space
 from quorate.store.state.values import SortedSet
+
+command = family("geo", Where.ORDERED)
 
 _METRES: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _DETAILS: Final = (b"WITHDIST", b"WITHHASH", b"WITHCOORD")

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import cast
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import (
     ONE,
     check_elements,
@@ -21,8 +21,10 @@ from quorate.store.reply import OK, CommandError, Pairs, Reply
 from quorate.store.state.space import Space
 from quorate.store.state.values import Hash
 
+command = family("hash", Where.ORDERED)
 
-@command("HSET key field value …", -4, "write denyoom fast", ONE)
+
+@command("HSET key field value …", -4, "write denyoom fast", ONE, works_in=Where.ANYWHERE)
 def _hset(space: Space, args: list[bytes]) -> Reply:
     if len(args) % 2:
         raise arity_error(args)
@@ -40,7 +42,7 @@ def _hset(space: Space, args: list[bytes]) -> Reply:
     return len(value) - old_count
 
 
-@command("HMSET key field value …", -4, "write denyoom fast", ONE)
+@command("HMSET key field value …", -4, "write denyoom fast", ONE, works_in=Where.ANYWHERE)
 def _hmset(space: Space, args: list[bytes]) -> Reply:
     _hset(space, args)
     return OK
@@ -51,18 +53,18 @@ def _hsetnx(space: Space, args: list[bytes]) -> Reply:
     return 0 if args[2] in space.value(args[1], Hash) else _hset(space, args)
 
 
-@command("HGET key field", 3, "readonly fast", ONE)
+@command("HGET key field", 3, "readonly fast", ONE, works_in=Where.ANYWHERE)
 def _hget(space: Space, args: list[bytes]) -> Reply:
     return space.value(args[1], Hash).get(args[2])
 
 
-@command("HMGET key field …", -3, "readonly fast", ONE)
+@command("HMGET key field …", -3, "readonly fast", ONE, works_in=Where.ANYWHERE)
 def _hmget(space: Space, args: list[bytes]) -> Reply:
     value = space.value(args[1], Hash)
     return [value.get(field) for field in args[2:]]
 
 
-@command("HDEL key field …", -3, "write fast", ONE)
+@command("HDEL key field …", -3, "write fast", ONE, works_in=Where.ANYWHERE)
 def _hdel(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Hash)
     if value.is_paged:
@@ -74,17 +76,17 @@ def _hdel(space: Space, args: list[bytes]) -> Reply:
     return len(sizes)
 
 
-@command("HLEN key", 2, "readonly fast", ONE)
+@command("HLEN key", 2, "readonly fast", ONE, works_in=Where.ANYWHERE)
 def _hlen(space: Space, args: list[bytes]) -> Reply:
     return len(space.value(args[1], Hash))
 
 
-@command("HSTRLEN key field", 3, "readonly fast", ONE)
+@command("HSTRLEN key field", 3, "readonly fast", ONE, works_in=Where.ANYWHERE)
 def _hstrlen(space: Space, args: list[bytes]) -> Reply:
     return len(space.value(args[1], Hash).get(args[2], b""))
 
 
-@command("HEXISTS key field", 3, "readonly fast", ONE)
+@command("HEXISTS key field", 3, "readonly fast", ONE, works_in=Where.ANYWHERE)
 def _hexists(space: Space, args: list[bytes]) -> Reply:
     return int(args[2] in space.value(args[1], Hash))
 
@@ -96,17 +98,17 @@ def _whole(space: Space, key: bytes) -> Hash:
     return value
 
 
-@command("HKEYS key", 2, "readonly", ONE)
+@command("HKEYS key", 2, "readonly", ONE, works_in=Where.ANYWHERE)
 def _hkeys(space: Space, args: list[bytes]) -> Reply:
     return list(_whole(space, args[1]))
 
 
-@command("HVALS key", 2, "readonly", ONE)
+@command("HVALS key", 2, "readonly", ONE, works_in=Where.ANYWHERE)
 def _hvals(space: Space, args: list[bytes]) -> Reply:
     return list(_whole(space, args[1]).values())
 
 
-@command("HGETALL key: returns a map", 2, "readonly", ONE)
+@command("HGETALL key: returns a map", 2, "readonly", ONE, works_in=Where.ANYWHERE)
 def _hgetall(space: Space, args: list[bytes]) -> Reply:
     value = _whole(space, args[1])
     return cast("dict[Reply, Reply]", dict(value.items() if value.is_paged else value))
@@ -150,7 +152,7 @@ def _hrandfield(space: Space, args: list[bytes]) -> Reply:
     return Pairs([(field, value[field]) for field in drawn]) if len(args) == 4 else list(drawn)
 
 
-@command("HSCAN key cursor [MATCH pattern] [COUNT count]", -3, "readonly", ONE)
+@command("HSCAN key cursor [MATCH pattern] [COUNT count]", -3, "readonly", ONE, works_in=Where.ANYWHERE)
 def _hscan(space: Space, args: list[bytes]) -> Reply:
     cursor, fields = scan_collection(space, args, Hash)
     value = space.value(args[1], Hash)

@@ -5,11 +5,13 @@ from typing import Final
 
 from quorate.kernel import Undecodable
 from quorate.sketches import HyperLogLog
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ALL, ONE
 from quorate.store.commands.numbers import INT_MAX
 from quorate.store.reply import OK, CommandError, Reply
 from quorate.store.state.space import Space
+
+command = family("hyperloglog", Where.ORDERED)
 
 _PRECISION: Final = 14
 # Cost of decoding a counter / of merging or estimating it.

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from itertools import islice
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ALL, ONE, PATTERN_BYTE, TWO, check_key, glob_of
 from quorate.store.commands.encodings import encoding_of
 from quorate.store.commands.numbers import integer, syntax_error
@@ -17,18 +17,22 @@ from quorate.store.state.space import Space
 from quorate.store.state.streams import Stream
 from quorate.store.state.values import KINDS, copy_value, decode_entry, encode_entry, value_bytes
 
+command = family("keyspace", Where.ORDERED)
+
 # Number of keys between two checks of the cost limit.
 _STRIDE = 1_000
 
 
-@command("DEL key …", -2, "write", ALL)
-@command("UNLINK key …", -2, "write fast", ALL)
+@command("DEL key …", -2, "write", ALL, works_in=Where.ANYWHERE)
+@command("UNLINK key …", -2, "write fast", ALL, works_in=Where.ANYWHERE)
 def _del(space: Space, args: list[bytes]) -> Reply:
     return sum(map(space.delete, args[1:]))
 
 
-@command("EXISTS key …: repeated keys are counted repeatedly", -2, "readonly fast", ALL)
-@command("TOUCH key …: like EXISTS, but it counts as a use for eviction", -2, "readonly fast", ALL)
+@command("EXISTS key …: repeated keys are counted repeatedly", -2, "readonly fast", ALL, works_in=Where.ANYWHERE)
+@command(
+    "TOUCH key …: like EXISTS, but it counts as a use for eviction", -2, "readonly fast", ALL, works_in=Where.ANYWHERE
+)
 def _exists(space: Space, args: list[bytes]) -> Reply:
     return sum(space.find(key) is not None for key in args[1:])
 
@@ -38,7 +42,7 @@ def _type_name(space: Space, key: bytes) -> str:
     return "none" if entry is None else KINDS[type(entry.value)].name
 
 
-@command("TYPE key", 2, "readonly fast", ONE)
+@command("TYPE key", 2, "readonly fast", ONE, works_in=Where.ANYWHERE)
 def _type(space: Space, args: list[bytes]) -> Reply:
     return SimpleString(_type_name(space, args[1]))
 
@@ -67,7 +71,7 @@ def _other_space(space: Space, text: bytes) -> Space:
     return space.store.spaces[db]
 
 
-@command("COPY source destination [DB index] [REPLACE]", -3, "write denyoom", TWO)
+@command("COPY source destination [DB index] [REPLACE]", -3, "write denyoom", TWO, works_in=Where.DEFAULT)
 def _copy(space: Space, args: list[bytes]) -> Reply:
     target, replaces, position = space, False, 3
     while position < len(args):
@@ -100,7 +104,7 @@ def _copy(space: Space, args: list[bytes]) -> Reply:
     return 1
 
 
-@command("MOVE key db", 3, "write fast", ONE)
+@command("MOVE key db", 3, "write fast", ONE, works_in=Where.DEFAULT)
 def _move(space: Space, args: list[bytes]) -> Reply:
     target = _other_space(space, args[2])
     if target is space:
@@ -113,7 +117,7 @@ def _move(space: Space, args: list[bytes]) -> Reply:
     return 1
 
 
-@command("KEYS pattern: returns the matching keys in order", 2, "readonly")
+@command("KEYS pattern: returns the matching keys in order", 2, "readonly", works_in=Where.ANYWHERE)
 def _keys(space: Space, args: list[bytes]) -> Reply:
     glob = glob_of(args[1])
     space.store.spend(PATTERN_BYTE * len(args[1]))
@@ -125,7 +129,12 @@ def _keys(space: Space, args: list[bytes]) -> Reply:
     return list(glob.select(keys, space.store.spend_since_2))
 
 
-@command("QUORATE.SCAN start end limit: returns [key, value, version] in key order, start <= key < end", 4, "readonly")
+@command(
+    "QUORATE.SCAN start end limit: returns [key, value, version] in key order, start <= key < end",
+    4,
+    "readonly",
+    works_in=Where.DEFAULT,
+)
 def _range_scan(space: Space, args: list[bytes]) -> Reply:
     """Return a range of keys. An empty end means no upper bound. The value is null if it is not a string."""
     limit = integer(args[3])
@@ -149,12 +158,12 @@ def _range_scan(space: Space, args: list[bytes]) -> Reply:
     return rows
 
 
-@command("RANDOMKEY", 1, "readonly")
+@command("RANDOMKEY", 1, "readonly", works_in=Where.DEFAULT)
 def _randomkey(space: Space, _args: list[bytes]) -> Reply:
     return random_key(space)
 
 
-@command("DBSIZE: includes expired keys that are not yet removed", 1, "readonly fast")
+@command("DBSIZE: includes expired keys that are not yet removed", 1, "readonly fast", works_in=Where.ANYWHERE)
 def _dbsize(space: Space, _args: list[bytes]) -> Reply:
     return space.count
 

@@ -5,7 +5,7 @@ A node with keyspaces handles these commands before they reach the state machine
 
 from typing import Final
 
-from quorate.store.command import command
+from quorate.store.command import Where, command
 from quorate.store.commands.arguments import ONE
 from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
@@ -21,6 +21,7 @@ _NO_AUDIT: Final = "this command needs audit = true in the configuration"
     "readonly fast",
     ONE,
     reason=_NO_SIBLINGS,
+    works_in=Where.LEADERLESS,
 )
 @command(
     "Replaces the values covered by a token with one value, or deletes them: QUORATE.RESOLVE key token [value]",
@@ -28,6 +29,7 @@ _NO_AUDIT: Final = "this command needs audit = true in the configuration"
     "write fast",
     ONE,
     reason=_NO_SIBLINGS,
+    works_in=Where.LEADERLESS,
 )
 @command(
     "Runs a write command with options: QUORATE.DO [KEYSPACE name] [LEVEL word] … command [arg ...]",

@@ -2,7 +2,7 @@
 
 from itertools import islice
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands import paged_lists
 from quorate.store.commands.arguments import (
     ONE,
@@ -20,6 +20,8 @@ from quorate.store.limits import SKIPPED_PER_ELEMENT
 from quorate.store.reply import NIL_ARRAY, OK, CommandError, Reply
 from quorate.store.state.space import Space
 from quorate.store.state.values import List
+
+command = family("list", Where.ORDERED)
 
 
 @command("LPUSH key element …", -3, "write denyoom fast", ONE, is_left=True)

@@ -8,7 +8,7 @@ the span in the commit.
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from quorate.store.command import Command, command
+from quorate.store.command import Command, Where, command
 from quorate.store.limits import ORDERED
 from quorate.store.reply import OK, CommandError, Reply, ReplyError
 from quorate.store.state.ordered_keys import keys_in_order
@@ -24,7 +24,12 @@ def check(start: bytes, end: bytes, keys: Sequence[bytes]) -> Command:
 
 
 @command(
-    "QUORATE.ONLY start end [key …]: fails with CONFLICT if there are other keys in the span", -3, "readonly", since=3
+    "QUORATE.ONLY start end [key …]: fails with CONFLICT if there are other keys in the span",
+    -3,
+    "readonly",
+    since=3,
+    works_in=Where.ORDERED,
+    classes="keyspace",
 )
 def _only(space: Space, args: list[bytes]) -> Reply:
     if space.store.limits.group_count > 1:

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from quorate.store.bodies import BodyCodec
-from quorate.store.command import command
+from quorate.store.command import family
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.queues.dispatch import Dispatch
@@ -29,6 +29,8 @@ from quorate.store.queues.messages import (
 from quorate.store.reply import OK, CommandError, Reply, printable
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end
 from quorate.store.state.space import Space
+
+command = family("service")
 
 _REPORTED_COUNT_MAX: Final = 100
 _PUTS: Final = BodyCodec(Put)

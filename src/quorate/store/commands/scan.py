@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import SCAN_COUNT_MAX, ScanOptions
 from quorate.store.limits import LOOKED_UP
 from quorate.store.reply import Reply
@@ -12,6 +12,8 @@ from quorate.store.state.ordered_keys import DELETED, is_expired, keys_in_order,
 from quorate.store.state.scan_cursors import PAGE_COUNT_MAX, Plan, cursor_of, separator
 from quorate.store.state.space import Space
 from quorate.store.state.values import KINDS
+
+command = family("keyspace", Where.ORDERED)
 
 # A plan looks ahead at no more than this many keys, and ends when its starts have this many bytes.
 _PLANNED_KEY_COUNT, _PLANNED_BYTES = 512, 1_024
@@ -21,7 +23,7 @@ _CALL, _PASSED = 8 * LOOKED_UP, 2 * LOOKED_UP
 _SKIP_COUNT_MAX: Final = 2
 
 
-@command("SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]", -2, "readonly")
+@command("SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]", -2, "readonly", works_in=Where.ANYWHERE)
 def _scan(space: Space, args: list[bytes]) -> Reply:
     options = ScanOptions(args, 1, takes_type=True)
     prefix = b"" if options.glob is None else options.glob.prefix

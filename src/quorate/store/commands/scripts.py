@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Final
 
-from quorate.store.command import command
+from quorate.store.command import family
 from quorate.store.commands.numbers import integer
 from quorate.store.limits import LOOKED_UP, SCRIPT_BYTES_MAX, SCRIPT_COUNT_MAX
 from quorate.store.lua.calls import Calls
@@ -16,6 +16,8 @@ from quorate.store.state.values import List
 
 if TYPE_CHECKING:
     from quorate.store.access import Guard
+
+command = family("scripting")
 
 _PREFIX: Final = b"script:"
 # The names of all cached scripts, oldest first.

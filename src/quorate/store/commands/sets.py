@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from itertools import chain, filterfalse, islice
 from typing import cast
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import (
     ALL,
     ONE,
@@ -28,8 +28,10 @@ from quorate.store.reply import CommandError, Reply, ReplySet
 from quorate.store.state.space import Space
 from quorate.store.state.values import Set
 
+command = family("set", Where.ORDERED)
 
-@command("SADD key member …", -3, "write denyoom fast", ONE)
+
+@command("SADD key member …", -3, "write denyoom fast", ONE, works_in=Where.ANYWHERE)
 def _sadd(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Set)
     check_elements(space, args[2:], len(value) + len(args) - 2)
@@ -46,7 +48,7 @@ def _sadd(space: Space, args: list[bytes]) -> Reply:
     return len(added)
 
 
-@command("SREM key member …", -3, "write fast", ONE)
+@command("SREM key member …", -3, "write fast", ONE, works_in=Where.ANYWHERE)
 def _srem(space: Space, args: list[bytes]) -> Reply:
     value = space.mutable(args[1], Set)
     if value.is_paged:
@@ -58,23 +60,23 @@ def _srem(space: Space, args: list[bytes]) -> Reply:
     return len(removed)
 
 
-@command("SCARD key", 2, "readonly fast", ONE)
+@command("SCARD key", 2, "readonly fast", ONE, works_in=Where.ANYWHERE)
 def _scard(space: Space, args: list[bytes]) -> Reply:
     return len(space.value(args[1], Set))
 
 
-@command("SISMEMBER key member", 3, "readonly fast", ONE)
+@command("SISMEMBER key member", 3, "readonly fast", ONE, works_in=Where.ANYWHERE)
 def _sismember(space: Space, args: list[bytes]) -> Reply:
     return int(args[2] in space.value(args[1], Set))
 
 
-@command("SMISMEMBER key member …", -3, "readonly fast", ONE)
+@command("SMISMEMBER key member …", -3, "readonly fast", ONE, works_in=Where.ANYWHERE)
 def _smismember(space: Space, args: list[bytes]) -> Reply:
     value = space.value(args[1], Set)
     return [int(member in value) for member in args[2:]]
 
 
-@command("SMEMBERS key", 2, "readonly", ONE)
+@command("SMEMBERS key", 2, "readonly", ONE, works_in=Where.ANYWHERE)
 def _smembers(space: Space, args: list[bytes]) -> Reply:
     value = space.value(args[1], Set)
     space.store.spend(len(value))
@@ -137,7 +139,7 @@ def _srandmember(space: Space, args: list[bytes]) -> Reply:
     return [*draw_from(space, count, value)]
 
 
-@command("SSCAN key cursor [MATCH pattern] [COUNT count]", -3, "readonly", ONE)
+@command("SSCAN key cursor [MATCH pattern] [COUNT count]", -3, "readonly", ONE, works_in=Where.ANYWHERE)
 def _sscan(space: Space, args: list[bytes]) -> Reply:
     cursor, members = scan_collection(space, args, Set)
     return [cursor, list(members)]

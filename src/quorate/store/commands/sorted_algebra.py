@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from math import isnan
 from typing import Final
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, limit_of, store_collection
 from quorate.store.commands.numbers import integer, real, syntax_error
 from quorate.store.limits import LOOKED_UP
@@ -14,6 +14,8 @@ from quorate.store.pages.sorted_sets import PagedSortedSet
 from quorate.store.reply import CommandError, Pairs, Reply
 from quorate.store.state.space import Space, WrongTypeError
 from quorate.store.state.values import Set, SortedSet
+
+command = family("sortedset", Where.ORDERED)
 
 Scores = dict[bytes, float]
 # A paged operand is read only when it is known which of its members matter.

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from math import inf, isnan, nan, nextafter
 from typing import Final, Literal
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, TWO, clamp, store_collection
 from quorate.store.commands.encodings import encoding_of
 from quorate.store.commands.numbers import hexadecimal, integer, syntax_error
@@ -13,6 +13,8 @@ from quorate.store.limits import LOOKED_UP
 from quorate.store.reply import CommandError, Pairs, Reply
 from quorate.store.state.space import Space
 from quorate.store.state.values import SortedSet, value_bytes
+
+command = family("sortedset", Where.ORDERED)
 
 Kind = Literal["rank", "score", "lex"]
 # Returns the positions [first, stop) of a range in a sorted set.

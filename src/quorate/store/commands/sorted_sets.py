@@ -3,7 +3,7 @@
 from math import isnan
 from typing import cast
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import (
     ONE,
     bytes_of,
@@ -22,6 +22,8 @@ from quorate.store.pages.sorted_sets import PagedSortedSet
 from quorate.store.reply import NIL_ARRAY, CommandError, Pairs, Reply, format_double
 from quorate.store.state.space import Space
 from quorate.store.state.values import SortedSet
+
+command = family("sortedset", Where.ORDERED)
 
 _FLAGS = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeAlias
 
-from quorate.store.command import command
+from quorate.store.command import Where, command
 from quorate.store.commands.arguments import is_lifted
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.limits import BYTES_PER_ELEMENT, ORDERED
@@ -124,7 +124,7 @@ def container(name: str, flags: str, table: dict[bytes, Subcommand]) -> None:
         arity = table[args[1].upper()][0]
         return None if len(args) == arity or 0 < -arity <= len(args) else wrong_arity(b"|".join(args[:2]))
 
-    @command(f"{name} {b' | '.join(table).decode()} key …", -2, flags, (2, 2, 1), check=check)
+    @command(f"{name} {b' | '.join(table).decode()} key …", -2, flags, (2, 2, 1), check=check, works_in=Where.ORDERED)
     def _run(space: Space, args: list[bytes]) -> Reply:
         return check(args) or table[args[1].upper()][2](space, args)
 

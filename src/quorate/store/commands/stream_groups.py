@@ -3,7 +3,7 @@
 from itertools import islice
 from typing import Final, cast
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.commands.stream_arguments import (
@@ -28,6 +28,8 @@ from quorate.store.pages.streams import PagedGroup, PagedStream
 from quorate.store.reply import NIL_ARRAY, OK, CommandError, KeyedRows, Reply, printable
 from quorate.store.state.space import Space
 from quorate.store.state.streams import ID_MIN, Delivery, EntryId, Group, Stream, after
+
+command = family("stream", Where.ORDERED)
 
 # Entries that one XREADGROUP delivers. Without this, a group with a long backlog would be refused again and again.
 _DELIVERED_COUNT_MAX: Final = 2_000

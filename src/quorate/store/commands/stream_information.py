@@ -2,7 +2,7 @@
 
 from itertools import islice
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.commands.stream_arguments import (
@@ -20,6 +20,8 @@ from quorate.store.limits import LOOKED_UP, ORDERED
 from quorate.store.reply import NIL_ARRAY, Reply
 from quorate.store.state.space import Space
 from quorate.store.state.streams import Consumer, Group, Stream
+
+command = family("stream", Where.ORDERED)
 
 
 def _consumers(space: Space, group: Group) -> list[tuple[bytes, Consumer]]:

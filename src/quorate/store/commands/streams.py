@@ -2,7 +2,7 @@
 
 from itertools import islice, zip_longest
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, check_key, check_size, is_lifted
 from quorate.store.commands.numbers import arity_error, integer, syntax_error
 from quorate.store.commands.stream_arguments import (
@@ -18,6 +18,8 @@ from quorate.store.commands.stream_arguments import (
 from quorate.store.reply import NIL_ARRAY, OK, CommandError, KeyedRows, Reply
 from quorate.store.state.space import Space
 from quorate.store.state.streams import ID_MAX, ID_MIN, PART_MAX, EntryId, Stream, after, encode_fields
+
+command = family("stream", Where.ORDERED)
 
 _APPROXIMATE_LIMIT = 10_000
 

@@ -2,12 +2,14 @@
 
 from typing import Final
 
-from quorate.store.command import command
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ALL, ONE, PAIRS, check_key, check_size, due_ms
 from quorate.store.commands.numbers import arity_error, integer, syntax_error
 from quorate.store.limits import BYTES_PER_ELEMENT, OLD_VALUE_BYTES_MAX
 from quorate.store.reply import OK, CommandError, Reply
 from quorate.store.state.space import Space, WrongTypeError
+
+command = family("string", Where.ORDERED)
 
 # Below it the reply to GET is not worth counting.
 LARGE_BYTES: Final = 16_384
@@ -20,7 +22,7 @@ def check_put(space: Space, key: bytes, value: bytes) -> None:
     check_size(space, len(value))
 
 
-@command("GET key", 2, "readonly fast", ONE)
+@command("GET key", 2, "readonly fast", ONE, works_in=Where.ANYWHERE)
 def _get(space: Space, args: list[bytes]) -> Reply:
     entry = space.find(args[1])  # one call less than `find_as`, for the most frequent command
     if entry is None:
@@ -33,7 +35,13 @@ def _get(space: Space, args: list[bytes]) -> Reply:
     return value
 
 
-@command("SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]", -3, "write denyoom", ONE)
+@command(
+    "SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]",
+    -3,
+    "write denyoom",
+    ONE,
+    works_in=Where.ANYWHERE,
+)
 def _set(space: Space, args: list[bytes]) -> Reply:
     size_bytes = len(value := args[2])
     if size_bytes > space.store.limits.value_bytes_max or size_bytes > OLD_VALUE_BYTES_MAX:
@@ -125,7 +133,7 @@ def _getex(space: Space, args: list[bytes]) -> Reply:
     return entry.value
 
 
-@command("MGET key …: returns null for keys of other types", -2, "readonly fast", ALL)
+@command("MGET key …: returns null for keys of other types", -2, "readonly fast", ALL, works_in=Where.ANYWHERE)
 def _mget(space: Space, args: list[bytes]) -> Reply:
     found = map(space.find, args[1:])
     values = [entry.value if entry is not None and isinstance(entry.value, bytes) else None for entry in found]
@@ -133,7 +141,7 @@ def _mget(space: Space, args: list[bytes]) -> Reply:
     return list(values)
 
 
-@command("MSET key value …", -3, "write denyoom", PAIRS)
+@command("MSET key value …", -3, "write denyoom", PAIRS, works_in=Where.ANYWHERE)
 @command("MSETNX key value …: sets all keys, or none if one exists", -3, "write denyoom", PAIRS, must_be_new=True)
 def _mset(space: Space, args: list[bytes], *, must_be_new: bool = False) -> Reply:
     if len(args) % 2 == 0:
@@ -156,13 +164,13 @@ def _append(space: Space, args: list[bytes]) -> Reply:
     return len(value)
 
 
-@command("STRLEN key", 2, "readonly fast", ONE)
+@command("STRLEN key", 2, "readonly fast", ONE, works_in=Where.ANYWHERE)
 def _strlen(space: Space, args: list[bytes]) -> Reply:
     return len(space.value(args[1], bytes))
 
 
-@command("GETRANGE key start end", 4, "readonly", ONE)
-@command("SUBSTR key start end: the old name of GETRANGE", 4, "readonly", ONE)
+@command("GETRANGE key start end", 4, "readonly", ONE, works_in=Where.ANYWHERE)
+@command("SUBSTR key start end: the old name of GETRANGE", 4, "readonly", ONE, works_in=Where.ANYWHERE)
 def _getrange(space: Space, args: list[bytes]) -> Reply:
     start, end = integer(args[2]), integer(args[3])
     value = space.value(args[1], bytes)

@@ -19,12 +19,14 @@ from typing import Final
 
 import msgspec
 
-from quorate.store.command import Command, command, find
+from quorate.store.command import Command, family, find
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.reply import OK, CommandError, Reply, printable
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end
 from quorate.store.state.space import Change, Space
+
+command = family("service")
 
 LEASE_MS_MIN: Final = 1_000
 LEASE_MS_MAX: Final = 86_400_000

@@ -6,11 +6,13 @@ Before format 3, log time stands still after a clock is set back, and all calls 
 
 from typing import Final
 
-from quorate.store.command import command
+from quorate.store.command import family
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer
 from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
+
+command = family("service")
 
 _NS_PER_MS: Final = 1_000_000
 _NS_MAX: Final = 1 << 61

@@ -14,7 +14,7 @@ import msgspec
 
 from quorate.kernel import Malformed
 from quorate.store.bodies import BodyCodec
-from quorate.store.command import Command, command, find, keys_of, known_name
+from quorate.store.command import Command, Where, command, find, keys_of, known_name
 from quorate.store.commands.arguments import ALL, ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.commands.strings import check_put
@@ -127,7 +127,7 @@ def version_of(space: Space, key: bytes) -> int:
     return 0 if entry is None else entry.version
 
 
-@command("QUORATE.EXEC body: runs a transaction; see `transaction`", 2, "write denyoom")
+@command("QUORATE.EXEC body: runs a transaction; see `transaction`", 2, "write denyoom", works_in=Where.ORDERED)
 def _exec(space: Space, args: list[bytes]) -> Reply:
     try:
         body = _TRANSACTIONS.decode(args[1], space.store.format)
@@ -193,13 +193,18 @@ def _run_each(space: Space, commands: Sequence[Command]) -> list[Reply]:
     return replies
 
 
-@command("QUORATE.VERSIONS key …: returns the versions of the keys", -2, "readonly", ALL)
+@command("QUORATE.VERSIONS key …: returns the versions of the keys", -2, "readonly", ALL, works_in=Where.ORDERED)
 def _versions(space: Space, args: list[bytes]) -> Reply:
     return [version_of(space, key) or -1 - space.store.revision for key in args[1:]]
 
 
 @command(
-    "QUORATE.GET key: returns value and version of a string; null and 0 if it does not exist", 2, "readonly fast", ONE
+    "QUORATE.GET key: returns value and version of a string; null and 0 if it does not exist",
+    2,
+    "readonly fast",
+    ONE,
+    works_in=Where.ORDERED,
+    classes="string",
 )
 def _get(space: Space, args: list[bytes]) -> Reply:
     entry = space.find_as(args[1], bytes)
@@ -212,6 +217,8 @@ def _get(space: Space, args: list[bytes]) -> Reply:
     "readonly fast",
     ONE,
     since=3,
+    works_in=Where.ORDERED,
+    classes="string",
 )
 def _expect(space: Space, args: list[bytes]) -> Reply:
     """Compare a value. Unlike a version, a random value does not occur again after a restore."""
@@ -232,6 +239,8 @@ def _check_version(space: Space, key: bytes, version: int | None) -> None:
     -3,
     "write denyoom",
     ONE,
+    works_in=Where.ORDERED,
+    classes="string",
 )
 def _put(space: Space, args: list[bytes]) -> Reply:
     version, expires_ms = None, 0
@@ -254,7 +263,9 @@ def _put(space: Space, args: list[bytes]) -> Reply:
     return space.store.revision + 1
 
 
-@command("QUORATE.DELETE key [VERSION n]: returns 1 if the key existed, else 0", -2, "write", ONE)
+@command(
+    "QUORATE.DELETE key [VERSION n]: returns 1 if the key existed, else 0", -2, "write", ONE, works_in=Where.ORDERED
+)
 def _delete(space: Space, args: list[bytes]) -> Reply:
     if len(args) not in (2, 4) or (len(args) == 4 and args[2].upper() != b"VERSION"):
         raise syntax_error()

@@ -11,6 +11,7 @@ from typing import Final, Literal, TypeAlias, TypeVar
 import msgspec
 
 from quorate.protocols.leaderless import AnyChange, Rule, Seen
+from quorate.store.command import COMMANDS, Where
 from quorate.store.reply import WRONG_TYPE, CommandError, Reply, ReplyError, printable
 
 T = TypeVar("T")
@@ -91,6 +92,7 @@ def honoured(name: str, keys: tuple[int, int, int] = (1, 1, 1), *, write: bool =
     def enter(handler: Handler) -> Handler:
         upper = name.upper().encode()
         assert upper not in ENTRIES, "a command is entered once"
+        assert Where.LEADERLESS in COMMANDS[upper].works_in, "the command declares that it works here"
         ENTRIES[upper] = Entry(upper, handler, keys, write)
         return handler
 
