@@ -91,7 +91,9 @@ def test_a_database_number_or_a_prefix_chooses_the_keyspace() -> None:
             assert await redis("SET k carts") == b"OK"
             assert await redis("DBSIZE") == 1
             assert await other("GET k") == b"on raft"
-            assert await other("KEYS *") == [b"k"], "copies of leaderless keys are not on Raft"
+            assert await other("KEYS *") == [b"k", b"w:k"]
+            stored = [server.node.first.state.spaces[0].count for server in cluster.live().values()]
+            assert max(stored) == 1, "copies of leaderless keys are not on Raft"
             await until(lambda: cluster.servers[NodeId(2)].node.keyspaces["weak"].living_count)
             assert await other("GET w:k") == b"weak"
             await other("SELECT 3")

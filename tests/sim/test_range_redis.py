@@ -52,7 +52,7 @@ async def test_keys_are_listed_across_ranges(bed: Bed, monkeypatch) -> None:
         found += keys
     assert found == [b"a", b"b", b"b1", b"b2", b"c"]
     monkeypatch.setattr(key_listing, "SCANNED_COUNT_MAX", 4)
-    for line, text in {"KEYS *": "use SCAN", "SCAN x": "invalid cursor", "FLUSHDB": "in ranges"}.items():
+    for line, text in {"KEYS *": "use SCAN", "SCAN x": "invalid cursor", "RANDOMKEY": "in ranges"}.items():
         with pytest.raises((Refused, TooLarge), match=text):
             await ask(line)
 

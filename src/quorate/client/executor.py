@@ -7,6 +7,8 @@ from typing import Any, Literal, Protocol
 import msgspec
 
 from quorate.env import Env
+from quorate.kernel.errors import TooLarge
+from quorate.store import ARGUMENT_BYTES_MAX
 
 Consistency = Literal["linearizable", "local"]
 """linearizable: as if there were one copy. local: the answering node's applied state; fast, possibly stale."""
@@ -20,6 +22,14 @@ class KeyChange(msgspec.Struct, frozen=True):
     kind: str
     # Revision of the store after the change; increases with every change.
     revision: int
+
+
+def check_lengths(args: list[bytes]) -> int:
+    """Return the length of the longest argument. Raise TooLarge if no node would accept it."""
+    longest = max(map(len, args))
+    if longest > ARGUMENT_BYTES_MAX:
+        raise TooLarge(f"a value or argument has {longest} bytes; the limit is {ARGUMENT_BYTES_MAX}")
+    return longest
 
 
 class Executor(Protocol):

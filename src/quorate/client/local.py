@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from quorate.client.binding import Binding, abandon
-from quorate.client.executor import Consistency, KeyChange
+from quorate.client.executor import Consistency, KeyChange, check_lengths
 from quorate.client.tracing import is_tracing, operation_name, request_span
 from quorate.deprecated import old_code
 from quorate.env import Env, Tracer, error_type
@@ -26,6 +26,7 @@ from quorate.store import (
     SimpleString,
     format_double,
     keyspace_reply,
+    subscribe,
 )
 
 _ATTEMPT_COUNT_MAX = 5
@@ -109,15 +110,16 @@ class LocalExecutor:
 
     def _ask(self, send: Callable[[Command, Answer], None], args: list[bytes]) -> Awaitable[Any]:
         self._check()
+        check_lengths(args)
         if is_tracing():
             return self._ask_traced(send, args)
-        send(Command(0, args), answer := Answer())
+        send(Command(0, args), answer := Answer(client=self))
         return answer.result()
 
     async def _ask_traced(self, send: Callable[[Command, Answer], None], args: list[bytes]) -> Any:
         with request_span(args) as context:
             span = self._tracer.serve(operation_name(args) or "unknown", context) if self._tracer else None
-            answer: Answer = Answer(lambda: span.end(error_type(answer.reply)) if span else None)
+            answer: Answer = Answer(lambda: span.end(error_type(answer.reply)) if span else None, self)
             with span.submitting() if span else contextlib.nullcontext():
                 send(Command(0, args), answer)
             return await answer.result()
@@ -141,12 +143,19 @@ class LocalExecutor:
         def on_missed() -> None:
             listener(None)
 
+        def on_subscribed(change: Change | None) -> None:
+            listener(change and KeyChange(change.key, change.kind, change.revision))
+
+        if isinstance(subscriptions := subscribe(self.node, 0, prefix, on_subscribed), ReplyError):
+            raise from_code(subscriptions.code, subscriptions.text)
         self.node.on_missed[on_missed] = None
         self.node.watch(self._on_change)
         self._watches.setdefault(len(prefix), {}).setdefault(prefix, {})[on_missed] = listener
         self._listeners[listener] = None
 
         def end() -> None:
+            for subscription in subscriptions:
+                subscription.end()
             self._listeners.pop(listener, None)
             self.node.on_missed.pop(on_missed, None)
             prefixes = self._watches.get(len(prefix), {})
@@ -157,6 +166,12 @@ class LocalExecutor:
             if not self._watches:
                 self.node.unwatch(self._on_change)
 
+        try:
+            for subscription in subscriptions:
+                await subscription.start()
+        except BaseException:
+            end()
+            raise
         return end
 
     def _on_flush(self, revision: int, removed_keys: Callable[[bytes], list[bytes] | None]) -> None:

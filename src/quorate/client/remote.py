@@ -7,6 +7,7 @@ once and returns the first result. It fails with an indefinite error only after 
 import asyncio
 import contextlib
 import ssl
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from itertools import zip_longest
@@ -15,7 +16,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from quorate.client.binding import Binding, abandon
-from quorate.client.executor import Consistency, KeyChange
+from quorate.client.executor import Consistency, KeyChange, check_lengths
 from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
 from quorate.client.wire import Connection
@@ -37,7 +38,7 @@ from quorate.kernel.errors import (
     TooLarge,
     Unreachable,
 )
-from quorate.store import ARGUMENT_BYTES_MAX, Command, named_keys, place_of
+from quorate.store import Command, ReplyError, leaderless, named_keys, place_of, stored_keys
 from quorate.store import limits as store_limits
 
 SESSION_COUNT_MAX = 64
@@ -72,10 +73,18 @@ class _Peer(msgspec.Struct):
     address: str
 
 
+class _Keyspace(msgspec.Struct):
+    name: str
+    by: str
+    database: int | None = None
+    prefix: str = ""
+
+
 class _Status(msgspec.Struct):
     leader_address: str | None
     counters: dict[str, int]
     peers: list[_Peer] = []
+    keyspaces: list[_Keyspace] = []
 
 
 def to_address(text: str) -> Address | None:
@@ -122,6 +131,7 @@ class RemoteExecutor:
         self._member_updates: asyncio.Task[None] | None = None
         self._group_count = 0
         self._range_prefixes: tuple[bytes, ...] = ()
+        self._leaderless: list[_Keyspace] = []
         # Idle sessions by the group that stores them; None for commands that go to every group.
         self._sessions: dict[int | None, list[_Session]] = {}
         self._slots = asyncio.Semaphore(SESSION_COUNT_MAX)
@@ -147,7 +157,7 @@ class RemoteExecutor:
     # -- commands --------
 
     async def write(self, args: list[bytes]) -> Any:
-        """Run a command through the log, once."""
+        """Run a command through the log, once. In a leaderless keyspace, which has no sessions, it is not retried."""
         self.binding.check()
         deadline = self._deadline()
         slots = self._tenure_slots if args[0] in _TENURE_COMMANDS else self._slots
@@ -158,6 +168,8 @@ class RemoteExecutor:
             raise Overloaded(f"{SESSION_COUNT_MAX} writes of this client are in progress; nothing was sent") from None
         try:
             key = await self._session_key(args)
+            if self._leaderless and self._is_leaderless(args):
+                return await self.send(args, is_write=True)
             idle = self._sessions.setdefault(self._place_of(key), [])
             session = idle.pop() if idle else _Session()
             try:
@@ -202,15 +214,26 @@ class RemoteExecutor:
         """Return the key that selects one of several groups: the first that is not in ranges, or else the first."""
         if not self._group_count:
             status = msgspec.json.decode(await self._read([b"QUORATE.STATUS"]), type=_Status)
-            if status.counters.get("groups", 1) > 1:
-                listed = await self._read([b"QUORATE.KEYSPACES"])
-                in_ranges = [
-                    one for one in listed if one[b"by"] == b"ranges" and one[b"prefix"] and not one[b"database"]
-                ]
-                self._range_prefixes = tuple(one[b"prefix"] for one in in_ranges)
+            self._learn_keyspaces(status)
             self._group_count = status.counters.get("groups", 1)
-        keys = named_keys(Command(0, args)) if self._group_count > 1 else []
-        return next((key for key in keys if not key.startswith(self._range_prefixes)), keys[0]) if keys else None
+        if self._group_count == 1 or not (keys := named_keys(Command(0, args))):
+            return None
+        stored = stored_keys(Command(0, args)) if self._range_prefixes else []
+        in_ranges = Counter(key for key in stored if key.startswith(self._range_prefixes))
+        return next(iter(Counter(keys) - in_ranges), keys[0])
+
+    def _learn_keyspaces(self, status: _Status) -> None:
+        in_ranges = [one for one in status.keyspaces if one.by == "ranges" and one.database == 0]
+        self._range_prefixes = tuple(one.prefix.encode() for one in in_ranges)
+        self._leaderless = [one for one in status.keyspaces if one.by not in ("raft", "ranges")]
+
+    def _is_leaderless(self, args: list[bytes]) -> bool:
+        if args[0] in leaderless.WRAPPERS and not isinstance(inner := leaderless.unwrap(args), ReplyError):
+            if inner[0].keyspace:
+                return any(one.name == inner[0].keyspace for one in self._leaderless)
+            args = inner[1]
+        prefixes = tuple(one.prefix.encode() for one in self._leaderless if one.database == 0)
+        return any(key.startswith(prefixes) for key in stored_keys(Command(0, args)))
 
     async def read(self, args: list[bytes], consistency: Consistency) -> Any:
         """Run a read-only command."""
@@ -229,9 +252,7 @@ class RemoteExecutor:
 
     async def _attempt(self, args: list[bytes], *, is_repeatable: bool = True, deadline: Instant | None = None) -> Any:
         """Try one node after another until one answers. If not repeatable, stop when the command may have happened."""
-        longest = max(map(len, args))
-        if longest > ARGUMENT_BYTES_MAX:
-            raise TooLarge(f"a value or argument has {longest} bytes; the limit is {ARGUMENT_BYTES_MAX}")
+        longest = check_lengths(args)
         deadline = deadline or self._deadline()
         doubt: QuorateError | None = None
         delay_s = _FIRST_DELAY_S
@@ -312,6 +333,7 @@ class RemoteExecutor:
             with contextlib.suppress(QuorateError):
                 reply = await self._ask(connection, [b"QUORATE.STATUS"], self.env.clock.now() + self.attempt_timeout)
                 status = msgspec.json.decode(reply, type=_Status)
+                self._learn_keyspaces(status)
                 members = [address for peer in status.peers if (address := to_address(peer.address))]
                 if not set(members) <= set(self._addresses):
                     self.env.rng.shuffle(members)  # so that clients spread over the other nodes if this one fails

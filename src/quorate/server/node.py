@@ -35,7 +35,7 @@ from quorate.server.space import DiskSpace
 from quorate.server.status import keyspace_infos
 from quorate.server.timekeeping import Timekeeping
 from quorate.storage import Base, WriteAheadLog
-from quorate.store import Caller, Change, Command, NodeInfo, key_counters
+from quorate.store import Caller, Change, Command, NodeInfo, ReplyError, Subscription, key_counters
 
 if TYPE_CHECKING:
     from quorate.server.audit.part import AuditPart
@@ -110,6 +110,7 @@ class Node:
         # The release, for the status.
         self.version = ""
         self._context: PartContext | None = None
+        self._chooser: Chooser | None = None
         self._checkpoints = Checkpoints()
         self._make_base = make_base
         self._replica_class = replica_class
@@ -197,7 +198,8 @@ class Node:
         if not self.config.scripts:
             self._lanes = without_scripts(self._lanes)
         if self.routes.has_routes:
-            self._lanes = Chooser(self.config.keyspaces, self.keyspaces, self._lanes, self.routes.refusal).lanes()
+            self._chooser = Chooser(self.config.keyspaces, self.keyspaces, self._lanes, self.routes.refusal)
+            self._lanes = self._chooser.lanes()
 
     def _on_decided(self, keyspace: str, time: int) -> None:
         if keyspace in self.keyspaces:
@@ -416,6 +418,12 @@ class Node:
         if not self._watchers:
             for replica in self.replicas.values():
                 replica.state.on_change = None
+
+    def subscribe(
+        self, db: int, prefix: bytes, listener: Callable[[Change | None], None]
+    ) -> list[Subscription] | ReplyError:
+        """Return the subscriptions to the keys with a prefix that are not in the shared groups."""
+        return self._chooser.subscribe(db, prefix, listener) if self._chooser else []
 
     def _changed(self, change: Change) -> None:
         for listener in list(self._watchers):

@@ -21,7 +21,7 @@ from quorate.server.config import DATABASE_COUNT, Config, Keyspace, group_of
 from quorate.server.memory import MemoryBudget
 from quorate.server.space import DiskSpace
 from quorate.storage import Base, WriteAheadLog
-from quorate.store import Answer, Caller, Command, Reply, leaderless
+from quorate.store import Answer, Caller, Change, Command, Reply, ReplyError, Subscription, leaderless
 
 if TYPE_CHECKING:
     from quorate.server.ranges.directory import Report
@@ -261,6 +261,13 @@ class KeyspacePart(Part):
     def commit_jointly(self, request: "JointRequest", caller: Caller) -> None:
         """Begin a request that has a share in this keyspace. Only keyspaces in ranges get one."""
         raise NotImplementedError
+
+    def subscribe(
+        self, start: bytes, end: bytes, listener: Callable[[Change | None], None]
+    ) -> Subscription | ReplyError:
+        """Return a subscription to the changes of a span, or why there is none; see `store.subscribe`."""
+        del start, end, listener
+        return leaderless.refusal(b"QUORATE.WATCH", self.name)
 
     def observe(self, time: int) -> None:
         """Handle that a joint commit has this time, so that a client who has seen its other part sees this one too."""

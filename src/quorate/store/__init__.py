@@ -12,8 +12,10 @@ from quorate.store.backend import (
     MemberInfo,
     NodeInfo,
     PeerInfo,
+    Subscription,
     key_counters,
     keyspace_reply,
+    subscribe,
 )
 from quorate.store.caller import Answer, Caller
 from quorate.store.command import (
@@ -32,6 +34,7 @@ from quorate.store.command import (
 from quorate.store.commands import phantoms
 from quorate.store.commands.arguments import ScanOptions
 from quorate.store.commands.etcd import ETCD_STATE
+from quorate.store.commands.numbers import integer
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
 from quorate.store.commands.tenures import GRANTED_PREFIX, LAST_EPOCH, all_tenures, tenure_counts
@@ -40,11 +43,12 @@ from quorate.store.commands.transactions import (
     Watch,
     named_keys,
     needs_space,
+    stored_keys,
     transaction,
     transaction_parts,
 )
 from quorate.store.first_release.replay import FirstRelease
-from quorate.store.glob import Glob
+from quorate.store.glob import Glob, fixed_prefix
 from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
 from quorate.store.lua.calls import SHARD_MARK
 from quorate.store.queues import messages as queue_messages
@@ -125,6 +129,7 @@ __all__ = [
     "ScanOptions",
     "SimpleString",
     "StreamRead",
+    "Subscription",
     "User",
     "Watch",
     "Where",
@@ -133,7 +138,9 @@ __all__ = [
     "all_tenures",
     "decisions",
     "find",
+    "fixed_prefix",
     "format_double",
+    "integer",
     "is_lasting",
     "key_counters",
     "keys_in_order",
@@ -154,7 +161,9 @@ __all__ = [
     "queue_messages",
     "range_calls",
     "slot_of",
+    "stored_keys",
     "stream_read",
+    "subscribe",
     "tenure_counts",
     "transaction",
     "transaction_parts",

@@ -1,7 +1,7 @@
 """Callers of a node: the type of a connection, and a caller that receives a single reply."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Any, Protocol
 
 from quorate import kernel
@@ -22,11 +22,13 @@ class Answer:
 
     Args:
         on_reply: called when the reply has arrived.
+        client: stands for a connection in leaderless keyspaces, which remember what each connection has read.
     """
 
     defers_reads = False
 
-    def __init__(self, on_reply: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, on_reply: Callable[[], None] = lambda: None, client: Hashable | None = None) -> None:
+        self.client = client
         self._on_reply = on_reply
         # None until the reply arrives. Calls that answer immediately need not wait.
         self.reply: Any = None

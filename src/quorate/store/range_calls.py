@@ -1,6 +1,6 @@
 """Redis commands over ranges: a gateway reads their keys, runs the usual handlers, and commits the changes."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import cache, partial
 from typing import Final, NamedTuple, TypeAlias
@@ -9,8 +9,7 @@ from quorate.kernel import FORMAT, LogIndex
 from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX, RESERVED, Rows
 from quorate.storage import MemoryBase
 from quorate.store.command import COMMANDS, Command, Where, keys_of
-from quorate.store.commands import phantoms
-from quorate.store.commands.transactions import Watch, run_together, transaction_body, version_of
+from quorate.store.commands.transactions import TransactionBody, Watch, run_transaction, transaction_body
 from quorate.store.limits import ARGUMENT_BYTES_MAX, LONG_VALUES_FORMAT, OLD_VALUE_BYTES_MAX, Limits, PageLimits
 from quorate.store.pages.head import Head
 from quorate.store.random_stream import Stream
@@ -20,10 +19,12 @@ from quorate.store.range_pages.probe import Probe
 from quorate.store.range_pages.rows import is_valid, type_name
 from quorate.store.range_pages.snapshot import MissingRowError, Read, Snapshot, read_in_parts
 from quorate.store.range_pages.space import RangePages
-from quorate.store.reply import NIL_ARRAY, CommandError, Reply, ReplyError, unknown_command
+from quorate.store.reply import CommandError, Reply, ReplyError, unknown_command
 from quorate.store.state import scan_cursors as scan_cursors  # noqa: PLC0414  (for the listing of keys)
 from quorate.store.state.checkpoint_format import pack_reply, unpack_reply
 from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.removals import Removals
+from quorate.store.state.space import Space
 
 __all__ = [
     "ROW_BYTES_MAX",
@@ -41,6 +42,7 @@ __all__ = [
     "pack_reply",
     "parse_call",
     "read_in_parts",
+    "refusal",
     "rows",
     "run_calls",
     "to_plain",
@@ -53,12 +55,24 @@ Outcome: TypeAlias = tuple[list[Reply], dict[bytes, bytes | None]]
 
 ROW_BYTES_MAX: Final = ARGUMENT_BYTES_MAX - 256
 """Bytes of a key and its stored value, so that one request can restore them from a backup."""
-_VERSIONS: Final = b"QUORATE.VERSIONS"
-WITH_VERSIONS: Final = (_VERSIONS, b"QUORATE.GET", b"QUORATE.PUT", b"QUORATE.DELETE")
+WITH_VERSIONS: Final = (b"QUORATE.VERSIONS", b"QUORATE.GET", b"QUORATE.PUT", b"QUORATE.DELETE")
 """The commands that return or compare versions. The version of a key in ranges is the time of its last commit."""
 UNCOMMITTED: Final = 1 << 61
 """Versions from this one on stand for the time of the commit that is being made; see `dated`."""
-_LISTINGS: Final = (b"SCAN", b"KEYS", b"DBSIZE")
+_LISTINGS: Final = (b"SCAN", b"KEYS", b"DBSIZE", b"QUORATE.SCAN", b"FLUSHDB")
+_OTHER_DATABASE: Final = "it reaches into another database; read the value, and write it there"
+_PATTERNS: Final = "BY and GET read keys that the command does not name; sort without them, then use MGET"
+# By the name of a command, or by its class.
+_REASONS: Final = {
+    "copy": _OTHER_DATABASE,
+    "move": _OTHER_DATABASE,
+    "sort": _PATTERNS,
+    "sort_ro": _PATTERNS,
+    "flushall": "it cannot be atomic there; use FLUSHDB in each database",
+    "randomkey": "no node knows all keys; use SCAN",
+    "scripting": "the keys of a script are not known before it runs; use WATCH and MULTI, or a transaction in Python",
+    "service": "services live in the default keyspace; declare a prefix that does not cover the keys `quorate:…`",
+}
 
 
 class Call(NamedTuple):
@@ -92,7 +106,7 @@ class Call(NamedTuple):
 
     @property
     def is_listing(self) -> bool:
-        """Whether it lists keys instead of naming them."""
+        """Whether it uses a span of keys instead of naming them."""
         return self.watches is None and self.commands[0][0] in _LISTINGS
 
 
@@ -103,6 +117,15 @@ def dated(reply: Reply, time: int) -> Reply:
     return time if type(reply) is int and reply >= UNCOMMITTED else reply
 
 
+def refusal(name: bytes, keyspace: str) -> ReplyError:
+    """Return the error for a command that does not work in ranges, with the reason and the alternative."""
+    spec = COMMANDS[name]
+    reasons = (_REASONS[word] for word in (spec.name, *spec.classes) if word in _REASONS)
+    reason = next(reasons, "it belongs to another kind of keyspace; use it on a key there")
+    shown = spec.name.replace(".as", "")
+    return ReplyError("ERR", f"'{shown}' is not available in keyspace {keyspace}, which is in ranges: {reason}")
+
+
 def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: int = FORMAT) -> Call | ReplyError:
     """Return the call for a request, or why it is refused."""
     if args[0] in _LISTINGS:
@@ -111,16 +134,21 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: 
     if body is None or body.holds:
         commands, watches = [args], None
     else:
-        commands, watches = [command.args for command in body.commands], body.watches
+        commands, watches = (
+            [command.args for command in body.commands],
+            [Watch(0, w.key, w.version) for w in body.watches],
+        )
     keys = [watch.key for watch in watches or ()]
     for command in commands:
         spec = COMMANDS.get(command[0]) if command else None
         if spec is None:
             return unknown_command(command or [b""])
         if command[0] in _LISTINGS:
-            return ReplyError("ERR", f"'{spec.name}' is not available inside MULTI in keyspace {keyspace} (ranges)")
+            return ReplyError(
+                "ERR", f"'{spec.name}' is not available inside MULTI in keyspace {keyspace}; send it alone"
+            )
         if Where.RANGES not in spec.works_in or command[0] == b"QUORATE.EXEC":
-            return ReplyError("ERR", f"'{spec.name}' is not available in keyspace {keyspace}, which is in ranges")
+            return refusal(command[0], keyspace)
         if ("stream" in spec.classes or spec.name in ("xgroup", "xinfo")) and cluster_format < rows.FORMAT:
             return ReplyError("ERR", f"keyspace {keyspace} can hold streams after `quorate rollout finalize`")
         keys += keys_of(spec, command)
@@ -157,6 +185,20 @@ class _ScaledStream(Stream):
         return self.next() * bound >> 64
 
 
+class _ExactRemovals(Removals):
+    """Knows when each absent key was deleted, because ranges keep that time in its row."""
+
+    def __init__(self, space: Space, times: dict[bytes, int]) -> None:
+        self._space = space
+        self._times = times
+
+    def note(self, key: bytes, version: int) -> None:
+        pass
+
+    def has_since(self, key: bytes, revision: int) -> bool:
+        return self._times[key] > revision or key in self._space.dirty
+
+
 class _Store(KeyValueStore):
     """The store for one run of calls. The random numbers of a command do not depend on the results of earlier ones."""
 
@@ -168,7 +210,9 @@ class _Store(KeyValueStore):
         self.place = (0, 0)
         self.pages = self.range_pages = RangePages(self, snapshot, setting.prefix, b"%d %d" % (setting.seed, read.at))
         self.probe = Probe(self, snapshot) if is_probing else None
-        space = self.spaces[0]
+        space, self._read_at = self.spaces[0], read.at
+        self.times = {setting.prefix + key: time for key, time, _value in read.rows}
+        self.removals = _ExactRemovals(space, self.times)
         for key, time, value in read.rows:
             if value is not None:
                 entry = space.table[setting.prefix + key] = rows.decode(value)
@@ -179,6 +223,10 @@ class _Store(KeyValueStore):
                     entry.value.bind(self.pages.for_heads)
         for key in list(space.table):
             space.find(key)  # deletes it if it has expired, so it cannot return on a node with a slower clock
+
+    @property
+    def read_revision(self) -> int:
+        return self._read_at
 
     def stream(self) -> Stream:
         self.place = (self.place[0], self.place[1] + 1)
@@ -224,31 +272,14 @@ def _probe(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapsh
 
 def _run(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot) -> Outcome:
     store, prefix = _Store(read, setting, snapshot), setting.prefix
-    space, times = store.spaces[0], {prefix + key: time for key, time, _value in read.rows}
-
-    def run(command: Command) -> Reply:
-        if command.args[0] == _VERSIONS:
-            return [version_of(space, key) or -1 - read.at for key in command.args[1:]]
-        if command.args[0] == phantoms.COMMAND and len(command.args) > 2:
-            return phantoms.compare(command.args, (key for key in times if space.find(key) is not None))
-        return store.run(command)
-
-    def has_changed(watch: Watch) -> bool:
-        if (found := version_of(space, watch.key)) or watch.version >= 0:
-            return found != watch.version
-        return times[watch.key] > -1 - watch.version or watch.key in space.dirty
-
+    space = store.spaces[0]
     replies: list[Reply] = []
     for number, call in enumerate(calls):
         store.reset_cost()  # the commands of a transaction count together
         store.place = (number, 0)
-        if call.watches is None:
-            replies.append(run(Command(0, call.commands[0])))
-        elif any(map(has_changed, call.watches)):
-            replies.append(NIL_ARRAY)
-        else:
-            replies.append(_run_transaction(store, call, run))
-    assert all(key in times for key in space.dirty), "commands write only the keys that they name"
+        is_single = call.watches is None
+        replies.append(store.run(Command(0, call.commands[0])) if is_single else _run_transaction(space, call))
+    assert all(key in store.times for key in space.dirty), "commands write only the keys that they name"
     if paged := store.range_pages.writes():
         # Commits compare only heads, so no page may change without its head.
         owners = {key[len(RESERVED) : rows.OWNER_BYTES] for key in paged}
@@ -258,10 +289,10 @@ def _run(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot
     return replies, {key[len(prefix) :]: rows.encode(space.table[key]) for key in space.dirty} | paged
 
 
-def _run_transaction(store: KeyValueStore, call: Call, run: Callable[[Command], Reply]) -> Reply:
-    dirty = dict(store.spaces[0].dirty)
+def _run_transaction(space: Space, call: Call) -> Reply:
+    dirty, commands = dict(space.dirty), [Command(0, args) for args in call.commands]
     try:
-        return run_together(store, [Command(0, args) for args in call.commands], run, is_atomic=call.is_atomic)
+        return run_transaction(space, TransactionBody(call.watches or [], commands, [], call.is_atomic))
     except CommandError as undone:
-        store.spaces[0].dirty = dirty
+        space.dirty = dirty
         return undone.reply

@@ -47,7 +47,7 @@ class Account:
         """Adopt new rules."""
         areas = self._server.users.areas
         self.user, self.guard, self.rate = user, access.Guard(user, areas), user.limits["maxrate"]
-        self.confines_scripts = not user.is_unrestricted or not all(area.is_raft for area in areas)
+        self.confines_scripts = not user.is_unrestricted
         # The commands that need no further check, and so may take the fast path.
         self.commands = {
             name: spec
@@ -215,11 +215,7 @@ def denial(connection: "Connection", request: Request, spec: CommandSpec) -> Rep
 
 def confine(connection: "Connection", request: Request, spec: CommandSpec) -> Request:
     """Return a request whose scripts carry the permissions of the user. Raise CommandError."""
-    account = connection.account
-    if spec.name not in _MAY_HOLD_SCRIPTS or (changed := access.confined(request, account.guard)) == request:
-        return request
-    # Before format 2, the store refuses confined scripts. Users without restrictions could run them in 0.1.0.
-    return request if account.user.is_unrestricted and connection.server.backend.info().format < 2 else changed
+    return access.confined(request, connection.account.guard) if spec.name in _MAY_HOLD_SCRIPTS else request
 
 
 def record(connection: "Connection", request: Request, spec: CommandSpec) -> None:

@@ -88,7 +88,9 @@ class Blocking:
         for one in self._in_ranges:  # their changes are not reported, so the client would never wake
             if one.database == waiter.connection.db and any(key.startswith(one.prefix.encode()) for key in waiter.keys):
                 waiter.connection.reply(
-                    ReplyError("ERR", f"commands cannot block in keyspace {one.name}, which is in ranges")
+                    ReplyError(
+                        "ERR", f"commands cannot block in keyspace {one.name}, which is in ranges; poll, or use a queue"
+                    )
                 )
                 return
         is_first = waiter.count == XREADY or not any(queue_key in self._queues for queue_key in waiter.queue_keys)

@@ -2,10 +2,11 @@
 
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from quorate.doors.resp.pubsub import Subscribers, push
-from quorate.store import Backend, Change
+from quorate.store import Backend, Change, ReplyError, Subscription, subscribe
 
 if TYPE_CHECKING:
     from quorate.doors.resp.connection import Connection
@@ -19,20 +20,45 @@ class Watches(Subscribers[tuple[int, bytes]]):
         self._backend = backend
         # Length of a watched prefix → number of such prefixes.
         self._lengths: Counter[int] = Counter()
+        # For the prefixes that have keys in ranges.
+        self.subscriptions: dict[tuple[int, bytes], list[Subscription]] = {}
 
-    def begin(self, connection: "Connection", db: int, prefix: bytes) -> int:
-        """Push every change from now on to a connection; return the current revision of this node."""
-        revision = self._backend.watch(self._on_change)
-        if (db, prefix) not in self:
+    def begin(self, connection: "Connection", db: int, prefix: bytes) -> int | ReplyError:
+        """Push every change from now on to a connection; return the current revision of this node. Idempotent.
+
+        If the prefix has `subscriptions`, the watch is complete only after `start`.
+        """
+        if (name := (db, prefix)) not in self:
+            subscriptions = subscribe(self._backend, db, prefix, partial(self._on_subscribed, name))
+            if isinstance(subscriptions, ReplyError):
+                return subscriptions
+            if subscriptions:
+                self.subscriptions[name] = subscriptions
             self._lengths[len(prefix)] += 1
-        self.add(connection, (db, prefix))
-        return revision
+        self.add(connection, name)
+        return self._backend.watch(self._on_change)
+
+    async def start(self, name: tuple[int, bytes]) -> None:
+        """Wait until the changes of a prefix in ranges are pushed too. Raise Unreachable."""
+        for subscription in self.subscriptions.get(name, ()):
+            await subscription.start()
+
+    def _on_subscribed(self, name: tuple[int, bytes], change: Change | None) -> None:
+        watchers = self.get(name, {})
+        if change is not None:
+            push(watchers, [b"quorate.change", name[1], change.kind.encode(), change.key, change.revision, change.db])
+            return
+        for connection in list(watchers):
+            self.remove(connection, name)  # now, so that a new watch does not join the failed subscription
+            connection.abort()
 
     def remove(self, connection: "Connection", name: tuple[int, bytes]) -> None:
         """Stop pushing changes of a prefix to a connection. Idempotent."""
         was_watched = name in self
         super().remove(connection, name)
         if was_watched and name not in self:
+            for subscription in self.subscriptions.pop(name, ()):
+                subscription.end()
             length = len(name[1])
             self._lengths[length] -= 1
             if not self._lengths[length]:

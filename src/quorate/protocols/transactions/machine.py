@@ -10,7 +10,7 @@ Invariants  Every later version gets a time above `time`, except those of prepar
 Source      Aguilera et al. 2007 (Sinfonia); docs/decisions/0022-ranges-and-transactions.md.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -100,6 +100,8 @@ class RangeMachine:
     def __init__(self, state: RangeState, versions: Versions) -> None:
         self.state = state
         self.versions = versions
+        # Called with the writes of a part and their commit time, if set.
+        self.on_write: Callable[[Mapping[bytes, bytes | None], int], None] | None = None
         # The keys that prepared parts write, with the time of the vote.
         self._locks: dict[bytes, int] = {}
         # The number of prepared parts that have compared each key, and the parts that have compared spans.
@@ -133,6 +135,12 @@ class RangeMachine:
         return epoch == self.state.epoch and not self.state.frozen_for
 
     # -- time --------
+
+    @property
+    def settled_time(self) -> int:
+        """The latest time up to which all versions are applied."""
+        pending = [one.time - 1 for one in self.state.prepared.values() if one.part.writes]
+        return min([self.state.time, *pending])
 
     def begin_term(self) -> None:
         """Handle a new leader. The old one may still answer reads up to the ceiling."""
@@ -252,6 +260,8 @@ class RangeMachine:
         for key, value in part.writes.items():
             self.versions.put(key, time, value)
         self.state.written_at = max(self.state.written_at, time)
+        if self.on_write is not None:
+            self.on_write(part.writes, time)
         return self._end(part.id, Vote("committed", time))
 
     # -- splits and merges --------

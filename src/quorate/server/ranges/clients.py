@@ -59,6 +59,7 @@ from quorate.server.ranges.key_turns import KeyTurns
 from quorate.store import (
     ARGUMENT_BYTES_MAX,
     DEFECT,
+    OK,
     Caller,
     CommandError,
     Reply,
@@ -69,6 +70,7 @@ from quorate.store import (
     needs_format,
     range_calls,
 )
+from quorate.store import commands as store_commands
 from quorate.store import (
     limits as store_limits,
 )
@@ -79,6 +81,8 @@ rows = range_calls.rows
 _DRIFT_US_MAX: Final = 10 * SECOND_US
 """A client cannot advance the clock of a node further ahead of its wall clock."""
 _BATCH_KEY_COUNT: Final = 256
+_SQL_PREFIXES: Final = (b"quorate:", b"sql:")
+"""The keys of SQL databases and of SQL tables, which FLUSHDB spares like those of services."""
 _STOPPED: Final = ReplyError("STOPPED", "the node stopped while the request was in flight; it may have been executed")
 
 
@@ -104,14 +108,16 @@ class Clients:
         pending_count = len(self._pending)
         return {"requests": self._reply_count, "requests_failed": self._outage_count, "requests_pending": pending_count}
 
-    def execute(self, args: list[bytes], caller: Caller, connection: Hashable) -> None:
-        """Begin a request."""
+    def execute(self, args: list[bytes], caller: Caller, connection: Hashable, *, is_local: bool = False) -> None:
+        """Begin a request. A local read may be stale."""
         if not self._admit(caller):
             return
         if args[0] == COMMAND:
             self._shared.spawn(self._run_request(args[2], caller))
         elif isinstance(call := self.parse_call(args), ReplyError):
             self._answer(caller, call)
+        elif is_local and call.keys and call.is_read:
+            self._shared.spawn(self._run_local(call, caller))
         elif connection in self._queues:
             self._queues[connection].append((call, caller))
         else:
@@ -284,6 +290,27 @@ class Clients:
             self._record(began_at, len(batch), (args[0] for call, _ in batch for args in call.commands))
         del self._queues[connection]
 
+    async def _run_local(self, call: range_calls.Call, caller: Caller) -> None:
+        try:
+            (reply,), _expired = await self.run_calls([call], await self.gateway.get_local(sorted(set(call.keys))))
+        except Exception as cause:  # noqa: BLE001  (the caller must get a reply)
+            reply = _to_reply(cause)
+        self._answer(caller, reply)
+
+    async def _flush(self, args: list[bytes]) -> Reply:
+        """Delete all keys, in many transactions."""
+        spared = _SQL_PREFIXES if store_commands.spares_services(args) else ()
+        try:
+            async for page in self._listing.all_keys(_BATCH_KEY_COUNT):
+                keys = [key for key in page if not key.startswith(spared)]
+                calls = [range_calls.Call([[b"DEL", self._prefix + key]], [key], None) for key in keys]
+                for reply in await self._replies(calls) if calls else ():
+                    if isinstance(reply, ReplyError):
+                        raise Unreachable(reply.text)
+        except OperationError as cause:
+            return ReplyError("UNKNOWN", f"only some keys may have been deleted, because one step failed: {cause}")
+        return OK
+
     async def expire(self, keys: list[bytes]) -> None:
         """Try to delete those of the keys that have expired, as any command on them does."""
         if keys:
@@ -293,7 +320,8 @@ class Clients:
         try:
             await self.wait_for_clock()
             if calls[0].is_listing:
-                return [await self._listing.run(calls[0].commands[0])]
+                (args,) = calls[0].commands
+                return [await (self._flush if args[0] == b"FLUSHDB" else self._listing.run)(args)]
             return await self._transact(calls)
         except Exception as cause:  # noqa: BLE001  (the callers must get replies)
             if isinstance(cause, (TooLarge, HistoryCollected, Refused)) and len(calls) > 1:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
@@ -10,7 +10,7 @@ from quorate.env import Clock
 from quorate.kernel import Codec, GroupId, Instant, NodeId
 from quorate.protocols.ordering import SnapshotMarker
 from quorate.protocols.raft import RaftMessage
-from quorate.protocols.transactions import Change, Check, Claim, Get, Rows, Scan, Tagged, Vote, Votes
+from quorate.protocols.transactions import END, Change, Check, Claim, Get, Rows, Scan, Tagged, Vote, Votes
 from quorate.replication import Kind, TrustedClock
 from quorate.server.part import PartContext
 from quorate.server.ranges.directory import Report
@@ -35,8 +35,33 @@ class Changes(Tagged):
     changes: list[Change]
 
 
-Question: TypeAlias = Get | Scan | Check | Claim | Change | Changes | Piece
-Result: TypeAlias = Rows | Vote | Votes | Report | None
+class Follow(Tagged):
+    """Wait for changes of a span after a time, in the range of its start. Answered by `Written`."""
+
+    start: bytes
+    end: bytes
+    since: int
+    # To continue a response: its time, and the second half of its `resume`.
+    at: int = 0
+    resume_after: int = 0
+
+
+Write: TypeAlias = tuple[int, bytes, Literal["put", "delete", "expire"]]
+"""The commit time, key and kind of a change."""
+
+
+class Written(Tagged):
+    """The changes up to a time, among the keys before the end of the range."""
+
+    at: int
+    end: bytes
+    writes: list[Write]
+    # As in `Rows`: keys from here on are still missing.
+    resume: tuple[bytes, int] = (END, 0)
+
+
+Question: TypeAlias = Get | Scan | Check | Claim | Change | Changes | Piece | Follow
+Result: TypeAlias = Rows | Vote | Votes | Written | Report | None
 """A report or None means: ask again, perhaps another node. The request may have had its effect."""
 Respond: TypeAlias = Callable[[Result], None]
 

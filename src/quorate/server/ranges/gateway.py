@@ -30,13 +30,14 @@ from quorate.protocols.transactions import (
     Response,
     Rows,
     Scan,
+    Span,
     Vote,
     Votes,
     make_id,
     split_group,
 )
 from quorate.server.ranges.directory import Report
-from quorate.server.ranges.exchange import Ask, Changes, Question, Result
+from quorate.server.ranges.exchange import Ask, Changes, Follow, Question, Result, Written
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.replica import RangeReplica
 from quorate.server.space import majority_short
@@ -88,7 +89,7 @@ class Gateway:
         """Ask all ranges of some keys in parallel until each has answered, or one reports a conflict."""
         shared, delay_s = self._shared, _DELAY_S_MIN
         deadline = shared.now() + shared.context.config.request_timeout
-        results: dict[tuple[int, int], Rows | Vote | Votes] = {}
+        results: dict[tuple[int, int], Rows | Vote | Votes | Written] = {}
         while True:
             reports = shared.directory.cover(keys)
             asked = [(to, self._ask(to, make(to))) for to in reports or () if (to.id, to.epoch) not in results]
@@ -195,6 +196,57 @@ class Gateway:
         if self.clock.error_us:  # a page does not show the times of deletions
             await self._outlast(at)
         return pages[0]
+
+    async def scan_latest(self, start: bytes, end: bytes, limit: int) -> Rows:
+        """Read one page at a time that includes all acknowledged commits of its range."""
+        if not self._reads_latest:
+            return await self.scan(Scan(start, end, 0, limit))
+        return (await self._read(Keys([start]), lambda to: Scan(start, min(end, to.end), 0, limit)))[0]
+
+    async def latest_time(self, span: Span) -> int:
+        """Return a time that includes all acknowledged commits of a span."""
+        pages = await self._touch(span, 0) if self._reads_latest else []
+        return max([self.clock.now(), *(page.at for page in pages)])
+
+    async def close_time(self, span: Span) -> int:
+        """Like `latest_time`, and give all later commits of the span a higher time."""
+        await self._touch(span, time := await self.latest_time(span))
+        return time
+
+    @property
+    def _reads_latest(self) -> bool:
+        """Whether ranges choose the time of a scan. Older nodes cannot, and with commit wait the clock is enough."""
+        return not self.clock.error_us and self._shared.context.links.versions().required >= decisions.FORMAT
+
+    async def _touch(self, span: Span, at: int) -> list[Rows]:
+        return await self._read(
+            Keys(spans=[span]), lambda to: Scan(max(span[0], to.start), min(span[1], to.end), at, 1)
+        )
+
+    async def get_local(self, keys: list[bytes]) -> Rows:
+        """Read from the copy on this node, if the keys are in one range that it holds; the result may be stale."""
+        reports = self._shared.directory.cover(Keys(keys)) or []
+        local = self._replicas.get(reports[0].id) if len(reports) == 1 else None
+        if local is None:
+            return await self.get(Get(keys, is_latest=True))
+        # A commit in progress may be one that this node has acknowledged.
+        is_behind = local.copy.entries or local.machine.locked(Keys(keys), local.state.time) is not None
+        if is_behind and local.raft.leader is not None and self._shared.exchange.is_up(local.raft.leader):
+            with contextlib.suppress(TimeoutError, Unreachable):
+                async with asyncio.timeout(self._shared.election_timeout / 1e9):
+                    return await self.get(Get(keys, is_latest=True))
+        state = local.state
+        if not local.host.is_running or not Keys(keys).is_within(state.start, state.end):
+            return await self.get(Get(keys, is_latest=True))
+        at = state.time if local.machine.locked(Keys(keys), state.time) is None else local.machine.settled_time
+        return await self.get(Get(keys, at))
+
+    async def follow(self, follow: Follow) -> Written:
+        """Wait for the changes of one range, for at most some election timeouts."""
+        (written,) = await self._scatter(Keys([follow.start]), lambda _to: follow)
+        if not isinstance(written, Written):
+            raise HistoryCollected("the changes after this time are no longer known")
+        return written
 
     async def _read(self, keys: Keys, make: Callable[[Report], Question]) -> list[Rows]:
         pages = await self._scatter(keys, make)

@@ -1,4 +1,4 @@
-"""SCAN, KEYS and DBSIZE over all ranges. Each command reads one snapshot, page by page."""
+"""SCAN, KEYS, DBSIZE and QUORATE.SCAN over all ranges. Each includes the commits that were acknowledged before it."""
 
 import asyncio
 import contextlib
@@ -6,17 +6,18 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from quorate.kernel.errors import QuorateError, TooLarge
-from quorate.protocols.transactions import END, RESERVED, SCANNED_COUNT_MAX, Scan, split_expiry
+from quorate.protocols.transactions import END, RESERVED, SCANNED_COUNT_MAX, STRING, Row, Scan, split_expiry
 from quorate.server.part import Cluster
 from quorate.server.ranges.gateway import Gateway
-from quorate.store import Reply, ScanOptions, prefix_end, range_calls
+from quorate.store import CommandError, Reply, ScanOptions, integer, prefix_end, range_calls
 
 _PAGE_ROW_COUNT: Final = 1_000
 _PLAN_WAIT_S: Final = 0.5
+_REPLY_BYTES_MAX: Final = 250 << 20
 
 
 class KeyListing:
-    """Lists the keys of a keyspace that has a whole Redis database. The first group stores its cursors."""
+    """Lists the keys of a keyspace, without its prefix. The first group stores its cursors."""
 
     def __init__(self, gateway: Gateway, cluster: Cluster) -> None:
         self._gateway = gateway
@@ -47,6 +48,8 @@ class KeyListing:
 
     async def run(self, args: list[bytes]) -> Reply:
         """Run a command. Raise CommandError for invalid options."""
+        if args[0] == b"QUORATE.SCAN":
+            return await self._items(args[1], min(args[2] or END, RESERVED), integer(args[3]))
         is_scan = args[0] == b"SCAN"
         options = ScanOptions(args[1:] if is_scan else [b"0", b"MATCH", *(args[1:] or [b"*"])], 0, takes_type=True)
         if is_scan:
@@ -63,18 +66,59 @@ class KeyListing:
         return found
 
     async def _pages(
-        self, options: ScanOptions, limit: int, start: bytes = b""
+        self, options: ScanOptions, limit: int, start: bytes | None = None
     ) -> AsyncIterator[tuple[list[Reply], bytes | None]]:
-        """Yield matching keys, and where the next page starts."""
-        prefix, at = options.glob.prefix if options.glob else b"", self._gateway.clock.now()
-        start, end = max(prefix, start), min(prefix_end(prefix) or END, RESERVED)
+        """Yield matching keys, and where the next page starts. Without a start, all pages are of one snapshot."""
+        prefix, gateway, is_whole = options.glob.prefix if options.glob else b"", self._gateway, start is None
+        start, end = max(prefix, start or b""), min(prefix_end(prefix) or END, RESERVED)
+        at = await gateway.latest_time((start, end)) if is_whole and start < end else 0
         while start < end:
-            page = await self._gateway.scan(Scan(start, end, at, limit))
-            start = page.resume[0]
-            keys = []
-            for key, _time, stored in page.rows:
-                expires_ms, value = split_expiry(stored or b"")
-                has_type = options.type_name in (None, range_calls.type_name(value))
-                if has_type and not 0 < expires_ms <= at // 1_000:
-                    keys.append(key)
+            page = await (gateway.scan(Scan(start, end, at, limit)) if at else gateway.scan_latest(start, end, limit))
+            start, rows = page.resume[0], self._living(page.rows)
+            keys = [key for key, _time, value in rows if options.type_name in (None, range_calls.type_name(value))]
             yield list(options.matching(keys)), start if start < end else None
+
+    def _living(self, rows: list[Row]) -> list[tuple[bytes, int, bytes]]:
+        """Return the rows that have not expired, without their expiry."""
+        now_ms, split = self._gateway.clock.now() // 1_000, [(key, at, *split_expiry(v or b"")) for key, at, v in rows]
+        return [(key, time, value) for key, time, expires_ms, value in split if not 0 < expires_ms <= now_ms]
+
+    async def all_keys(self, limit: int) -> AsyncIterator[list[bytes]]:
+        """Yield the keys in pages. It may take longer than the history is kept."""
+        start = b""
+        while start < RESERVED:
+            page = await self._gateway.scan_latest(start, RESERVED, limit)
+            start = page.resume[0]
+            yield [key for key, _time, _value in page.rows]
+
+    async def _items(self, start: bytes, end: bytes, limit: int) -> list[Reply]:
+        """Return key, value and version of the first keys of a span."""
+        if limit < 0:
+            raise CommandError("ERR", "value is out of range, must be positive")
+        items: list[Reply] = []
+        while start < end and len(items) < limit:
+            rows, stop, times = await self._rows(start, end, 0, limit - len(items))
+            if min(times) < max(times):  # read them again at one time, so that no transaction is seen in part
+                rows, stop, _ = await self._rows(start, stop, max(times), limit - len(items))
+            items += [[key, value[1:] if value[:1] == STRING else None, time] for key, time, value in rows]
+            start = stop
+        return items
+
+    async def _rows(
+        self, start: bytes, end: bytes, at: int, limit: int
+    ) -> tuple[list[tuple[bytes, int, bytes]], bytes, list[int]]:
+        """Return rows at a time (0: the latest of each range), the key after them, and the times of their pages."""
+        rows: list[tuple[bytes, int, bytes]] = []
+        gateway, times, size_bytes = self._gateway, [], 0
+        while start < end and len(rows) < limit:
+            count = min(limit - len(rows), _PAGE_ROW_COUNT)
+            page = await (gateway.scan(Scan(start, end, at, count)) if at else gateway.scan_latest(start, end, count))
+            start = page.resume[0]
+            rows += self._living(page.rows)
+            times.append(page.at)
+            size_bytes += sum(len(value or b"") for _key, _time, value in page.rows)
+            if len(rows) > SCANNED_COUNT_MAX or size_bytes > _REPLY_BYTES_MAX:
+                raise TooLarge(
+                    f"a page may have {SCANNED_COUNT_MAX:,} keys and {_REPLY_BYTES_MAX:,} bytes; ask for less"
+                )
+        return rows, start, times

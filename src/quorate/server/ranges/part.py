@@ -5,7 +5,7 @@ The cost of a turn depends on the ranges that it touches, and the periodic work 
 
 import asyncio
 import contextlib
-from collections.abc import Coroutine, Hashable, Iterator
+from collections.abc import Callable, Coroutine, Hashable, Iterator
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -14,10 +14,11 @@ from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import DiskFull, OperationError, Refused, StorageError, TimedOut
 from quorate.protocols.ordering import PeerBusy, PeerLost, Read
 from quorate.protocols.raft import AppendEntries, RequestVote
-from quorate.protocols.transactions import expired_keys
+from quorate.protocols.transactions import END, RESERVED, expired_keys
 from quorate.server.checkpoints import Throttle
 from quorate.server.config import Keyspace
 from quorate.server.part import KeyspacePart, PartContext, Seat
+from quorate.server.ranges import subscription
 from quorate.server.ranges.balancer import plan
 from quorate.server.ranges.clients import Clients
 from quorate.server.ranges.copies import FIRST_RANGE, Copies
@@ -33,7 +34,7 @@ from quorate.server.ranges.transfers import Transfers
 from quorate.server.ranges.upkeep import Upkeep
 from quorate.server.routing.shares import JointRequest
 from quorate.storage import Base
-from quorate.store import Caller, Reply, leaderless
+from quorate.store import Caller, Change, Reply, ReplyError, Subscription, leaderless, needs_format
 
 # Per look: sleeping ranges that are visited, and ranges that are woken because a link broke or returned.
 _VISIT_COUNT: Final = 16
@@ -152,8 +153,15 @@ class RangesPart(KeyspacePart):
         self, args: list[bytes], options: leaderless.Options, caller: Caller, owner: Hashable | None = None
     ) -> None:
         """Begin a command of a client."""
-        del options  # `Chooser` refuses them
-        self._clients.execute(args, caller, owner)
+        self._clients.execute(args, caller, owner, is_local=options.level == "ONE")  # `Chooser` refuses other options
+
+    def subscribe(
+        self, start: bytes, end: bytes, listener: Callable[[Change | None], None]
+    ) -> Subscription | ReplyError:
+        """Return the subscription to a span, which is not started yet."""
+        if self.context.links.versions().required < subscription.FORMAT:
+            return needs_format(f"watching keys of keyspace {self.name} (ranges)", subscription.FORMAT)
+        return subscription.RangeSubscription(self.shared, self._clients, (start, min(end or END, RESERVED)), listener)
 
     def commit_jointly(self, request: JointRequest, caller: Caller) -> None:
         """Begin a joint commit."""

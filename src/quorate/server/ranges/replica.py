@@ -48,7 +48,8 @@ from quorate.protocols.transactions import (
 from quorate.replication import LogHolds
 from quorate.server.ranges.claims import Claims
 from quorate.server.ranges.directory import Report
-from quorate.server.ranges.exchange import Changes, Respond, Result, Sleep
+from quorate.server.ranges.exchange import Changes, Follow, Respond, Result, Sleep
+from quorate.server.ranges.feed import Feed
 from quorate.server.ranges.host import RangeHost, Shared
 
 log = logging.getLogger("quorate.ranges")
@@ -80,6 +81,7 @@ class RangeReplica:
         self.samples: deque[bytes] = deque(maxlen=SAMPLE_COUNT)
         self.hot_key: bytes | None = None
         self.holds = LogHolds(shared.context.env.clock, self.raft, f"range {range_id} of {shared.name}")
+        self.feed = Feed(shared, self)
         self._shared = shared
         self._clock = shared.exchange.clock
         self._send_snapshot = send_snapshot
@@ -124,6 +126,7 @@ class RangeReplica:
         responders = [change[-1] for change in changes] + [read[-1] for read in self._reads]
         self._queued, self._proposed, self._writing, self._reads, self.claims = deque(), {}, {}, [], Claims()
         self._needs_entry = False
+        self.feed.stop()
         for respond in responders:
             respond(self.report())
 
@@ -134,7 +137,9 @@ class RangeReplica:
 
     # -- requests --------
 
-    def ask(self, epoch: int, question: Get | Scan | Check | Claim | Change | Changes, respond: Respond) -> None:
+    def ask(
+        self, epoch: int, question: Get | Scan | Check | Claim | Change | Changes | Follow, respond: Respond
+    ) -> None:
         """Handle a request for an epoch."""
         is_past = isinstance(question, (Get, Scan)) and self.can_read(question)
         is_full = len(self._queued) + len(self._reads) >= _PENDING_COUNT_MAX
@@ -147,6 +152,8 @@ class RangeReplica:
             self._step(
                 epoch, self._shared.now() + self._shared.context.config.request_timeout, self._read(question), respond
             )
+        elif isinstance(question, Follow):
+            self.feed.ask(question, respond)
         elif isinstance(question, Claim):
             self.host.wake()
             respond(self.claims.take(question, self._shared.now()))
@@ -175,7 +182,7 @@ class RangeReplica:
         self._queued.append((self.state.epoch, change, respond))
         if self._needs_entry:
             return
-        if self._reads or not isinstance(change, (Resolve, Forget)):
+        if self._reads or not isinstance(change, Forget if self.feed.waiting else (Resolve, Forget)):
             self.tick()
         elif not self._is_lingering:
             self._is_lingering = True
@@ -260,7 +267,7 @@ class RangeReplica:
         elif isinstance(read, Scan) and read.since is not None and read.since >= state.written_at:
             yield Rows(at, [], (read.end, 0))
         elif isinstance(read, Scan):
-            yield versions.page(read)
+            yield versions.page(msgspec.structs.replace(read, at=at))
         else:
             yield versions.lookup(read.keys, at, state.floor)
 
@@ -354,6 +361,7 @@ class RangeReplica:
         if self._needs_entry:
             self._touch()
         self.serve_reads()
+        self.feed.serve()
 
 
 def _collector(count: int, respond: Respond) -> Callable[[int, Result], None]:

@@ -33,8 +33,8 @@ from quorate.store import (
     KeyValueStore,
     decisions,
     keys_in_order,
-    named_keys,
     prefix_end,
+    stored_keys,
     transaction_parts,
 )
 
@@ -173,7 +173,7 @@ class StoredKeys:
         payloads = (entry.payload[STAMP.size :] for entry in entries if entry.kind == COMMAND)
         commands = (command for payload in payloads if payload for command in VOCABULARY.decode(payload))
         parts = (part for command in commands for part in parts_of(command))
-        return any((keys := named_keys(part)) and claim.covers(part.db, keys) for part in parts)
+        return any((keys := stored_keys(part)) and claim.covers(part.db, keys) for part in parts)
 
     def _last_run(self, group: GroupId) -> list[tuple[int, Entry]]:
         """Return entries that are known to be from the last run, with their ordinals.

@@ -107,6 +107,8 @@ class Guard(NamedTuple):
     user: User
     areas: Sequence[Area]
     is_script: bool = False
+    # Whether a script is also refused a span that is only partly in a keyspace which it cannot access; format 3.
+    checks_spans: bool = False
 
     def check(self, db: int, args: list[bytes], spec: CommandSpec, named: Area | None = None, outer: int = 0) -> None:
         """Raise DeniedError unless a call is allowed.
@@ -164,6 +166,15 @@ class Guard(NamedTuple):
             raise DeniedError("key", printable(need.key) + ("" if need.end is None else "*"))
         if self.is_script and any(area.name == keyspace and not area.is_raft for area in self.areas):
             raise CommandError("CROSSKEYSPACE", f"scripts cannot access keyspace {keyspace}; use plain commands")
+        for area in self.areas if self.checks_spans and need.end is not None else ():
+            is_before, limit = need.end and need.end <= area.prefix, prefix_end(area.prefix)
+            if (
+                not area.is_raft
+                and area.db >= 0
+                and db in (area.db, -1)
+                and not (is_before or (limit and limit <= need.key))
+            ):
+                raise CommandError("CROSSKEYSPACE", f"scripts cannot access keyspace {area.name}; use plain commands")
 
     def _check_inner(self, db: int, args: list[bytes], named: Area | None, level: int) -> None:
         if spec := find(args[0]):  # no wrapper executes anything but store commands

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from quorate.store.command import family
+from quorate.store.command import Where, family
 from quorate.store.commands.numbers import syntax_error
 from quorate.store.limits import ORDERED
 from quorate.store.reply import OK, Reply, printable
@@ -37,13 +37,20 @@ def sparing_services(args: list[bytes]) -> list[bytes]:
     return args if args[-1].upper() == _KEEP else [*args, _KEEP]
 
 
-@command("FLUSHDB [ASYNC | SYNC] [KEEPSERVICES]", -1, "write")
-@command("FLUSHALL [ASYNC | SYNC]", -1, "write", is_all=True)
-def _flush(space: Space, args: list[bytes], *, is_all: bool = False) -> Reply:
-    store, words = space.store, [word.upper() for word in args[1:4]]
-    is_sparing = words[-1:] == [_KEEP] and not is_all and store.format >= 3
+def spares_services(args: list[bytes], *, may_spare: bool = True) -> bool:
+    """Return whether a flush leaves the keys of services alone. Raise CommandError for invalid options."""
+    words = [word.upper() for word in args[1:4]]
+    is_sparing = words[-1:] == [_KEEP] and may_spare
     if len(args) > 3 or words[: len(words) - is_sparing] not in ([], [b"ASYNC"], [b"SYNC"]):
         raise syntax_error()
+    return is_sparing
+
+
+@command("FLUSHDB [ASYNC | SYNC] [KEEPSERVICES]", -1, "write", works_in=Where.ORDERED)
+@command("FLUSHALL [ASYNC | SYNC]", -1, "write", is_all=True)
+def _flush(space: Space, args: list[bytes], *, is_all: bool = False) -> Reply:
+    store = space.store
+    is_sparing = spares_services(args, may_spare=not is_all and store.format >= 3)
     for one in store.spaces if is_all else [space]:
         if not is_all or one.db != store.limits.system_database:
             _flush_one(one, args[0], is_sparing=is_sparing and one.db == 0)

@@ -71,7 +71,7 @@ def _other_space(space: Space, text: bytes) -> Space:
     return space.store.spaces[db]
 
 
-@command("COPY source destination [DB index] [REPLACE]", -3, "write denyoom", TWO, works_in=Where.DEFAULT)
+@command("COPY source destination [DB index] [REPLACE]", -3, "write denyoom", TWO)
 def _copy(space: Space, args: list[bytes]) -> Reply:
     target, replaces, position = space, False, 3
     while position < len(args):
@@ -133,7 +133,6 @@ def _keys(space: Space, args: list[bytes]) -> Reply:
     "QUORATE.SCAN start end limit: returns [key, value, version] in key order, start <= key < end",
     4,
     "readonly",
-    works_in=Where.DEFAULT,
 )
 def _range_scan(space: Space, args: list[bytes]) -> Reply:
     """Return a range of keys. An empty end means no upper bound. The value is null if it is not a string."""

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorate.store.command import family
+from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, store_collection
 from quorate.store.commands.numbers import integer, real, syntax_error
 from quorate.store.limits import BYTES_PER_ELEMENT, ORDERED
@@ -15,7 +15,7 @@ from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space, WrongTypeError
 from quorate.store.state.values import Hash, List, Set, SortedSet, value_bytes
 
-command = family("list set sortedset dangerous")
+command = family("list set sortedset dangerous", Where.ORDERED)
 
 
 @dataclass(slots=True)

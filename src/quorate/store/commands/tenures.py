@@ -14,6 +14,7 @@ Source: Gray & Cheriton 1989 (leases); Burrows 2006, section 2.4 (sequencers).
 """
 
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -26,7 +27,7 @@ from quorate.store.reply import OK, CommandError, Reply, printable
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end
 from quorate.store.state.space import Change, Space
 
-command = family("service")
+command = partial(family("service"), names_tenure=True)
 
 LEASE_MS_MIN: Final = 1_000
 LEASE_MS_MAX: Final = 86_400_000

@@ -7,7 +7,7 @@ An absent key has version 0. For WATCH, which must also notice that a key was cr
 -1 - r: it did not exist at revision r.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -51,7 +51,9 @@ class Hold(NamedTuple):
     epoch: int
 
 
-class _Transaction(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+class TransactionBody(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    """The content of QUORATE.EXEC; see `transaction`."""
+
     watches: list[Watch]
     commands: list[Command]
     holds: list[Hold] = []
@@ -60,7 +62,7 @@ class _Transaction(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fie
 
 _REFUSED_COUNT_MAX: Final = 4
 _SKIPPED: Final = ReplyError("TOOLARGE", "not executed, because several earlier commands were too large")
-_TRANSACTIONS: Final = BodyCodec(_Transaction)
+_TRANSACTIONS: Final = BodyCodec(TransactionBody)
 
 
 def transaction(
@@ -83,11 +85,11 @@ def transaction(
     Returns:
         A command whose reply is the list of replies, NIL_ARRAY if a watched key has changed, or the error FENCED.
     """
-    body = _Transaction([Watch(*watch) for watch in watches], list(commands), list(holds), is_atomic)
+    body = TransactionBody([Watch(*watch) for watch in watches], list(commands), list(holds), is_atomic)
     return Command(db, [b"QUORATE.EXEC", _TRANSACTIONS.encode(body)])
 
 
-def transaction_body(args: list[bytes]) -> _Transaction | None:
+def transaction_body(args: list[bytes]) -> TransactionBody | None:
     """Return the content of a transaction; None if it cannot be decoded."""
     try:
         # Routing and permissions must see the commands of every body that a store of any format would run.
@@ -121,6 +123,13 @@ def named_keys(command: Command) -> list[bytes]:
     return [key for spec, args in specs if spec is not None for key in keys_of(spec, args)]
 
 
+def stored_keys(command: Command) -> list[bytes]:
+    """Return `named_keys` without the names of locks, which belong to no keyspace."""
+    parts = transaction_parts(command) if command.args[0] == b"QUORATE.EXEC" else [command]
+    specs = [(find(part.args[0]), part.args) for part in parts]
+    return [key for spec, args in specs if spec is not None for key in keys_of(spec, args)[spec.names_tenure :]]
+
+
 def version_of(space: Space, key: bytes) -> int:
     """Return the version of a key, 0 if it does not exist."""
     entry = space.find(key)
@@ -133,6 +142,11 @@ def _exec(space: Space, args: list[bytes]) -> Reply:
         body = _TRANSACTIONS.decode(args[1], space.store.format)
     except Malformed as cause:
         raise CommandError("ERR", "the transaction cannot be decoded") from cause
+    return run_transaction(space, body)
+
+
+def run_transaction(space: Space, body: TransactionBody) -> Reply:
+    """Check and run a transaction, in a shared group or on the gateway of ranges. Raise CommandError."""
     store = space.store
     system_db = store.limits.system_database
     dbs = [watch.db for watch in body.watches] + [inner.db for inner in body.commands]
@@ -157,12 +171,10 @@ def _exec(space: Space, args: list[bytes]) -> Reply:
     store.spend(ORDERED * len(body.commands))
     if not body.is_atomic and store.format < 3:
         return _run_each(space, body.commands)
-    return run_together(store, body.commands, store.run, is_atomic=body.is_atomic)
+    return _run_together(store, body.commands, is_atomic=body.is_atomic)
 
 
-def run_together(
-    store: "KeyValueStore", commands: Sequence[Command], run: Callable[[Command], Reply], *, is_atomic: bool
-) -> list[Reply]:
+def _run_together(store: "KeyValueStore", commands: Sequence[Command], *, is_atomic: bool) -> list[Reply]:
     """Run the commands of a transaction and return their replies.
 
     Raises:
@@ -171,7 +183,7 @@ def run_together(
     replies: list[Reply] = []
     with Undo(store):
         for inner in commands:
-            reply = run(inner)
+            reply = store.run(inner)
             if isinstance(reply, ReplyError):
                 if is_atomic:
                     raise CommandError(reply.code, reply.text)
@@ -195,7 +207,7 @@ def _run_each(space: Space, commands: Sequence[Command]) -> list[Reply]:
 
 @command("QUORATE.VERSIONS key …: returns the versions of the keys", -2, "readonly", ALL, works_in=Where.ORDERED)
 def _versions(space: Space, args: list[bytes]) -> Reply:
-    return [version_of(space, key) or -1 - space.store.revision for key in args[1:]]
+    return [version_of(space, key) or -1 - space.store.read_revision for key in args[1:]]
 
 
 @command(

@@ -8,8 +8,10 @@ _ORDER: Final = "it needs one order of all writes, which a leaderless keyspace d
 _EXPIRY: Final = "keys of a leaderless keyspace do not expire"
 _KIND: Final = "a leaderless keyspace supports only strings, counters, sets and hashes"
 _MOMENT: Final = "it needs a consistent view of several keys, but each key is replicated independently"
-_ALL_KEYS: Final = "no node holds all keys"
-_API: Final = "in Python, use db.keyspace(name)"
+_ALL_KEYS: Final = "no node holds all keys; list them with SCAN"
+_API: Final = "its keys have no versions; in Python, use db.keyspace(name)"
+_SPAN: Final = "its keys and their changes have no order; choose a prefix outside of it, or list its keys with SCAN"
+_ELSEWHERE: Final = "; use a key of the default keyspace or of one in ranges"
 _TRANSACTION: Final = "transactions need one order of all writes, which a leaderless keyspace does not have"
 
 _REASONS: Final = {
@@ -20,7 +22,8 @@ _REASONS: Final = {
     _EXPIRY: "EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST SETEX PSETEX GETEX",
     _MOMENT: "SINTER SINTERCARD SUNION SDIFF SINTERSTORE SUNIONSTORE SDIFFSTORE SORT SORT_RO",
     _ALL_KEYS: "FLUSHDB FLUSHALL RANDOMKEY",
-    _API: "QUORATE.GET QUORATE.PUT QUORATE.DELETE QUORATE.SCAN",
+    _API: "QUORATE.GET QUORATE.PUT QUORATE.DELETE",
+    _SPAN: "QUORATE.SCAN QUORATE.WATCH",
     _TRANSACTION: "QUORATE.EXEC QUORATE.VERSIONS",
 }
 _SHOWN: Final = {b"QUORATE.EXEC": "MULTI/EXEC", b"QUORATE.VERSIONS": "WATCH"}
@@ -34,4 +37,6 @@ def refusal(name: bytes, keyspace: str) -> ReplyError:
         is_other_kind = name[:1] in (b"L", b"R", b"Z")
         reason = _KIND if is_other_kind else "leaderless keyspaces do not support it"
     shown = _SHOWN.get(name) or printable(name)
-    return ReplyError("ERR", f"{shown} is refused in keyspace {keyspace}: {reason}")
+    return ReplyError(
+        "ERR", f"{shown} is refused in keyspace {keyspace}: {reason}{'' if ';' in reason else _ELSEWHERE}"
+    )

@@ -447,6 +447,11 @@ class KeyValueStore:
         return self.format >= 3 and self.log_time.needs_entry(stamp, self.time_ms)
 
     @property
+    def read_revision(self) -> int:
+        """The revision at which a key that is not found was absent."""
+        return self.revision
+
+    @property
     def is_paging(self) -> bool:
         """Whether large collections are moved to pages."""
         return self.format >= 3 and self.limits.pages is not None

@@ -6,6 +6,7 @@ from typing import Final
 
 import msgspec
 
+from quorate.doors.resp import access
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, DoorCommand, InMulti, NoReply, door_command, find_command
 from quorate.doors.resp.wire import DoorReply
@@ -90,7 +91,7 @@ _declare_watch = partial(door_command, flags="pubsub noscript", barrier=True, in
 @_declare_watch(
     "QUORATE.WATCH", -2, "Pushes changes of keys with a prefix: QUORATE.WATCH prefix [revision]. RESP3 only."
 )
-def _watch(connection: Connection, args: list[bytes]) -> DoorReply:
+def _watch(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     """Watch a prefix.
 
     The reply contains the revision after which every change is pushed, and whether changes since the given one were
@@ -98,18 +99,21 @@ def _watch(connection: Connection, args: list[bytes]) -> DoorReply:
     """
     if connection.output.protocol != 3:
         return ReplyError("ERR", "QUORATE.WATCH needs RESP3: send HELLO 3 first")
-    for keyspace in connection.server.backend.info().keyspaces:
-        if keyspace.by != "raft" and keyspace.database == connection.db and not keyspace.prefix:
-            return ReplyError("ERR", f"QUORATE.WATCH is refused in keyspace {keyspace.name}: its changes have no order")
     seen = _number(args[2], 0) if len(args) == 3 else None
     if len(args) > 3 or (len(args) == 3 and seen is None):
         return ReplyError("ERR", "revision is not an integer or out of range")
     refusal = connection.get_session().name_limit_error()
     if refusal is not None:
         return refusal
-    revision = connection.server.watches.begin(connection, connection.db, args[1])
+    watches, name = connection.server.watches, (connection.db, args[1])
+    if isinstance(revision := watches.begin(connection, *name), ReplyError):
+        return revision
+    if name in watches.subscriptions and (failure := access.awaited(connection, partial(watches.start, name))):
+        if isinstance(failure, ReplyError):
+            watches.remove(connection, name)
+        return failure
     # Changes are not stored: a client that missed some must read again.
-    is_missed = seen is not None and seen < revision
+    is_missed = seen is not None and (seen < revision or name in watches.subscriptions)
     reply: dict[bytes, DoorReply] = {b"prefix": args[1], b"revision": revision, b"missed": is_missed}
     return reply
 
