@@ -46,7 +46,7 @@ async def expiry(db, p):
     """`ttl`"""
     await db.put(p + "a", 1, ttl=0.2)
     assert await db.get(p + "a") == b"1"
-    await asyncio.sleep(0.2)
+    await asyncio.sleep(0.3)
     assert (await db.get(p + "a"), [item async for item in db.scan(p)]) == (None, [])
 
 

@@ -3,7 +3,6 @@
 import asyncio
 import inspect
 import re
-from functools import cache
 from pathlib import Path
 
 import pytest
@@ -18,7 +17,7 @@ from quorate.sim import World, make_env
 from tests.contract import database_calls
 from tests.contract.database_calls import CALLS
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("database contract")]
+pytestmark = pytest.mark.slow
 
 PAGE = Path(__file__).parents[2] / "docs" / "growing.md"
 STORAGE = Storage(checkpoint_entry_count=10_000, reserve_bytes=0, segment_bytes_max=1 << 20, free_bytes_min=1)
@@ -39,7 +38,6 @@ async def outcome(db, call):
     return "works"
 
 
-@cache
 def outcomes(kind, way):
     """Return "works" or the refusal for each call. A wrong result fails the test."""
 
@@ -67,31 +65,23 @@ def outcomes(kind, way):
 
 
 @pytest.mark.parametrize("way", ["remote", pytest.param("member", marks=pytest.mark.soak)])
-@pytest.mark.parametrize("kind", KINDS)
-def test_a_cluster_has_the_outcomes_of_an_embedded_store(kind, way):
-    assert outcomes(kind, way) == outcomes(kind, "embedded")
+def test_a_cluster_has_the_outcomes_of_an_embedded_store_and_the_docs_list_them(way, request):
+    embedded = {kind: outcomes(kind, "embedded") for kind in KINDS}
+    assert {kind: outcomes(kind, way) for kind in KINDS} == embedded
+    assert set(embedded["default keyspace"].values()) == {"works"}
+    for refusal in {text for column in embedded.values() for text in column.values()} - {"works"}:
+        assert "shop" in refusal, "it names the keyspace"
+        assert re.search(r"[;.] (in Python, )?([Uu]se|choose|list|sort without) ", refusal), "it names the alternative"
 
-
-def test_the_default_keyspace_refuses_nothing_and_the_others_say_what_to_do_instead():
-    assert set(outcomes("default keyspace", "embedded").values()) == {"works"}
-    for kind in KINDS:
-        for text in set(outcomes(kind, "embedded").values()) - {"works"}:
-            assert "shop" in text
-            assert re.search(r"\b([Uu]se|choose|list|sort without) ", text), text
+    rows = [["call", *KINDS], ["---"] * (1 + len(KINDS))]
+    rows += [[call, *("yes" if embedded[kind][call] == "works" else "refused" for kind in KINDS)] for call in CALLS]
+    table = "".join(f"| {' | '.join(row)} |\n" for row in rows)
+    if request.config.getoption("--rewrite"):
+        PAGE.write_text(re.sub(r"\| call \|.*\n(\|.*\n)*", lambda _match: table, PAGE.read_text(), count=1))
+    assert table + "\n" in PAGE.read_text(), "run this file with --rewrite"
 
 
 def test_every_method_is_called():
     source = inspect.getsource(database_calls)
     names = {name for name in vars(Database) if not name.startswith("_")} - WITHOUT_KEYS
     assert [name for name in sorted(names) if f"db.{name}(" not in source] == []
-
-
-def test_the_table_in_the_docs_is_up_to_date(request):
-    rows = [["call", *KINDS], ["---"] * (1 + len(KINDS))]
-    for title in CALLS:
-        rows.append([title, *("yes" if outcomes(kind, "embedded")[title] == "works" else "refused" for kind in KINDS)])
-    table, page = "".join(f"| {' | '.join(row)} |\n" for row in rows), PAGE.read_text()
-    written = re.sub(r"^\| call \|.*\n(\|.*\n)*", lambda _match: table, page, count=1, flags=re.MULTILINE)
-    if request.config.getoption("--rewrite"):
-        PAGE.write_text(page := written)
-    assert table in page, "run this file with --rewrite"

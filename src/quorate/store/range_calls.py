@@ -3,14 +3,24 @@
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import cache, partial
+from itertools import filterfalse
 from typing import Final, NamedTuple, TypeAlias
 
 from quorate.kernel import FORMAT, LogIndex
 from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX, RESERVED, Rows
 from quorate.storage import MemoryBase
-from quorate.store.command import COMMANDS, Command, Where, keys_of
+from quorate.store import range_scripts
+from quorate.store.command import COMMANDS, Command, Where, keys_of, needs_format
+from quorate.store.commands.scripts import SCRIPT_PREFIX
 from quorate.store.commands.transactions import TransactionBody, Watch, run_transaction, transaction_body
-from quorate.store.limits import ARGUMENT_BYTES_MAX, LONG_VALUES_FORMAT, OLD_VALUE_BYTES_MAX, Limits, PageLimits
+from quorate.store.limits import (
+    ARGUMENT_BYTES_MAX,
+    CAPACITY_CODES,
+    LONG_VALUES_FORMAT,
+    OLD_VALUE_BYTES_MAX,
+    Limits,
+    PageLimits,
+)
 from quorate.store.pages.head import Head
 from quorate.store.random_stream import Stream
 from quorate.store.range_pages import rows
@@ -28,6 +38,7 @@ from quorate.store.state.space import Space
 
 __all__ = [
     "ROW_BYTES_MAX",
+    "SCRIPT_PREFIX",
     "UNCOMMITTED",
     "WITH_VERSIONS",
     "Call",
@@ -41,6 +52,7 @@ __all__ = [
     "is_valid",
     "pack_reply",
     "parse_call",
+    "range_scripts",
     "read_in_parts",
     "refusal",
     "rows",
@@ -70,7 +82,6 @@ _REASONS: Final = {
     "sort_ro": _PATTERNS,
     "flushall": "it cannot be atomic there; use FLUSHDB in each database",
     "randomkey": "no node knows all keys; use SCAN",
-    "scripting": "the keys of a script are not known before it runs; use WATCH and MULTI, or a transaction in Python",
     "service": "services live in the default keyspace; declare a prefix that does not cover the keys `quorate:…`",
 }
 
@@ -122,8 +133,7 @@ def refusal(name: bytes, keyspace: str) -> ReplyError:
     spec = COMMANDS[name]
     reasons = (_REASONS[word] for word in (spec.name, *spec.classes) if word in _REASONS)
     reason = next(reasons, "it belongs to another kind of keyspace; use it on a key there")
-    shown = spec.name.replace(".as", "")
-    return ReplyError("ERR", f"'{shown}' is not available in keyspace {keyspace}, which is in ranges: {reason}")
+    return ReplyError("ERR", f"'{spec.name}' is not available in keyspace {keyspace}, which is in ranges: {reason}")
 
 
 def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: int = FORMAT) -> Call | ReplyError:
@@ -151,6 +161,8 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: 
             return refusal(command[0], keyspace)
         if ("stream" in spec.classes or spec.name in ("xgroup", "xinfo")) and cluster_format < rows.FORMAT:
             return ReplyError("ERR", f"keyspace {keyspace} can hold streams after `quorate rollout finalize`")
+        if range_scripts.is_script(command) and cluster_format < range_scripts.FORMAT:
+            return needs_format(f"a script in keyspace {keyspace}, which is in ranges,", range_scripts.FORMAT)
         keys += keys_of(spec, command)
     if len(keys) > KEY_COUNT_MAX or any(len(key) > KEY_BYTES_MAX for key in keys):
         return ReplyError("TOOLARGE", f"a request may have {KEY_COUNT_MAX:,} keys of at most {KEY_BYTES_MAX} bytes")
@@ -170,11 +182,14 @@ class Setting(NamedTuple):
     ahead_ms: int = 0
     cluster_format: int = FORMAT
     page_limits: PageLimits = PageLimits()
+    keyspace: str = ""
+    # The cached scripts that the calls name, with their sources.
+    scripts: tuple[tuple[bytes, bytes], ...] = ()
 
 
 @cache
 def _limits(cluster_format: int, page_limits: PageLimits) -> Limits:
-    limits = Limits(database_count=1, pages=page_limits if cluster_format >= rows.FORMAT else None)
+    limits = Limits(database_count=2, system_database=1, pages=page_limits if cluster_format >= rows.FORMAT else None)
     return limits if cluster_format >= LONG_VALUES_FORMAT else replace(limits, value_bytes_max=OLD_VALUE_BYTES_MAX)
 
 
@@ -207,7 +222,9 @@ class _Store(KeyValueStore):
         self.apply(LogIndex(setting.seed), setting.now_ms, [])
         self.log_time.offset_ms = setting.ahead_ms
         self.revision = UNCOMMITTED
-        self.place = (0, 0)
+        self.place, self._keyspace = (0, 0), setting.keyspace
+        for name, source in setting.scripts:
+            self.system_space.put(SCRIPT_PREFIX + name, source)
         self.pages = self.range_pages = RangePages(self, snapshot, setting.prefix, b"%d %d" % (setting.seed, read.at))
         self.probe = Probe(self, snapshot) if is_probing else None
         space, self._read_at = self.spaces[0], read.at
@@ -223,6 +240,15 @@ class _Store(KeyValueStore):
                     entry.value.bind(self.pages.for_heads)
         for key in list(space.table):
             space.find(key)  # deletes it if it has expired, so it cannot return on a node with a slower clock
+
+    def run(self, command: Command) -> Reply:
+        if not range_scripts.is_script(command.args):
+            return super().run(command)
+        self.declared_keys, dirty = range_scripts.DeclaredKeys(self._keyspace, command.args), dict(self.spaces[0].dirty)
+        reply = super().run(command)
+        if isinstance(reply, ReplyError) and reply.code in CAPACITY_CODES:  # it was undone
+            self.spaces[0].dirty = dirty
+        return reply
 
     @property
     def read_revision(self) -> int:
@@ -264,7 +290,7 @@ def _probe(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapsh
     for number, call in enumerate(calls):
         store.reset_cost()
         store.place = (number, 0)
-        for args in call.commands:
+        for args in filterfalse(range_scripts.is_script, call.commands):  # a guess could send a script anywhere
             store.args = args
             probe.run(partial(COMMANDS[args[0]].handler, store.spaces[0], args))
     return list(probe.wanted)

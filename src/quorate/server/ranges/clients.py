@@ -56,6 +56,7 @@ from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.key_listing import KeyListing
 from quorate.server.ranges.key_turns import KeyTurns
+from quorate.server.ranges.script_cache import cached_scripts
 from quorate.store import (
     ARGUMENT_BYTES_MAX,
     DEFECT,
@@ -356,11 +357,14 @@ class Clients:
     async def run_calls(self, calls: Sequence[range_calls.Call], read: Rows) -> range_calls.Outcome:
         """Return the replies to calls and their writes. Raise Unreachable for an expiry that would come too early."""
         clock, context = self.gateway.clock, self._shared.context
+        scripts = await cached_scripts(context.cluster, [args for call in calls for args in call.commands])
         seed, now_ms = 1 + context.env.rng.getrandbits(60), clock.now() // 1_000
         # The time of the ranges never goes back. If a wrong clock has moved it ahead, dates are converted.
         ahead_ms = now_ms - clock.wall() // 1_000
         ahead_ms = ahead_ms if ahead_ms > log_time.STEP_MS_MIN else 0
-        setting = range_calls.Setting(self._prefix, seed, now_ms, ahead_ms, self._format, self._shared.page_limits)
+        setting = range_calls.Setting(
+            self._prefix, seed, now_ms, ahead_ms, self._format, self._shared.page_limits, self._name, scripts
+        )
 
         async def fetch(keys: list[bytes]) -> list[Row]:
             return (await self.gateway.get(Get(keys, read.at))).rows

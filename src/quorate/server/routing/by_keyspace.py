@@ -161,6 +161,8 @@ class Chooser:
             shares = shares or [Share(chosen.name, Command(command.db, args))]
             if needs_session or len(shares) > 1 or shares[0].command.args[0] == COMMAND:
                 return self._commit_jointly(lane, JointRequest(shares, command.key, self._parts), slot, owner)
+            if not chosen.part.context.config.scripts and has_scripts(command):
+                return NO_SCRIPTS
             chosen.part.execute(args, options, slot, owner)
             return None
         if spec is not None and Where.LEADERLESS not in spec.works_in:
@@ -174,7 +176,7 @@ class Chooser:
     def choose(self, command: Command) -> Chosen | ReplyError | None:
         """Return the keyspace of one command that is not a transaction, None for Raft, or an error."""
         name, claims = command.args[0], self.keyspaces.claims_in(command.db)
-        if not claims and name not in refusals.INDIRECT:
+        if name == b"SCRIPT" or not (claims or name in refusals.INDIRECT):
             return None
         whole = claims[0] if claims and not claims[0].prefix else None
         spec = find(name)

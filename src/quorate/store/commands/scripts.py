@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Final
 
-from quorate.store.command import family
+from quorate.store.command import Where, family
 from quorate.store.commands.numbers import integer
 from quorate.store.limits import LOOKED_UP, SCRIPT_BYTES_MAX, SCRIPT_COUNT_MAX
 from quorate.store.lua.calls import Calls
@@ -17,9 +17,9 @@ from quorate.store.state.values import List
 if TYPE_CHECKING:
     from quorate.store.access import Guard
 
-command = family("scripting")
+command = family("scripting", Where.ORDERED)
 
-_PREFIX: Final = b"script:"
+SCRIPT_PREFIX: Final = b"script:"
 # The names of all cached scripts, oldest first.
 _NAMES: Final = b"scripts"
 _START_ELEMENT_COUNT: Final = 20
@@ -35,7 +35,7 @@ def _interpreter(space: Space) -> Host:
 
 
 def _cached(space: Space, name: bytes) -> bytes | None:
-    entry = space.store.system_space.find_as(_PREFIX + name.lower(), bytes) if len(name) == 40 else None
+    entry = space.store.system_space.find_as(SCRIPT_PREFIX + name.lower(), bytes) if len(name) == 40 else None
     return None if entry is None else entry.value
 
 
@@ -70,9 +70,9 @@ def _load(space: Space, source: bytes, *, keeps: bool) -> bytes:
             table.on_undo(names.replace, list(names))
             names.append(name)
             if len(names) > SCRIPT_COUNT_MAX:
-                table.delete(_PREFIX + names.popleft())
+                table.delete(SCRIPT_PREFIX + names.popleft())
             table.save(_NAMES, names, may_page=False)
-            table.put(_PREFIX + name, source)
+            table.put(SCRIPT_PREFIX + name, source)
     return name
 
 
@@ -109,7 +109,12 @@ def _eval_as(space: Space, args: list[bytes]) -> Reply:
     return _eval(space, *opened(args, space.store.format))
 
 
-@command("SCRIPT LOAD script | EXISTS sha1 … | FLUSH [ASYNC | SYNC] | KILL", -2, "write denyoom noscript")
+@command(
+    "SCRIPT LOAD script | EXISTS sha1 … | FLUSH [ASYNC | SYNC] | KILL",
+    -2,
+    "write denyoom noscript",
+    works_in=Where.DEFAULT,
+)
 def _script(space: Space, args: list[bytes]) -> Reply:
     match [args[1].upper(), *args[2:]]:
         case [b"LOAD", source]:
@@ -120,7 +125,7 @@ def _script(space: Space, args: list[bytes]) -> Reply:
             table = space.store.system_space
             names = table.value(_NAMES, List)
             space.store.spend(LOOKED_UP * len(names))
-            for key in (*(_PREFIX + name for name in names), _NAMES):
+            for key in (*(SCRIPT_PREFIX + name for name in names), _NAMES):
                 table.delete(key)
             return OK
         case [b"KILL"]:

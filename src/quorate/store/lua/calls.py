@@ -37,7 +37,8 @@ class Calls:
     """Runs the commands of one script."""
 
     def __init__(self, space: Space, guard: "Guard | None", *, is_readonly: bool) -> None:
-        self._guard = guard
+        self._declared = declared = space.store.declared_keys
+        self._guard = declared.adapt(guard) if declared and guard else guard
         self._store = space.store
         self._db = space.db
         self._is_readonly = is_readonly
@@ -51,6 +52,8 @@ class Calls:
         args = [value if type(value) is bytes else b"%.17g" % value for value in values]
         name = args[0] = args[0].upper()
         spec, limits = COMMANDS.get(name), self._store.limits
+        if self._declared is not None and (refused := self._declared.refusal(args)) is not None:
+            return refused
         if self._guard is not None and not name.startswith(b"QUORATE."):
             try:
                 if spec is not None:

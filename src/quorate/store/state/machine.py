@@ -35,6 +35,7 @@ from quorate.store.state.space import Change, NeedsLogError, Space
 if TYPE_CHECKING:
     from quorate.storage import Base
     from quorate.store.lua.host import Host
+    from quorate.store.range_scripts import DeclaredKeys
     from quorate.store.state.undo import Undo
 
 log = logging.getLogger("quorate.store")
@@ -88,6 +89,8 @@ class KeyValueStore:
         self.on_slow: Callable[[], None] = lambda: None
         # Created for the first script.
         self.interpreter: Host | None = None
+        # In ranges, what the current script may use.
+        self.declared_keys: DeclaredKeys | None = None
         # Set while a transaction or script runs whose changes may have to be undone.
         self.undo: Undo | None = None
         # Called with the format when it may have risen, before any command uses it.
