@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorate.client import Connection
+from quorate.client import Connection, Database, LocalExecutor
 from quorate.kernel import seconds
 from quorate.kernel.errors import Denied, QuorateError, Refused
 from quorate.lab.campaigns.cluster import ADMIN_PASSWORD, SimCluster
@@ -144,3 +144,16 @@ async def test_a_page_of_a_scan_has_whole_transactions_and_all_that_are_acknowle
         acknowledged = done[-1]
         (value,) = {int(value) for _key, value, _version in await ask("QUORATE.SCAN s: s; 10")}
         assert value >= acknowledged
+
+
+def test_tasks_in_the_process_of_a_node_take_turns_on_a_key_in_ranges():
+    async def test(_db, _ask, cluster):
+        node, tasks = cluster.live()[1].node, []
+        db = Database(LocalExecutor(node, node.env))
+        for _ in range(30):
+            cluster.hosts[0].incarnation.enter(lambda: tasks.append(asyncio.ensure_future(db.increment("b:n"))))
+        await asyncio.sleep(2)
+        assert sorted(task.result() for task in tasks) == list(range(1, 31))
+        assert node.keyspaces["one"].counters()["aborts"] == 0
+
+    alone(test)

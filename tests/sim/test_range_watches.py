@@ -7,7 +7,8 @@ import pytest
 
 from quorate.client import Connection
 from quorate.kernel.errors import Unreachable
-from quorate.protocols.transactions import Commit, Keys
+from quorate.lab.campaigns.cluster import PEER_PORT, REDIS_PORT
+from quorate.protocols.transactions import RESERVED, Commit, Keys
 from quorate.protocols.transactions.versions import Versions
 from quorate.server import Move
 from quorate.server.ranges import feed
@@ -60,10 +61,13 @@ async def test_changes_of_all_kinds_of_writers_arrive_and_earlier_ones_do_not(be
 
 @pytest.mark.parametrize("seed", search(range(1, 21), quick_count=1))
 @simulated(split_at=("c",))
-async def test_no_change_is_lost_through_splits_merges_transfers_and_power_cuts(bed, seed, monkeypatch):
+async def test_no_change_is_lost_through_splits_merges_moves_and_power_cuts(bed, seed, monkeypatch):
     monkeypatch.setattr(feed, "RECENT_COUNT_MAX", 3)
     monkeypatch.setattr(feed, "_PAGE_ROW_COUNT", 2)
     connection, seen = await subscribe(bed, 1, "s:")
+    (spare := bed.cluster.hosts[3]).start(bed.cluster._main)
+    addresses = f"4 {spare.ip}:{PEER_PORT} {spare.ip}:{REDIS_PORT}"
+    bed.cluster.administer(bed.cluster.leader(), b"ADD", addresses.encode().split())
     since, rng, keys = await bed.shop.now(), bed.env.rng, ["a", "b", "b1", "b2", "c", "d"]
 
     def split():
@@ -84,7 +88,12 @@ async def test_no_change_is_lost_through_splits_merges_transfers_and_power_cuts(
         host.power_cut()
         host.restart()
 
-    for fault in (split, transfer, merge, cut, split, merge):
+    def move():
+        number, upkeep = leader_of(bed, b"d")
+        voters = upkeep.replica.raft.configuration.voters
+        on_node(bed, number, upkeep.order, Move(voters, tuple(node for node in (1, 2, 3, 4) if node != number)))
+
+    for fault in (split, transfer, merge, cut, move, split, merge):
         writes = asyncio.gather(*(bed.fill(rng.sample(keys, 3), "x") for _ in range(3)), bed.db.increment("s:n"))
         await asyncio.sleep(rng.random() * 0.01)
         fault()
@@ -98,6 +107,7 @@ async def test_no_change_is_lost_through_splits_merges_transfers_and_power_cuts(
         found[key].append(time)
     assert connection.is_open
     assert found == expected
+    assert any(4 in one.nodes for one in await bed.shop.ranges())
 
 
 @simulated()
@@ -119,11 +129,13 @@ async def test_an_idle_watch_reads_no_rows_and_lets_its_ranges_sleep(bed, monkey
     await bed.fill(["a", "b", "c"], "x")
     async with bed.db.watch("s:") as changes:
         await asyncio.sleep(3)
-        monkeypatch.setattr(Versions, "page", None)
+        page, scans = Versions.page, []
+        monkeypatch.setattr(Versions, "page", lambda self, scan: scans.append(scan) or page(self, scan))
         await asyncio.sleep(5)
         assert [part.shared.awake for part in bed.parts()] == [{}] * 3
         time = await bed.shop.put("b", 1)
         assert (await anext(changes)).revision == time
+        assert [scan for scan in scans if scan.start < RESERVED] == []
 
 
 @simulated(history_s=2)

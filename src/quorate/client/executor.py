@@ -20,7 +20,7 @@ class KeyChange(msgspec.Struct, frozen=True):
     key: bytes
     # put, delete or expire.
     kind: str
-    # Revision of the store after the change; increases with every change.
+    # Revision of the store after the change; increases with every change. In ranges, the commit time.
     revision: int
 
 

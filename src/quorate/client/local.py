@@ -144,7 +144,7 @@ class LocalExecutor:
             listener(None)
 
         def on_subscribed(change: Change | None) -> None:
-            listener(change and KeyChange(change.key, change.kind, change.revision))
+            listener(None if change is None else KeyChange(change.key, change.kind, change.revision))
 
         if isinstance(subscriptions := subscribe(self.node, 0, prefix, on_subscribed), ReplyError):
             raise from_code(subscriptions.code, subscriptions.text)

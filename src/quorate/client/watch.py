@@ -27,8 +27,8 @@ class Watch:
 
     Raises:
         ConnectionLost: Raised by the iteration if changes may have been missed: the node was unreachable, lost its
-            majority or installed a snapshot, a flush removed thousands of watched keys, or more than
-            `BACKLOG_COUNT_MAX` changes waited. Start a new watch, then read again.
+            majority or installed a snapshot, a range had no leader, a flush removed thousands of watched keys,
+            or more than `BACKLOG_COUNT_MAX` changes waited. Start a new watch, then read again.
     """
 
     def __init__(self, executor: Executor, prefix: bytes) -> None:

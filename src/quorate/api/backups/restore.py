@@ -220,7 +220,7 @@ async def _wait_until_founded(member: Member) -> None:
         if time.monotonic() > deadline:
             raise Unreachable("the restored nodes did not form a cluster on loopback; nothing was restored")
         await asyncio.sleep(0.05)
-    await member.executor.read([b"DBSIZE"], "linearizable")
+    await member.executor.read([b"KEYS", b"quorate:"], "linearizable")  # asks every shared group
 
 
 async def _wait_until_served(members: list[Member]) -> None:

@@ -61,6 +61,7 @@ from quorate.store import (
     ARGUMENT_BYTES_MAX,
     DEFECT,
     OK,
+    Answer,
     Caller,
     CommandError,
     Reply,
@@ -286,10 +287,21 @@ class Clients:
                 if (uses_versions and not is_read) or call.is_listing or batch[0][0].is_listing:
                     break
                 batch.append(queue.popleft())
-            for (_call, caller), reply in zip(batch, await self._replies([call for call, _ in batch]), strict=True):
+            calls = [call for call, _ in batch]
+            is_single_write = isinstance(connection, Answer) and not first.is_read
+            replies = await (self._replies_in_turn(first) if is_single_write else self._replies(calls))
+            for (_call, caller), reply in zip(batch, replies, strict=True):
                 self._answer(caller, reply)
             self._record(began_at, len(batch), (args[0] for call, _ in batch for args in call.commands))
         del self._queues[connection]
+
+    async def _replies_in_turn(self, call: range_calls.Call) -> list[Reply]:
+        """Run a write of a client in this process. It has no pipeline, so it takes turns as those of sessions do."""
+        try:
+            async with self.turns.take(call.keys, self._shared.context.config.request_timeout / 1e9):
+                return await self._replies([call])
+        except OperationError as cause:
+            return [_to_reply(cause)]
 
     async def _run_local(self, call: range_calls.Call, caller: Caller) -> None:
         try:

@@ -64,7 +64,9 @@ class KeyspaceMap:
 
     def claims(self) -> list[Chosen]:
         """Return the keyspaces that hold keys of any database apart, in the order of their names."""
-        return sorted((one for database in self._by_database for one in self.claims_in(database)), key=lambda one: one.name)
+        return sorted(
+            (one for database in self._by_database for one in self.claims_in(database)), key=lambda one: one.name
+        )
 
     def owner_of(self, database: int, key: bytes) -> Chosen | None:
         """Return the keyspace of a key; None for the default keyspace."""

@@ -43,7 +43,7 @@ async def run_listing(args: list[bytes], segments: list[Segment], ask: Ask) -> R
             found = [_keys_of(one, owners, args, await ask(one, [b"KEYS", _inner(one, args)])) for one in owners]
             return [*sorted(key for keys in found for key in keys)]
         case b"DBSIZE":
-            return sum([await ask(one, args) for one in owners])
+            return sum([int(await ask(one, args)) for one in owners])
     return await _flush(args, owners, ask)
 
 
