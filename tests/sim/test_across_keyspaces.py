@@ -7,7 +7,7 @@ import pytest
 from quorate.client import Connection, Database, LocalExecutor
 from quorate.kernel import seconds
 from quorate.kernel.errors import Denied, QuorateError, Refused
-from quorate.lab.campaigns.cluster import ADMIN_PASSWORD, SimCluster
+from quorate.lab.campaigns.cluster import ADMIN_PASSWORD, PEER_PORT, REDIS_PORT, SimCluster
 from quorate.server import Keyspace, Placement
 from quorate.sim import World, make_env
 from tests.contract.test_database_contract import STORAGE
@@ -157,3 +157,17 @@ def test_tasks_in_the_process_of_a_node_take_turns_on_a_key_in_ranges():
         assert node.keyspaces["one"].counters()["aborts"] == 0
 
     alone(test)
+
+
+@simulated(split_at=())
+async def test_a_node_without_a_copy_lists_a_write_whose_time_is_ahead_of_its_clock(bed):
+    (spare := bed.cluster.hosts[3]).start(bed.cluster._main)
+    addresses = f"4 {spare.ip}:{PEER_PORT} {spare.ip}:{REDIS_PORT}"
+    bed.cluster.administer(bed.cluster.leader(), b"ADD", addresses.encode().split())
+    await asyncio.sleep(2)
+    writer, reader, clock = await bed.redis(0), await bed.redis(3), bed.parts()[0].gateway.clock
+    for line in ("QUORATE.SCAN s: s; 9", "KEYS s:*"):
+        before = await reader(line)
+        clock.observe(clock.now() + 2_000_000)
+        await writer(f"SET s:{len(before)} 1")
+        assert len(await reader(line)) == len(before) + 1

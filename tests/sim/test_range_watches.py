@@ -12,6 +12,7 @@ from quorate.protocols.transactions import RESERVED, Commit, Keys
 from quorate.protocols.transactions.versions import Versions
 from quorate.server import Move
 from quorate.server.ranges import feed
+from quorate.server.ranges.subscription import _Stretch
 from tests.searches import search
 from tests.sim.test_ranges import simulated
 
@@ -68,7 +69,7 @@ async def test_no_change_is_lost_through_splits_merges_moves_and_power_cuts(bed,
     (spare := bed.cluster.hosts[3]).start(bed.cluster._main)
     addresses = f"4 {spare.ip}:{PEER_PORT} {spare.ip}:{REDIS_PORT}"
     bed.cluster.administer(bed.cluster.leader(), b"ADD", addresses.encode().split())
-    since, rng, keys = await bed.shop.now(), bed.env.rng, ["a", "b", "b1", "b2", "c", "d"]
+    since, rng, keys = await bed.shop.now(), bed.env.rng, ["a", "a1", "a2", "a3", "b", "b1", "b2", "c", "d"]
 
     def split():
         number, upkeep = leader_of(bed, b"b1")
@@ -108,6 +109,27 @@ async def test_no_change_is_lost_through_splits_merges_moves_and_power_cuts(bed,
     assert connection.is_open
     assert found == expected
     assert any(4 in one.nodes for one in await bed.shop.ranges())
+
+
+@simulated(split_at=())
+async def test_a_watch_catches_up_from_the_history_and_has_one_request_after_a_merge(bed, monkeypatch):
+    monkeypatch.setattr(feed, "_PAGE_ROW_COUNT", 2)
+    since, seen = await bed.shop.now(), []
+    expected = [(await bed.shop.put(key, 1), f"s:{key}".encode()) for key in "zaaaz"]
+    number, upkeep = leader_of(bed, b"a")
+    on_node(bed, number, upkeep.maybe_split_at, b"m")
+    await asyncio.sleep(1)
+    subscription = bed.parts()[0].subscribe(b"", b"", lambda change: seen.append((change.revision, change.key)))
+    on_node(bed, 1, subscription._begin, _Stretch(b"", RESERVED, since))
+    await asyncio.sleep(1)
+    assert (sorted(seen), len(subscription._stretches)) == (expected, 2)
+    number, upkeep = leader_of(bed, b"z")
+    on_node(bed, number, upkeep.maybe_merge_left)
+    await asyncio.sleep(1)
+    for key in "azaz":
+        expected.append((await bed.shop.put(key, 1), f"s:{key}".encode()))
+    await asyncio.sleep(2)
+    assert (sorted(seen), len(subscription._stretches)) == (expected, 1)
 
 
 @simulated()
@@ -153,6 +175,7 @@ async def test_an_idle_watch_outlasts_the_history_and_a_leader(bed):
 @simulated()
 async def test_a_range_without_a_majority_ends_watches_but_answers_local_reads(bed):
     await bed.db.put("s:a", 1)
+    await asyncio.sleep(3)  # a sleeping leader does not step down
     survivor, _upkeep = leader_of(bed, b"a")
     connection, _seen = await subscribe(bed, survivor, "s:a")
     ask = await bed.redis(survivor - 1)
