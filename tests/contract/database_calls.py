@@ -4,6 +4,7 @@ The docstring of a call is its row in the table of docs/growing.md.
 """
 
 import asyncio
+import contextlib
 
 import pytest
 
@@ -24,10 +25,11 @@ async def replies(db, p, *lines):
 
 @call
 async def values(db, p):
-    """`get`, `put`, `delete`"""
+    """`get`, `get_many`, `put`, `delete`"""
     await db.put(p + "a", "x")
     assert [await db.get(p + "a"), await db.delete(p + "a"), await db.delete(p + "a")] == [b"x", True, False]
-    assert await db.get(p + "a") is None
+    await db.put(p + "z", "y")
+    assert await db.get_many([p + "a", p + "z", "plain-" + p]) == [None, b"y", None]
 
 
 @call
@@ -118,6 +120,21 @@ async def transactions(db, p):
         tx.put(p + "a", 10)
     await asyncio.gather(db.run(add), db.run(add))
     assert await replies(db, p, "GET @a", "GET @z", "GET plain-@") == [b"12", b"2", b"2"]
+
+
+@call
+async def atomic_scans(db, p):
+    """`tx.scan`, also together with keys of the default keyspace"""
+    await db.put(p + "a", 1)
+    for added in (p + "b", "j" + p, None):
+        tx = db.transaction()
+        assert (p.encode() + b"a", b"1") in [pair async for pair in tx.scan(start="j", end=p + "z")]
+        tx.put(p + "z", 1)
+        if added:
+            await db.put(added, 1)
+        with pytest.raises(Conflict) if added else contextlib.nullcontext():
+            await tx.commit()
+    assert await db.get(p + "z") == b"1"
 
 
 @call

@@ -46,7 +46,7 @@ def alone(test, **options):
 
 
 def test_scans_and_listings_cover_all_keyspaces_in_order(monkeypatch):
-    monkeypatch.setattr("quorate.client.database.SCAN_PAGE_COUNT", 2)
+    monkeypatch.setattr("quorate.client.items.SCAN_PAGE_COUNT", 2)
     keys = [b"a", b"b", b"b:", b"b:a", b"b:m", b"b:z", b"b;", b"d*", b"d*a", b"da", b"e"]
 
     async def test(db, ask, _cluster):

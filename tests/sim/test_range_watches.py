@@ -126,8 +126,7 @@ async def test_a_watch_catches_up_from_the_history_and_has_one_request_after_a_m
     number, upkeep = leader_of(bed, b"z")
     on_node(bed, number, upkeep.maybe_merge_left)
     await asyncio.sleep(1)
-    for key in "azaz":
-        expected.append((await bed.shop.put(key, 1), f"s:{key}".encode()))
+    expected += [(await bed.shop.put(key, 1), f"s:{key}".encode()) for key in "azaz"]
     await asyncio.sleep(2)
     assert (sorted(seen), len(subscription._stretches)) == (expected, 1)
 

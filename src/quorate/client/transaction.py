@@ -127,8 +127,7 @@ class Transaction:
     ) -> AsyncIterator[tuple[bytes, Any]]:
         """Yield keys and values in order, including earlier writes of this transaction; `end` is not included.
 
-        The commit fails if a key was added, changed or removed in the part that was read. That part must be in one
-        keyspace.
+        The commit fails if a key was added, changed or removed in the part that was read.
         """
         check_limit(limit)
         read, (first, last), yielded_count = value_reader(kind), to_bounds(prefix, start, end), 0

@@ -11,6 +11,7 @@ from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX, RESERVE
 from quorate.storage import MemoryBase
 from quorate.store import range_scripts
 from quorate.store.command import COMMANDS, Command, Where, keys_of, needs_format
+from quorate.store.commands import phantoms
 from quorate.store.commands.scripts import SCRIPT_PREFIX
 from quorate.store.commands.transactions import TransactionBody, Watch, run_transaction, transaction_body
 from quorate.store.limits import (
@@ -242,6 +243,8 @@ class _Store(KeyValueStore):
             space.find(key)  # deletes it if it has expired, so it cannot return on a node with a slower clock
 
     def run(self, command: Command) -> Reply:
+        if command.args[0] == phantoms.COMMAND and len(command.args) > 2:
+            return phantoms.compare(command.args, (key for key in self.times if self.spaces[0].find(key) is not None))
         if not range_scripts.is_script(command.args):
             return super().run(command)
         self.declared_keys, dirty = range_scripts.DeclaredKeys(self._keyspace, command.args), dict(self.spaces[0].dirty)

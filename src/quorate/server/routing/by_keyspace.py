@@ -41,6 +41,7 @@ from quorate.store import (
     find,
     keys_of,
     leaderless,
+    phantoms,
     prefix_end,
 )
 
@@ -186,7 +187,9 @@ class Chooser:
             return refused
         keys = keys_of(spec, command.args)
         owners = dict.fromkeys(self.keyspaces.owner_of(command.db, key) for key in keys[spec.names_tenure :])
-        if spec.names_tenure:
+        if name == phantoms.COMMAND:
+            owners = dict.fromkeys(one.owner for one in self.keyspaces.segments(command.db, *command.args[1:3]))
+        elif spec.names_tenure:
             owners[None] = None
         return refusals.crossing(name, owners) if len(owners) > 1 else next(iter(owners), whole)
 

@@ -5,7 +5,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from quorate.server.routing.keyspace_map import Chosen, KeyspaceMap
-from quorate.store import COMMANDS, Command, ReplyError, transaction
+from quorate.store import COMMANDS, Command, ReplyError, phantoms, transaction
 from quorate.store import commands as store_commands
 
 # They return a value for each key, a number of keys, or OK.
@@ -34,6 +34,13 @@ class Split(NamedTuple):
 def split_command(command: Command, keyspaces: KeyspaceMap) -> Split:
     """Return one command for each keyspace; only the command itself if it cannot be split."""
     args = command.args
+    if len(args) > 2 and args[0] == phantoms.COMMAND:
+        segments = keyspaces.segments(command.db, args[1], args[2])
+        checks = [
+            [args[0], start, end, *(k for k in args[3:] if start <= k and not b"" < end <= k)]
+            for _, start, end in segments
+        ]
+        return Split([Command(command.db, check) for check in checks] or [command], [])
     step = COMMANDS[args[0]].step if args and args[0] in _SEPARABLE else 0
     if not step or len(args) == 1 or (len(args) - 1) % step:
         return Split([command], [])
