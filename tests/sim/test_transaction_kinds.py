@@ -137,9 +137,9 @@ async def test_a_phantom_repeats_a_job_without_using_up_its_attempts(bed):
 
 @pytest.mark.slow
 @simulated()
-async def test_a_scan_over_two_keyspaces_is_refused_and_parts_lead_to_each_other(bed):
-    with pytest.raises(Refused, match="separately"):
-        await bed.db.run(lambda tx: keys_of(tx.scan()))
+async def test_a_scan_over_two_keyspaces_commits_and_parts_lead_to_each_other(bed):
+    await bed.db.execute("MSET", "a", 1, "s:a", 1, "t", 1)
+    assert len(await bed.db.run(lambda tx: keys_of(tx.scan()))) == 3
     async with bed.db.transaction() as tx:
         assert tx.tx_in("shop").tx_in(bed.shop) is tx.tx_in("shop")
         with pytest.raises(UsageError, match="tx_in"):

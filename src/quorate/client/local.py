@@ -26,7 +26,7 @@ from quorate.store import (
     SimpleString,
     format_double,
     keyspace_reply,
-    subscribe,
+    subscriptions,
 )
 
 _ATTEMPT_COUNT_MAX = 5
@@ -146,15 +146,15 @@ class LocalExecutor:
         def on_subscribed(change: Change | None) -> None:
             listener(None if change is None else KeyChange(change.key, change.kind, change.revision))
 
-        if isinstance(subscriptions := subscribe(self.node, 0, prefix, on_subscribed), ReplyError):
-            raise from_code(subscriptions.code, subscriptions.text)
+        if isinstance(in_ranges := subscriptions.subscribe(self.node, 0, prefix, on_subscribed), ReplyError):
+            raise from_code(in_ranges.code, in_ranges.text)
         self.node.on_missed[on_missed] = None
         self.node.watch(self._on_change)
         self._watches.setdefault(len(prefix), {}).setdefault(prefix, {})[on_missed] = listener
         self._listeners[listener] = None
 
         def end() -> None:
-            for subscription in subscriptions:
+            for subscription in in_ranges:
                 subscription.end()
             self._listeners.pop(listener, None)
             self.node.on_missed.pop(on_missed, None)
@@ -167,7 +167,7 @@ class LocalExecutor:
                 self.node.unwatch(self._on_change)
 
         try:
-            for subscription in subscriptions:
+            for subscription in in_ranges:
                 await subscription.start()
         except BaseException:
             end()

@@ -38,7 +38,8 @@ from quorate.kernel.errors import (
     TooLarge,
     Unreachable,
 )
-from quorate.store import Command, ReplyError, leaderless, named_keys, place_of, stored_keys
+from quorate.store import Command, ReplyError, leaderless, named_keys, place_of
+from quorate.store import commands as store_commands
 from quorate.store import limits as store_limits
 
 SESSION_COUNT_MAX = 64
@@ -218,7 +219,7 @@ class RemoteExecutor:
             self._group_count = status.counters.get("groups", 1)
         if self._group_count == 1 or not (keys := named_keys(Command(0, args))):
             return None
-        stored = stored_keys(Command(0, args)) if self._range_prefixes else []
+        stored = store_commands.stored_keys(Command(0, args)) if self._range_prefixes else []
         in_ranges = Counter(key for key in stored if key.startswith(self._range_prefixes))
         return next(iter(Counter(keys) - in_ranges), keys[0])
 
@@ -233,7 +234,7 @@ class RemoteExecutor:
                 return any(one.name == inner[0].keyspace for one in self._leaderless)
             args = inner[1]
         prefixes = tuple(one.prefix.encode() for one in self._leaderless if one.database == 0)
-        return any(key.startswith(prefixes) for key in stored_keys(Command(0, args)))
+        return any(key.startswith(prefixes) for key in store_commands.stored_keys(Command(0, args)))
 
     async def read(self, args: list[bytes], consistency: Consistency) -> Any:
         """Run a read-only command."""

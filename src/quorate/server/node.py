@@ -35,7 +35,7 @@ from quorate.server.space import DiskSpace
 from quorate.server.status import keyspace_infos
 from quorate.server.timekeeping import Timekeeping
 from quorate.storage import Base, WriteAheadLog
-from quorate.store import Caller, Change, Command, NodeInfo, ReplyError, Subscription, key_counters
+from quorate.store import Caller, Change, Command, NodeInfo, ReplyError, key_counters, subscriptions
 
 if TYPE_CHECKING:
     from quorate.server.audit.part import AuditPart
@@ -421,7 +421,7 @@ class Node:
 
     def subscribe(
         self, db: int, prefix: bytes, listener: Callable[[Change | None], None]
-    ) -> list[Subscription] | ReplyError:
+    ) -> list[subscriptions.Subscription] | ReplyError:
         """Return the subscriptions to the keys with a prefix that are not in the shared groups."""
         return self._chooser.subscribe(db, prefix, listener) if self._chooser else []
 

@@ -21,7 +21,7 @@ from quorate.server.config import DATABASE_COUNT, Config, Keyspace, group_of
 from quorate.server.memory import MemoryBudget
 from quorate.server.space import DiskSpace
 from quorate.storage import Base, WriteAheadLog
-from quorate.store import Answer, Caller, Change, Command, Reply, ReplyError, Subscription, leaderless
+from quorate.store import Answer, Caller, Change, Command, Reply, ReplyError, leaderless, subscriptions
 
 if TYPE_CHECKING:
     from quorate.server.ranges.directory import Report
@@ -264,8 +264,8 @@ class KeyspacePart(Part):
 
     def subscribe(
         self, start: bytes, end: bytes, listener: Callable[[Change | None], None]
-    ) -> Subscription | ReplyError:
-        """Return a subscription to the changes of a span, or why there is none; see `store.subscribe`."""
+    ) -> subscriptions.Subscription | ReplyError:
+        """Return a subscription to the changes of a span, or why there is none; see `subscriptions.subscribe`."""
         del start, end, listener
         return leaderless.refusal(b"QUORATE.WATCH", self.name)
 

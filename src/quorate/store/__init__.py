@@ -12,10 +12,8 @@ from quorate.store.backend import (
     MemberInfo,
     NodeInfo,
     PeerInfo,
-    Subscription,
     key_counters,
     keyspace_reply,
-    subscribe,
 )
 from quorate.store.caller import Answer, Caller
 from quorate.store.command import (
@@ -24,7 +22,6 @@ from quorate.store.command import (
     Batch,
     Command,
     CommandSpec,
-    Where,
     all_keys,
     find,
     keys_of,
@@ -34,7 +31,6 @@ from quorate.store.command import (
 from quorate.store.commands import phantoms
 from quorate.store.commands.arguments import ScanOptions
 from quorate.store.commands.etcd import ETCD_STATE
-from quorate.store.commands.numbers import integer
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.stream_arguments import StreamRead, stream_read
 from quorate.store.commands.tenures import GRANTED_PREFIX, LAST_EPOCH, all_tenures, tenure_counts
@@ -43,12 +39,11 @@ from quorate.store.commands.transactions import (
     Watch,
     named_keys,
     needs_space,
-    stored_keys,
     transaction,
     transaction_parts,
 )
 from quorate.store.first_release.replay import FirstRelease
-from quorate.store.glob import Glob, fixed_prefix
+from quorate.store.glob import Glob
 from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
 from quorate.store.lua.calls import SHARD_MARK
 from quorate.store.queues import messages as queue_messages
@@ -129,18 +124,14 @@ __all__ = [
     "ScanOptions",
     "SimpleString",
     "StreamRead",
-    "Subscription",
     "User",
     "Watch",
-    "Where",
     "access",
     "all_keys",
     "all_tenures",
     "decisions",
     "find",
-    "fixed_prefix",
     "format_double",
-    "integer",
     "is_lasting",
     "key_counters",
     "keys_in_order",
@@ -161,9 +152,7 @@ __all__ = [
     "queue_messages",
     "range_calls",
     "slot_of",
-    "stored_keys",
     "stream_read",
-    "subscribe",
     "tenure_counts",
     "transaction",
     "transaction_parts",

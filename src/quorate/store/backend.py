@@ -128,16 +128,6 @@ def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:
     return {**fields, b"counters": {name.encode(): value for name, value in sorted(info.counters.items())}}
 
 
-class Subscription(Protocol):
-    """The part of a watch that follows one keyspace in ranges."""
-
-    async def start(self) -> None:
-        """Wait until every later change will be reported. Raise Unreachable. Idempotent."""
-
-    def end(self) -> None:
-        """Report nothing more."""
-
-
 class Backend(Protocol):
     """A node, as a protocol server sees it. Calls never block and never raise; errors are replies.
 
@@ -183,18 +173,6 @@ class Backend(Protocol):
             args: the arguments in parentheses above.
             caller: receives OK; for `MEMBERS` a list of maps (see `MemberInfo`), for `REPAIR` and `ABSORB` a map.
         """
-
-
-def subscribe(
-    backend: Backend, db: int, prefix: bytes, listener: Callable[["Change | None"], None]
-) -> list[Subscription] | ReplyError:
-    """Return what a watch of a prefix needs besides `Backend.watch`, or why the prefix cannot be watched.
-
-    The listener gets the changes of its keys in other keyspaces, and None if some may have been missed. Only a backend
-    with such keyspaces needs a method for this.
-    """
-    method = getattr(backend, "subscribe", None)
-    return method(db, prefix, listener) if method else []
 
 
 def key_counters(stores: Sequence["KeyValueStore"]) -> dict[str, int]:

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from quorate.doors.resp.pubsub import Subscribers, push
-from quorate.store import Backend, Change, ReplyError, Subscription, subscribe
+from quorate.store import Backend, Change, ReplyError, subscriptions
 
 if TYPE_CHECKING:
     from quorate.doors.resp.connection import Connection
@@ -21,7 +21,7 @@ class Watches(Subscribers[tuple[int, bytes]]):
         # Length of a watched prefix → number of such prefixes.
         self._lengths: Counter[int] = Counter()
         # For the prefixes that have keys in ranges.
-        self.subscriptions: dict[tuple[int, bytes], list[Subscription]] = {}
+        self.subscriptions: dict[tuple[int, bytes], list[subscriptions.Subscription]] = {}
 
     def begin(self, connection: "Connection", db: int, prefix: bytes) -> int | ReplyError:
         """Push every change from now on to a connection; return the current revision of this node. Idempotent.
@@ -29,11 +29,11 @@ class Watches(Subscribers[tuple[int, bytes]]):
         If the prefix has `subscriptions`, the watch is complete only after `start`.
         """
         if (name := (db, prefix)) not in self:
-            subscriptions = subscribe(self._backend, db, prefix, partial(self._on_subscribed, name))
-            if isinstance(subscriptions, ReplyError):
-                return subscriptions
-            if subscriptions:
-                self.subscriptions[name] = subscriptions
+            in_ranges = subscriptions.subscribe(self._backend, db, prefix, partial(self._on_subscribed, name))
+            if isinstance(in_ranges, ReplyError):
+                return in_ranges
+            if in_ranges:
+                self.subscriptions[name] = in_ranges
             self._lengths[len(prefix)] += 1
         self.add(connection, name)
         return self._backend.watch(self._on_change)

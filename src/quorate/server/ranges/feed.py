@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from sortedcontainers import SortedList
 
 from quorate.env import Timer
-from quorate.kernel import Duration, marks
+from quorate.kernel import Duration
 from quorate.protocols.transactions import SECOND_US, Scan, Vote, split_expiry
 from quorate.server.ranges.exchange import Follow, Respond, Write, Written
 from quorate.server.ranges.host import Shared
@@ -127,7 +127,6 @@ class Feed:
         state, machine = self._state, self._replica.machine
         if follow.since < state.floor:
             return Vote("collected")
-        marks.hit("ranges: a watch read the history")
         at, end = follow.at or max(follow.since, machine.settled_time), min(follow.end, state.end)
         page = machine.versions.page(Scan(follow.start, end, at, _PAGE_ROW_COUNT, follow.since, follow.resume_after))
         writes = self._described((time, key, value is None) for key, time, value in page.rows)

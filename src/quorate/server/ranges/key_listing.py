@@ -9,7 +9,8 @@ from quorate.kernel.errors import QuorateError, TooLarge
 from quorate.protocols.transactions import END, RESERVED, SCANNED_COUNT_MAX, STRING, Row, Scan, split_expiry
 from quorate.server.part import Cluster
 from quorate.server.ranges.gateway import Gateway
-from quorate.store import CommandError, Reply, ScanOptions, integer, prefix_end, range_calls
+from quorate.store import CommandError, Reply, ScanOptions, prefix_end, range_calls
+from quorate.store import commands as store_commands
 
 _PAGE_ROW_COUNT: Final = 1_000
 _PLAN_WAIT_S: Final = 0.5
@@ -49,7 +50,7 @@ class KeyListing:
     async def run(self, args: list[bytes]) -> Reply:
         """Run a command. Raise CommandError for invalid options."""
         if args[0] == b"QUORATE.SCAN":
-            return await self._items(args[1], min(args[2] or END, RESERVED), integer(args[3]))
+            return await self._items(args[1], min(args[2] or END, RESERVED), store_commands.integer(args[3]))
         is_scan = args[0] == b"SCAN"
         options = ScanOptions(args[1:] if is_scan else [b"0", b"MATCH", *(args[1:] or [b"*"])], 0, takes_type=True)
         if is_scan:
@@ -98,7 +99,7 @@ class KeyListing:
         items: list[Reply] = []
         while start < end and len(items) < limit:
             rows, stop, times = await self._rows(start, end, 0, limit - len(items))
-            if min(times) < max(times):  # read them again at one time, so that no transaction is seen in part
+            if min(times) < max(times):  # read them again from one snapshot, so that no transaction is seen in part
                 rows, stop, _ = await self._rows(start, stop, max(times), limit - len(items))
             items += [[key, value[1:] if value[:1] == STRING else None, time] for key, time, value in rows]
             start = stop

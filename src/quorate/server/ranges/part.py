@@ -34,7 +34,7 @@ from quorate.server.ranges.transfers import Transfers
 from quorate.server.ranges.upkeep import Upkeep
 from quorate.server.routing.shares import JointRequest
 from quorate.storage import Base
-from quorate.store import Caller, Change, Reply, ReplyError, Subscription, leaderless, needs_format
+from quorate.store import Caller, Change, Reply, ReplyError, leaderless, needs_format, subscriptions
 
 # Per look: sleeping ranges that are visited, and ranges that are woken because a link broke or returned.
 _VISIT_COUNT: Final = 16
@@ -157,7 +157,7 @@ class RangesPart(KeyspacePart):
 
     def subscribe(
         self, start: bytes, end: bytes, listener: Callable[[Change | None], None]
-    ) -> Subscription | ReplyError:
+    ) -> subscriptions.Subscription | ReplyError:
         """Return the subscription to a span, which is not started yet."""
         if self.context.links.versions().required < subscription.FORMAT:
             return needs_format(f"watching keys of keyspace {self.name} (ranges)", subscription.FORMAT)

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from quorate.kernel import marks
 from quorate.kernel.errors import HistoryCollected, OperationError, Unreachable
 from quorate.protocols.transactions import Span
 from quorate.server.ranges.clients import Clients
@@ -74,7 +73,6 @@ class RangeSubscription:
                 await self._advance(stretch)
         except OperationError:
             if self._is_current(stretch):
-                marks.hit("ranges: a watch may have missed changes")
                 self.end()
                 self._listener(None)
 
@@ -98,5 +96,4 @@ class RangeSubscription:
         stretch.since = first.at
         right = self._stretches.get(stretch.end)
         if right is not None and right.since == first.at and right.end <= first.end and self._is_current(stretch):
-            marks.hit("ranges: a watch followed a merge")
             stretch.end = self._stretches.pop(right.start).end

@@ -34,16 +34,16 @@ from quorate.store import (
     CommandSpec,
     Reply,
     ReplyError,
-    Subscription,
     User,
-    Where,
     access,
     find,
     keys_of,
     leaderless,
     phantoms,
     prefix_end,
+    subscriptions,
 )
+from quorate.store import commands as store_commands
 
 LaneName: TypeAlias = Literal["write", "read", "local"]
 """How a command is sent to Raft. Other parts treat all three alike, except that a local read asks one copy."""
@@ -110,18 +110,18 @@ class Chooser:
 
     def subscribe(
         self, db: int, prefix: bytes, listener: Callable[[Change | None], None]
-    ) -> list[Subscription] | ReplyError:
-        """See `store.subscribe`."""
+    ) -> list[subscriptions.Subscription] | ReplyError:
+        """See `subscriptions.subscribe`."""
         if prefix.startswith(GRANTED_PREFIX):  # these are not keys
             return []
-        subscriptions = []
+        in_ranges = []
         for segment in self.keyspaces.segments(db, prefix, prefix_end(prefix) or b""):
             if segment.owner is not None and (part := segment.owner.part) is not None:
                 one = self._unsettled(db, segment) or part.subscribe(*segment.without_prefix(), listener)
                 if isinstance(one, ReplyError):
                     return one
-                subscriptions.append(one)
-        return subscriptions
+                in_ranges.append(one)
+        return in_ranges
 
     def _unsettled(self, db: int, segment: Segment) -> ReplyError | None:
         return self._refusal(Command(db, [b"EXISTS", segment.start]))
@@ -166,7 +166,7 @@ class Chooser:
                 return NO_SCRIPTS
             chosen.part.execute(args, options, slot, owner)
             return None
-        if spec is not None and Where.LEADERLESS not in spec.works_in:
+        if spec is not None and store_commands.Where.LEADERLESS not in spec.works_in:
             return refusals.unavailable(args[0], chosen)
         if needs_session:
             return refusals.deduplication(chosen.name)

@@ -5,7 +5,8 @@ from typing import NamedTuple
 
 from quorate.server.config import Keyspace
 from quorate.server.part import KeyspacePart
-from quorate.store import Where, prefix_end
+from quorate.store import commands as store_commands
+from quorate.store import prefix_end
 
 
 class Chosen(NamedTuple):
@@ -23,9 +24,10 @@ class Chosen(NamedTuple):
         return self.part is not None and self.part.keyspace.kind == "ranges"
 
     @property
-    def kind(self) -> Where:
+    def kind(self) -> store_commands.Where:
         """What a command must declare to work in it."""
-        return Where.DEFAULT if self.part is None else Where.RANGES if self.is_in_ranges else Where.LEADERLESS
+        where = store_commands.Where
+        return where.DEFAULT if self.part is None else where.RANGES if self.is_in_ranges else where.LEADERLESS
 
 
 class Segment(NamedTuple):

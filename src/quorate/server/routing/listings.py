@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeAlias
 
 from quorate.server.routing.keyspace_map import Chosen, Segment
-from quorate.store import OK, CommandError, Glob, Reply, ScanOptions, fixed_prefix, integer, prefix_end
+from quorate.store import OK, CommandError, Glob, Reply, ScanOptions, prefix_end
+from quorate.store import commands as store_commands
 
 Ask: TypeAlias = Callable[[Chosen | None, list[bytes]], Awaitable[Any]]
 """Runs a command in a keyspace, whose keys then have no prefix; None is the default one. Raises CommandError."""
@@ -20,7 +21,7 @@ def span_of(args: list[bytes]) -> tuple[bytes, bytes]:
     """Return the bounds of the keys that one of `SPANNING` may use; an empty end is no bound."""
     if args[0] == b"QUORATE.SCAN":
         return args[1], args[2]
-    prefix = fixed_prefix(_pattern_of(args))
+    prefix = Glob(_pattern_of(args)).prefix
     return prefix, prefix_end(prefix) or b""
 
 
@@ -36,7 +37,7 @@ async def run_listing(args: list[bytes], segments: list[Segment], ask: Ask) -> R
     owners = list(dict.fromkeys(segment.owner for segment in segments))
     match args[0]:
         case b"QUORATE.SCAN":
-            return await _items(segments, integer(args[3]), ask)
+            return await _items(segments, store_commands.integer(args[3]), ask)
         case b"SCAN":
             return await _page(args, owners, ask)
         case b"KEYS":
@@ -69,7 +70,7 @@ async def _page(args: list[bytes], owners: list[Chosen | None], ask: Ask) -> Rep
 def _inner(owner: Chosen | None, args: list[bytes]) -> bytes:
     """Return a pattern that selects at least the matching keys of a keyspace, which have no prefix there."""
     pattern, prefix = _pattern_of(args), owner.prefix if owner else b""
-    return pattern[len(prefix) :] if pattern.startswith(prefix) and fixed_prefix(prefix) == prefix else b"*"
+    return pattern[len(prefix) :] if pattern.startswith(prefix) and Glob(prefix).prefix == prefix else b"*"
 
 
 def _keys_of(owner: Chosen | None, owners: list[Chosen | None], args: list[bytes], keys: list[bytes]) -> list[bytes]:

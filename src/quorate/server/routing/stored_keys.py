@@ -27,16 +27,8 @@ from quorate.server.raft_recovery import open_state
 from quorate.server.ranges.copies import Copies
 from quorate.server.routing.routes import KeyClaim
 from quorate.storage import Base
-from quorate.store import (
-    Command,
-    FirstRelease,
-    KeyValueStore,
-    decisions,
-    keys_in_order,
-    prefix_end,
-    stored_keys,
-    transaction_parts,
-)
+from quorate.store import Command, FirstRelease, KeyValueStore, decisions, keys_in_order, prefix_end, transaction_parts
+from quorate.store import commands as store_commands
 
 _COUNT_MAX: Final = 1_000_000
 _STATE_NAME: Final = re.compile(r"state/[a-z]+-(\d+)(?:/|$)")
@@ -173,7 +165,7 @@ class StoredKeys:
         payloads = (entry.payload[STAMP.size :] for entry in entries if entry.kind == COMMAND)
         commands = (command for payload in payloads if payload for command in VOCABULARY.decode(payload))
         parts = (part for command in commands for part in parts_of(command))
-        return any((keys := stored_keys(part)) and claim.covers(part.db, keys) for part in parts)
+        return any((keys := store_commands.stored_keys(part)) and claim.covers(part.db, keys) for part in parts)
 
     def _last_run(self, group: GroupId) -> list[tuple[int, Entry]]:
         """Return entries that are known to be from the last run, with their ordinals.

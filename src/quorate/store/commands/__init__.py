@@ -3,10 +3,12 @@
 from importlib import import_module
 from pkgutil import iter_modules
 
+from quorate.store.command import Where
 from quorate.store.commands.flush import spares_services, sparing_services
-from quorate.store.commands.transactions import transaction_body
+from quorate.store.commands.numbers import integer
+from quorate.store.commands.transactions import stored_keys, transaction_body
 
-__all__ = ["spares_services", "sparing_services", "transaction_body"]
+__all__ = ["Where", "integer", "spares_services", "sparing_services", "stored_keys", "transaction_body"]
 
 for _module in iter_modules(__path__):
     import_module(f"{__name__}.{_module.name}")
