@@ -5,11 +5,10 @@ entry is the commit. A range whose gateway has failed asks for the outcome. If t
 the group refuse the transaction from then on.
 
 Invariants  A gateway sends the decision of an id at most once. A record is removed only when all ranges have resolved
-            their parts. The commit times of a keyspace increase in log order, so each state of the group matches one
-            snapshot of the keyspace (`decided_until`).
+            their parts. Commit times increase in log order, so each state of the group matches one snapshot of all
+            keyspaces in ranges (`decided_until`).
 """
 
-import struct
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -29,13 +28,13 @@ OUTCOME: Final = b"QUORATE.OUTCOME"
 FORGET: Final = b"QUORATE.FORGET"
 """`id …`: removes records."""
 ADVANCE: Final = b"QUORATE.ADVANCE"
-"""`keyspace time`: gives all later commits a higher time."""
+"""`time`: gives all later commits a higher time."""
 COMMANDS: Final = (DECIDE, OUTCOME, FORGET, ADVANCE)
 DECIDED: Final = SimpleString("DECIDED")
 TOO_LATE: Final = ReplyError("OVERLOADED", "the ranges have given up waiting for this transaction; nothing was done")
 RECORD_PREFIX: Final = b"decision:"
-
-_CLOCK: Final = struct.Struct(">QQ")
+CLOCK_PREFIX: Final = b"decided:"
+"""Alone, the key of the latest commit time. With a keyspace, that of the birth time up to which ids are refused."""
 
 
 class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -68,9 +67,14 @@ def own_part(command: Command) -> Command | None:
     return Command(int(args[3]), [b"QUORATE.EXEC", args[4]])
 
 
-def decided_until(store: "KeyValueStore", keyspace: str) -> int:
-    """Return the time at which a keyspace has exactly the joint commits that this group has applied."""
-    return _clock(store, keyspace)[1]
+def voted_at(command: Command) -> int:
+    """Return the earliest time that a decision can give to its parts; 0 if it has none."""
+    return max((part.time for part in _PREPARED.decode(command.args[1])), default=0)
+
+
+def decided_until(store: "KeyValueStore") -> int:
+    """Return the time at which the ranges have exactly the joint commits that this group has applied."""
+    return _clock(store, "")
 
 
 def run(store: "KeyValueStore", command: Command) -> Reply:
@@ -81,8 +85,7 @@ def run(store: "KeyValueStore", command: Command) -> Reply:
     if name == OUTCOME:
         return _outcome(store, args[0].decode(), args[1])
     if name == ADVANCE:
-        refused, time = _clock(store, args[0].decode())
-        _set_clock(store, args[0].decode(), refused, max(time, int(args[1])))
+        _set_clock(store, "", max(decided_until(store), int(args[0])))
     else:
         for transaction in args:
             store.system_space.delete(RECORD_PREFIX + transaction)
@@ -91,36 +94,34 @@ def run(store: "KeyValueStore", command: Command) -> Reply:
 
 def _decide(store: "KeyValueStore", command: Command) -> Reply:
     parts = _PREPARED.decode(command.args[1])
-    clocks = {part.keyspace: _clock(store, part.keyspace) for part in parts}
-    if any(born_at(part.id) <= clocks[part.keyspace][0] for part in parts):
+    if any(born_at(part.id) <= _clock(store, part.keyspace) for part in parts):
         return TOO_LATE
+    # A decision uses up its time even if it fails. So a restore can stop before it without knowing its result.
+    time = max([decided_until(store) + 1, *(part.time for part in parts)])
+    for part in parts:
+        store.on_decided(part.keyspace, time)
     own = own_part(command)
     replies = [] if own is None else store.run(own)
+    if parts:
+        _set_clock(store, "", time)
     if type(replies) is not list:
         return replies
-    times = {name: max(time + 1, *(p.time for p in parts if p.keyspace == name)) for name, (_, time) in clocks.items()}
-    for name, time in times.items():
-        _set_clock(store, name, clocks[name][0], time)
     for part in parts:
-        store.system_space.put(RECORD_PREFIX + part.id, b"%d" % times[part.keyspace])
-    return [DECIDED, [part.id for part in parts], [times[part.keyspace] for part in parts], command.args[2], replies]
+        store.system_space.put(RECORD_PREFIX + part.id, b"%d" % time)
+    return [DECIDED, [part.id for part in parts], [time] * len(parts), command.args[2], replies]
 
 
 def _outcome(store: "KeyValueStore", keyspace: str, transaction: bytes) -> Reply:
-    refused, time = _clock(store, keyspace)
+    refused = _clock(store, keyspace)
     record = store.system_space.value(RECORD_PREFIX + transaction, bytes)
     if not record and born_at(transaction) > refused:
-        _set_clock(store, keyspace, refused := born_at(transaction), time)
+        _set_clock(store, keyspace, refused := born_at(transaction))
     return [int(record or 0), refused]
 
 
-def _clock(store: "KeyValueStore", keyspace: str) -> tuple[int, int]:
-    """Return the birth time up to which ids are refused, and the latest commit time."""
-    stored = store.system_space.value(b"decided:" + keyspace.encode(), bytes)
-    refused, time = _CLOCK.unpack(stored) if stored else (0, 0)
-    return refused, time
+def _clock(store: "KeyValueStore", keyspace: str) -> int:
+    return int(store.system_space.value(CLOCK_PREFIX + keyspace.encode(), bytes) or 0)
 
 
-def _set_clock(store: "KeyValueStore", keyspace: str, refused: int, time: int) -> None:
-    store.system_space.put(b"decided:" + keyspace.encode(), _CLOCK.pack(refused, time))
-    store.on_decided(keyspace, time)
+def _set_clock(store: "KeyValueStore", keyspace: str, time: int) -> None:
+    store.system_space.put(CLOCK_PREFIX + keyspace.encode(), b"%d" % time)
