@@ -15,7 +15,7 @@ if sys.flags.optimize:  # assertions check invariants in production too
     raise ImportError("quorate needs assertions: do not run it with python -O or PYTHONOPTIMIZE")
 
 if TYPE_CHECKING:
-    from quorate.api import App, connect, join, restore_backup, save_backup
+    from quorate.api import App, connect, create_backup, join, restore_backup, save_backup
     from quorate.api import open_ as open  # noqa: A004  (quorate.open is named after the builtin)
     from quorate.client import SessionForgotten, transactional
     from quorate.kernel.errors import (
@@ -115,6 +115,7 @@ __all__ = [
     "WrongType",
     "__version__",
     "connect",
+    "create_backup",
     "join",
     "open",
     "restore_backup",
@@ -125,7 +126,7 @@ __all__ = [
 
 # The other names of `__all__` are in `kernel.errors`.
 _PACKAGES = {
-    "api": ("App", "connect", "join", "open", "restore_backup", "save_backup"),
+    "api": ("App", "connect", "create_backup", "join", "open", "restore_backup", "save_backup"),
     "client": ("SessionForgotten", "transactional"),
     "resilience": ("Rejected",),
     "services": (

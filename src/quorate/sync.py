@@ -48,6 +48,7 @@ from quorate import (
 )
 from quorate.api import SyncDatabase, SyncEvent, SyncJob, SyncRun, SyncTransaction, current_step
 from quorate.api import connect_sync as connect
+from quorate.api import create_backup_sync as create_backup
 from quorate.api import join_sync as join
 from quorate.api import open_sync as open  # noqa: A004  (quorate.sync.open reads like the builtin that it resembles)
 from quorate.api import restore_backup_sync as restore_backup
@@ -103,6 +104,7 @@ __all__ = [
     "UsageError",
     "WrongType",
     "connect",
+    "create_backup",
     "current_step",
     "join",
     "open",

@@ -22,7 +22,7 @@ MODULES = {
     "edn": ("check.formats",),
     "histories": ("check.formats", "check.history"),
     "log": ("storage.blocks", "storage.scan"),
-    "snapshot": ("api.backup", "storage.chunks", "store.state.checkpoint", "server.leaderless.layout"),
+    "snapshot": ("api.backups.node_files", "storage.chunks", "store.state.checkpoint", "server.leaderless.layout"),
 }
 # Instrumented code is slower.
 SLOWDOWN = 10

@@ -23,7 +23,7 @@ import h2.events
 import h2.exceptions
 import msgspec
 
-from quorate.api.backup import MAGIC, Header, read_snapshot
+from quorate.api.backups.node_files import MAGIC, Header, read_snapshot
 from quorate.check import BadHistory, History
 from quorate.check.formats import format_edn, parse_edn, read_etcd_log, read_jepsen, read_jepsen_json
 from quorate.doors.dns.messages import UDP_BYTES_MAX, respond, trace_of

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.api import member_addresses
-from quorate.api.backups import Archiver, Repository, Timeline, archiver
+from quorate.api.backups import Archiver, Repository, Timeline, images
 from quorate.api.backups.repository import Segment
 from quorate.api.backups.timeline import Point
 from quorate.client import RemoteExecutor
@@ -200,7 +200,7 @@ async def test_only_changes_are_stored_and_damage_is_not_inherited(bed: Bed) -> 
 
 @simulated(node_count=1)
 async def test_killed_and_competing_runs_leave_a_sound_repository(bed: Bed, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(archiver, "BLOCK_BYTES", 1)
+    monkeypatch.setattr(images, "BLOCK_BYTES", 1)
     await bed.archiver().create()
     for count in range(12):
         await bed.run("INCR a")
@@ -223,7 +223,7 @@ async def test_killed_and_competing_runs_leave_a_sound_repository(bed: Bed, monk
 @simulated()
 async def test_a_backup_continues_on_another_node(bed: Bed, monkeypatch) -> None:
     monkeypatch.setattr(exports, "_CHUNK_BYTES", 8)
-    monkeypatch.setattr(archiver, "BLOCK_BYTES", 1)
+    monkeypatch.setattr(images, "BLOCK_BYTES", 1)
     await bed.run("MSET a 1 b 2")
     task = asyncio.create_task(bed.archiver().create())
     while not bed.objects.names("blocks"):

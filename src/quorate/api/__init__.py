@@ -20,6 +20,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.blocking.ranges import (
         SyncRangeKeyspace,
         SyncRangeTransaction,
+        create_backup_sync,
         restore_backup_sync,
         save_backup_sync,
     )
@@ -30,6 +31,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.joining import join_snapshots, member_addresses
     from quorate.api.local_configs import write_local_configs
     from quorate.api.maintenance import examine
+    from quorate.api.online_backup import create_backup
     from quorate.api.process import run_local_cluster, run_node, serve_real
     from quorate.api.provisioning import rewrite_for_restore, write_cluster, write_next_node
     from quorate.api.range_backup import restore_backup, save_backup
@@ -54,6 +56,8 @@ __all__ = [
     "WorkerOptions",
     "connect",
     "connect_sync",
+    "create_backup",
+    "create_backup_sync",
     "current_step",
     "examine",
     "join",

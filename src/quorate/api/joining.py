@@ -8,7 +8,7 @@ from typing import Any, Final
 from rich.console import Console
 
 from quorate.api.asynchronous import connect
-from quorate.api.backup import check_files, read_snapshot, shares_by_name
+from quorate.api.backups.stopped import SavedNodes
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.server import join_known
 
@@ -37,9 +37,7 @@ def join_snapshots(
         UsageError: The files do not belong together, or do not contain such a keyspace.
         Refused: The files do not say which conflict rule a keyspace uses.
     """
-    snapshots = [read_snapshot(path) for path in files]
-    check_files(snapshots)
-    shares = shares_by_name(snapshots)
+    shares = SavedNodes(files).shares
     missing = sorted({*names} - {*shares})
     if missing or not shares:
         raise UsageError(f"the files contain no leaderless keyspace {' '.join(missing)}".rstrip())

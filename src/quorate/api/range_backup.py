@@ -73,7 +73,7 @@ async def save_backup(
             )
         header = header._replace(since=earlier.until)
     try:
-        with _created(Path(file)) as target:
+        with created(Path(file)) as target:
             target.write(MAGIC)
             crc, magic = 0, MAGIC
             async for payload, is_new in _export(keyspace, header):
@@ -91,7 +91,7 @@ async def save_backup(
 
 
 @contextmanager
-def _created(file: Path) -> Iterator[BinaryIO]:
+def created(file: Path) -> Iterator[BinaryIO]:
     """Open a new file that gets its name only when it is complete and durable."""
     if file.exists():
         raise UsageError(f"{file} already exists; nothing was written")

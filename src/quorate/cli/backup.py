@@ -1,17 +1,19 @@
-"""Commands for online backups: of a cluster to a repository, and of one keyspace in ranges to a file."""
+"""Commands for backups: of all data to a repository, and of one keyspace in ranges or one node to a file."""
 
 import asyncio
+import functools
 import signal
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, cast
+from typing import TYPE_CHECKING, Annotated, Any, Final, cast
 
 import msgspec
 import typer
 
+from quorate.cli import data
 from quorate.cli.access import Access, for_admin, for_clients
 from quorate.cli.arguments import check_paths
 from quorate.kernel.errors import QuorateError, UsageError
@@ -20,7 +22,7 @@ if TYPE_CHECKING:
     from quorate.api import backups
     from quorate.client import RemoteExecutor
 
-app = typer.Typer(help="Back up a running cluster; restore it to a point in time.")
+app = typer.Typer(help="Back up a cluster, stopped nodes or an embedded store; restore to a point in time.")
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _TIME: Final = "a commit time, or a time with a zone such as 2026-05-01T12:00:00Z"
@@ -30,16 +32,44 @@ _Location = Annotated[str, typer.Argument(metavar="REPOSITORY", help="A director
 _Keep = Annotated[str | None, typer.Option(help=_KEEP)]
 
 
-@app.command()
+_FROM: Final = (
+    "Back up a stopped node or a closed embedded store instead: its data directory, its TOML file, "
+    "or a file of `pack`. Repeat for each node."
+)
+
+
 @for_admin
-def create(
+def _create(
     access: Access,
     location: _Location,
     keep: _Keep = None,
     full: Annotated[bool, typer.Option("--full", help="Share no data with earlier backups.")] = False,
+    sources: Annotated[list[Path] | None, typer.Option("--from", help=_FROM)] = None,
+    partial: Annotated[bool, typer.Option("--partial", help="With --from: leave out keys that no node has.")] = False,
 ) -> None:
-    """Back up all data of a running cluster. Only the keys that changed are stored."""
+    """Back up all data of a running cluster, or of stopped nodes. Only the keys that changed are stored."""
+    if partial and not sources:
+        raise UsageError("--partial needs --from")
     _archive(access, location, keep, lambda archiver: archiver.create(is_full=full))
+
+
+@app.command("create")
+@functools.wraps(_create)
+def create(**values: Any) -> None:
+    """Run `_create`; with --from, work without the login that it needs."""
+    from quorate.api import backups
+    from quorate.services import to_seconds
+
+    if not values["sources"]:
+        _create(**values)
+        return
+    keep_s = None if values["keep"] is None else to_seconds(values["keep"], "--keep")
+    repository, sources = _repository(values["location"]), list(map(Path, values["sources"]))
+    backup = backups.back_up_stopped(
+        sources, repository, typer.echo, is_full=values["full"], is_partial=values["partial"]
+    )
+    if keep_s is not None:
+        repository.prune(backup.cluster.time_us - round(keep_s * 1e6))
 
 
 @app.command()
@@ -101,12 +131,15 @@ def restore(
     group: Annotated[int, typer.Option(help="The group of --before-index.")] = 1,
     backup: Annotated[int | None, typer.Option(help="Restore this backup without the log.")] = None,
     port: Annotated[int, typer.Option(help="Without --config: the first Redis port.", min=1, max=65_000)] = 6380,
+    embedded: Annotated[bool, typer.Option("--embedded", help="Make --dir a store for quorate.open.")] = False,
 ) -> None:
     """Create the directories of a new cluster; by default with the latest state."""
     from quorate.api import backups, load_config
 
     if [before, before_index, backup].count(None) < 2 or not (directory or config):
         raise UsageError("give --dir or --config, and at most one of --before, --before-index and --backup")
+    if embedded and config:
+        raise UsageError("--embedded needs --dir, and no --config")
     timeline = _timeline(location)
     if (before_us := _parse_time(before)) is not None:
         point = timeline.before(before_us)
@@ -114,6 +147,14 @@ def restore(
         point = timeline.before_index(group, before_index)
     else:
         point = timeline.latest() if backup is None else timeline.of_backup(backup)
+    if directory and embedded:
+        if (count := point.backup.cluster.layout.group_count) != 1:
+            raise UsageError(f"an embedded store has one group, but the backup has {count}; restore it as a cluster")
+        asyncio.run(
+            backups.restore(timeline, point, [backups.embedded_config(point.backup.cluster, directory)], typer.echo)
+        )
+        typer.echo(f"open {directory} with quorate.open and the same keyspaces; its backups need a new repository")
+        return
     if directory and not config:
         with backups.local_configs(point.backup.cluster, directory.resolve(), port) as nodes:
             asyncio.run(backups.restore(timeline, point, nodes, typer.echo))
@@ -149,6 +190,10 @@ def test(
         if next_test is None:
             return
         time.sleep(max(0, next_test(time.time()) - time.time()))
+
+
+app.command("pack")(data.save)
+app.command("merge")(data.join)
 
 
 def _repository(location: str) -> "backups.Repository":

@@ -41,7 +41,7 @@ def save(
     directory: Annotated[Path, typer.Argument(help="Data directory of a stopped node.")],
     file: Annotated[Path, typer.Argument(help="Snapshot file to write; must not exist.")],
 ) -> None:
-    """Save a stopped node's data to a file with checksums: Raft keys, versions and sessions, and leaderless copies."""
+    """Save all data of one stopped node to a file with checksums."""
     from quorate.api import save_snapshot
 
     save_snapshot(directory, file, Console())
@@ -49,12 +49,10 @@ def save(
 
 @snapshot.command("restore")
 def restore(
-    files: Annotated[
-        list[Path], typer.Argument(help="Snapshots of one cluster; for leaderless keyspaces, one of every node.")
-    ],
+    files: Annotated[list[Path], typer.Argument(help="Snapshots of one cluster; one of every node that is left.")],
     config: Annotated[list[Path], typer.Option(help="TOML file of a node of the new cluster; repeat for each node.")],
     partial: Annotated[
-        bool, typer.Option("--partial", help="Restore even if the files have no copy of some leaderless keys.")
+        bool, typer.Option("--partial", help="Restore even if the files have no copy of some keys.")
     ] = False,
 ) -> None:
     """Create the data directories of a new cluster from snapshots, one directory per configuration."""

@@ -30,7 +30,7 @@ from quorate.server.config import (
     with_reloadable,
 )
 from quorate.server.event_log import EventLog
-from quorate.server.journals import Logged, replayable, written_by
+from quorate.server.journals import Logged, parse_label, replayable, written_by
 from quorate.server.leaderless.backup_shares import (
     Joined,
     Share,
@@ -50,7 +50,8 @@ from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import SYSTEM_DB, founding_mark, initial_records, mark_of, open_state
 from quorate.server.ranges.exchange import Move
 from quorate.server.ranges.part import RangesPart
-from quorate.server.routing import RoutingRecord, routes_of, write_record
+from quorate.server.ranges.salvage import SavedRange, choose_ranges, saved_ranges, unresolved_writes
+from quorate.server.routing import Route, RoutingRecord, parts_of, read_record, routes_of, write_record
 from quorate.server.salvage import apply_tail, read_tail
 from quorate.server.server import Server
 from quorate.server.status import design_of
@@ -73,7 +74,9 @@ __all__ = [
     "RangesPart",
     "Replica",
     "Replication",
+    "Route",
     "RoutingRecord",
+    "SavedRange",
     "Server",
     "Share",
     "Signing",
@@ -85,6 +88,7 @@ __all__ = [
     "check",
     "check_cells",
     "check_keyspaces",
+    "choose_ranges",
     "copies_of_all",
     "decoded",
     "design_of",
@@ -108,13 +112,18 @@ __all__ = [
     "open_state",
     "parse",
     "parse_address",
+    "parse_label",
     "parse_toml",
+    "parts_of",
+    "read_record",
     "read_tail",
     "records_at_rest",
     "replayable",
     "routes_of",
+    "saved_ranges",
     "share_chunks",
     "to_keyspaces",
+    "unresolved_writes",
     "with_reloadable",
     "write_record",
     "written_by",

@@ -2,6 +2,8 @@
 
     DESCRIBE                   → `Description`
     OPEN history part [since]  → `Opened`: a view of a part's state, or of its log after a position
+    CUT history                → a time: all groups have decided the joint commits up to it (see `store/decisions.py`)
+    OPEN history part AT time  → `Opened`: a view of a keyspace in ranges at such a time
     READ handle                → the next chunks of a view (see `storage.chunks`); empty at the end
     DONE history (name ms)*    stores the times that all nodes report as metrics
 
@@ -9,6 +11,7 @@ A part is `group.N` or `keyspace.NAME`. A position is a log index, or a commit t
 The history is a random name that a cluster gets with its first backup and loses in a restore.
 """
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import ExitStack, closing
@@ -27,8 +30,9 @@ from quorate.server.config import Keyspace, Site
 from quorate.server.part import Part
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
+from quorate.server.ranges.part import RangesPart
 from quorate.storage import chunks_of
-from quorate.store import OK, Answer, Command, Reply, log_time, range_calls
+from quorate.store import OK, Answer, Command, Reply, decisions, log_time, range_calls
 
 if TYPE_CHECKING:
     from quorate.server.node import Node
@@ -60,6 +64,8 @@ class Description(msgspec.Struct, frozen=True):
     layout: Layout
     # Node → its Redis address; empty if it is not known.
     members: dict[int, str]
+    # Whether it can have joint commits, and therefore needs CUT.
+    needs_cut: bool = False
 
 
 class Opened(msgspec.Struct):
@@ -128,13 +134,21 @@ class Exports:
             case [b"OPEN", history, part, *since] if len(since) < 2 and all(map(_is_number, since)):
                 await self._require(history)
                 return encode(await self._open(part.decode(errors="replace"), *map(int, since)))
+            case [b"CUT", history]:
+                await self._require(history)
+                return await self._cut()
+            case [b"OPEN", history, part, b"AT", time] if _is_number(time):
+                await self._require(history)
+                if int(time) > decisions.decided_until(self._node.first.state):
+                    raise Refused("the time of a view must be the result of CUT")
+                return encode(await self._open(part.decode(errors="replace"), at=int(time)))
             case [b"READ", handle] if _is_number(handle):
                 return await self._read(int(handle))
             case [b"DONE", history, *times] if all(name in BACKUP_TIMES for name in times[::2]):
                 await self._require(history)
                 await self._node.members.run([b"MSET", *times])
                 return OK
-        raise Refused("QUORATE.BACKUP is for `quorate backup`; its subcommands are DESCRIBE, OPEN, READ and DONE")
+        raise Refused("QUORATE.BACKUP is for `quorate backup`; its subcommands are DESCRIBE, CUT, OPEN, READ and DONE")
 
     async def _describe(self) -> Description:
         node, config = self._node, self._node.config
@@ -142,13 +156,34 @@ class Exports:
             await node.members.run([b"SETNX", _HISTORY, b"%032x" % node.env.rng.getrandbits(128)])
         layout = Layout(config.group_count, config.replication, config.keyspaces, config.nodes, config.merges)
         members = {int(one): node.members.redis_address(one) for one in node.first.configuration.voters}
-        return Description(config.cluster, history.decode(), self._clock.wall_ns() // 1_000, layout, members)
+        needs_cut = bool(self._ranges()) and node.formats.required >= decisions.FORMAT
+        return Description(config.cluster, history.decode(), self._clock.wall_ns() // 1_000, layout, members, needs_cut)
+
+    def _ranges(self) -> list[RangesPart]:
+        return [part for part in self._node.keyspaces.values() if isinstance(part, RangesPart)]
+
+    async def _cut(self) -> int:
+        """Return a time after all acknowledged commits and all decisions, and give later decisions a higher one."""
+        replicas = self._node.replicas.values()
+        await asyncio.gather(*map(_barrier, replicas))
+        if self._node.formats.current < decisions.FORMAT:
+            raise Unreachable("the groups have different formats; complete `quorate rollout finalize`")
+        times = [decisions.decided_until(replica.state) for replica in replicas]
+        for part in self._ranges():
+            await part.gateway.require(0)  # the clock of this node may be behind that of a range
+            times.append(part.gateway.clock.now())
+        answers = [Answer() for _ in replicas]
+        for replica, answer in zip(replicas, answers, strict=True):
+            replica.group.write(Command(SYSTEM_DB, [decisions.ADVANCE, b"%d" % max(times)]), answer)
+        for answer in answers:
+            await answer.result()
+        return max(times)
 
     async def _require(self, history: bytes) -> None:
         if await _barrier(self._node.first) != history:
             raise Conflict("the repository belongs to another cluster; use a new repository")
 
-    async def _open(self, part: str, since: int | None = None) -> Opened:
+    async def _open(self, part: str, since: int | None = None, *, at: int = 0) -> Opened:
         node, (kind, _, name) = self._node, part.partition(".")
         opened = Opened(node.env.rng.getrandbits(62), node.env.node, self._clock.wall_ns() // 1_000)
         stack = ExitStack()
@@ -169,7 +204,8 @@ class Exports:
             _, chunks = await _state(node.keyspaces[name], stack)
         else:
             keyspace = RangeKeyspace(LocalExecutor(node, node.env), name)
-            opened.position = opened.time_us = max(await keyspace.now(), since or 0)
+            node.keyspaces[name].observe(at)
+            opened.position = opened.time_us = at or max(await keyspace.now(), since or 0)
             chunks = _rows(keyspace, since, opened.position)
         if len(self._views) >= _VIEW_COUNT_MAX:
             self._views.pop(next(iter(self._views)))[1].close()

@@ -19,6 +19,7 @@ from quorate.store import (
     KeyValueStore,
     Limits,
     all_tenures,
+    decisions,
     keys_in_order,
     prefix_end,
 )
@@ -27,7 +28,10 @@ SYSTEM_DB: Final = DATABASE_COUNT
 """The database with the cluster's own settings, such as its members; clients cannot select it."""
 BACKUP_TIMES: Final = (b"backup:backup", b"backup:backup_log", b"backup:restore_test")
 """Its keys with the times of the last successes, in ms since 1970."""
-_OF_OLD_CLUSTER: Final = (b"members", b"etcd:member:", b"directories", b"keyspace:", b"ranges:", b"backup:")
+_OF_OLD_CLUSTER: Final = (
+    *(b"members", b"etcd:member:", b"directories", b"keyspace:", b"ranges:", b"backup:"),
+    *(decisions.RECORD_PREFIX, decisions.CLOCK_PREFIX),
+)
 """A restore removes the keys of that database that have these prefixes."""
 _JUMP: Final = 1 << 40
 

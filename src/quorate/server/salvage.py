@@ -4,6 +4,7 @@ A node learns late that an entry is committed, and Raft never stores it. So ackn
 log, and every entry that has a place in the order is applied. The result is only valid for a new cluster.
 """
 
+import math
 from collections.abc import Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -24,6 +25,10 @@ if TYPE_CHECKING:
 _UNSAVED_ELEMENT_COUNT_MAX: Final = 2_000_000
 
 
+class _TooLateError(Exception):
+    """A decision is after the time up to which a log is applied."""
+
+
 class Tail(NamedTuple):
     """The log after a checkpoint."""
 
@@ -35,13 +40,15 @@ class Tail(NamedTuple):
 
 
 def read_tail(node: NodeId, logged: Logged, state: KeyValueStore) -> Tail:
-    """Return what the first group's log adds to a state. Raise UsageError for a witness, Corrupt for missing files."""
+    """Return what the log of a group adds to a state. Raise UsageError for a witness, Corrupt for missing files."""
     from quorate.protocols.byzantine import Learned, Ledger, Truncated
     from quorate.protocols.multipaxos import MultiPaxos
 
     label = written_by(logged)
     design, members = parse_label(label)
-    records, _missing = replayable(GroupId(1), logged, label, mark_of(state), state.applied_index)
+    records, _missing = replayable(
+        GroupId(1 + state.limits.group_place), logged, label, mark_of(state), state.applied_index
+    )
     usable = records
     if issubclass(design.machine, Ledger):  # its other records need the node's keys
         usable = [record for record in records if isinstance(record, SnapshotMarker | Truncated | Learned)]
@@ -82,16 +89,38 @@ def _unbroken_votes(machine: "MultiPaxos") -> list[Entry]:
     return entries
 
 
-async def apply_tail(state: KeyValueStore, entries: Sequence[Entry], first_value_bytes_max: int | None = None) -> None:
-    """Apply at least one entry, and write a checkpoint. See `FirstRelease` for the limit."""
+async def apply_tail(
+    state: KeyValueStore,
+    entries: Sequence[Entry],
+    first_value_bytes_max: int | None = None,
+    *,
+    decided_until: float = math.inf,
+) -> bool:
+    """Apply at least one entry, and write a checkpoint. See `FirstRelease` for the limit.
+
+    Returns:
+        False if it has stopped before the first joint commit after `decided_until`, which may be inside an entry.
+    """
+
+    def check(_keyspace: str, time: int) -> None:
+        if time > decided_until:
+            raise _TooLateError
+
     applying = Applying(state, VOCABULARY, NodeId(0), 0, lambda _token: None)
     applying.earlier = FirstRelease(state, first_value_bytes_max)
     applying.entries.extend(entries)
-    while applying:
-        state.element_count = 0
-        applied = applying.step()
-        if applied is not None and state.applied_element_count > _UNSAVED_ELEMENT_COUNT_MAX:
-            state.applied_term = applied.entry.epoch
-            await state.checkpoint()
-    state.applied_term = entries[-1].epoch
+    state.on_decided = check
+    try:
+        while applying:
+            state.element_count = 0
+            applied = applying.step()
+            if applied is not None and state.applied_element_count > _UNSAVED_ELEMENT_COUNT_MAX:
+                state.applied_term = applied.entry.epoch
+                await state.checkpoint()
+    except _TooLateError:
+        is_whole = False
+    else:
+        is_whole = True
+    state.applied_term = entries[-1 - len(applying.entries)].epoch
     await state.checkpoint()
+    return is_whole

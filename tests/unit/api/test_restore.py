@@ -8,7 +8,7 @@ import pytest
 
 import quorate
 from quorate.api import Member, backups, serve_real
-from quorate.api.backups.restore import _group_digest
+from quorate.api.backups.founding import _group_digest
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.server import SYSTEM_DB, open_state
 from quorate.store import MemoryBase, etcd

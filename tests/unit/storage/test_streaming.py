@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from quorate.api.backup import read_snapshot
+from quorate.api.backups.node_files import read_snapshot
 from quorate.runtime import worker
 from quorate.storage import LMDBBase, chunks_of, lmdbbase, restore_chunks
 
@@ -19,7 +19,7 @@ def chunks():
 
 def test_a_snapshot_file_is_verified_and_restored_piece_by_piece_even_during_a_checkpoint(tmp_path, monkeypatch):
     async def restore(base):
-        raft = read_snapshot(tmp_path / "file").raft()
+        raft = read_snapshot(tmp_path / "file").groups[0].section.chunks()
         changes = dict.fromkeys((b"%d" % number for number in range(400)), b"old")
         await asyncio.gather(base.checkpoint(changes, b"old"), restore_chunks(base, raft))
 

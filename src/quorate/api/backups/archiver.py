@@ -1,21 +1,21 @@
 """Writes backups and the committed log of a running cluster to a repository."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterable
+from contextlib import closing, nullcontext, suppress
 from functools import partial
-from hashlib import sha256
 from typing import Final
 
 import msgspec
 
-from quorate.api.backups.repository import Backup, Change, Digest, Image, Pair, Repository, Segment, is_group, to_date
+from quorate.api.backups.images import add_backup, readable, store_pairs
+from quorate.api.backups.repository import Backup, Image, Repository, Segment, is_group, to_date
 from quorate.api.backups.source import Source
-from quorate.client import RemoteExecutor
+from quorate.api.backups.tails import Tails
+from quorate.client import LocalExecutor, RemoteExecutor
 from quorate.env import Address
 from quorate.kernel import NodeId
 from quorate.kernel.errors import (
-    Conflict,
     Corrupt,
     Fenced,
     HistoryCollected,
@@ -25,11 +25,8 @@ from quorate.kernel.errors import (
 )
 from quorate.server import copies_of_all, exports, load_share
 from quorate.storage import MemoryBase
-from quorate.store import range_calls
+from quorate.store import decisions, range_calls
 
-BLOCK_BYTES: Final = 1 << 20
-LAYER_COUNT_MAX: Final = 32
-SEGMENT_BYTES_MAX: Final = 256 << 20
 _REPORT_INTERVAL_US: Final = 60_000_000
 _RETRY_S: Final = 30.0
 
@@ -39,7 +36,7 @@ class Archiver:
 
     def __init__(
         self,
-        executor: RemoteExecutor,
+        executor: RemoteExecutor | LocalExecutor,
         repository: Repository,
         report: Callable[[str], None],
         keep_s: float | None = None,
@@ -52,6 +49,8 @@ class Archiver:
         self._source, self._log_source = Source(executor), Source(executor)
         self._lock = asyncio.Lock()
         self._newest: Backup | None = None
+        # Whether the archived log may have commits after its last cut.
+        self._lacks_cut = True
 
     async def create(self, *, is_full: bool = False) -> Backup:
         """Add a backup. After an error, the repository has the complete backup or only unused blocks."""
@@ -68,46 +67,46 @@ class Archiver:
         source, repository = self._source, self._repository
         repository.claim(cluster := await source.describe())
         number = repository.highest("backups") + 1
-        parent = self._readable(number - 1)
+        parent = readable(repository, number - 1, self._report)
         # After a gap, the log may end before or after the last backup.
         for head in (*_starts(parent).values(), *self._ends().values()):
             if is_group(head.part):
                 with suppress(HistoryCollected):
-                    await source.on_any(partial(_open_log, source, head))
-        try:
-            backup = await self._save(Backup(number, cluster, [], []), parent.images if parent and not is_full else [])
-        except Corrupt as cause:
-            self._report(f"warning: {cause}; saving a full backup")
-            backup = await self._save(Backup(number, cluster, [], []), [])
-        repository.write(f"backups/{number}", backup)
-        if number < repository.highest("pruned"):
-            raise Conflict("other runs have saved newer backups; this one saved nothing")
-        return backup
-
-    def _readable(self, number: int) -> Backup | None:
-        try:
-            return self._repository.backup(number) if number else None
-        except Corrupt as cause:
-            self._report(f"warning: {cause}")
-            return None
+                    await source.on_any(
+                        partial(source.open_log, part=head.part, since=head.position, checksum=head.checksum)
+                    )
+        return await add_backup(
+            repository, None if is_full else parent, partial(self._save, number, cluster), self._report
+        )
 
     def _ends(self) -> dict[str, Segment]:
         return {segment.part: segment for segment in self._repository.segments()}
 
-    async def _save(self, backup: Backup, parents: list[Image]) -> Backup:
-        source, layout = self._source, backup.cluster.layout
+    async def _save(self, number: int, cluster: exports.Description, parents: list[Image]) -> Backup:
+        source, backup = self._source, Backup(number, cluster, [], [])
+        tails = Tails(source, self._repository, number)
 
-        async def save(part: str, at: Address) -> Image:
-            return await self._image(backup.number, parents, at, await source.open(at, part), part=part, node=0)
+        async def save(part: str, position: tuple[int | str, ...], at: Address) -> Image:
+            image = _image_of(part, 0, view := await source.open(at, part, *position))
+            if is_group(part):
+                tails.images[part] = image
+            return await self._fill(number, parents, image, at, view)
 
-        for group in range(1, layout.group_count + 1):
-            backup.images.append(await source.on_any(partial(save, f"group.{group}")))
-        for name, keyspace in sorted(layout.keyspaces.items()):
-            if keyspace.is_leaderless:
-                backup.images += await self._shares(backup, parents, f"keyspace.{name}")
-            elif keyspace.kind != "raft":
-                backup.images.append(await source.on_any(partial(save, f"keyspace.{name}")))
-        backup.cluster = msgspec.structs.replace(backup.cluster, time_us=(await source.describe()).time_us)
+        async with tails.kept() if cluster.needs_cut else nullcontext():
+            for group in range(1, cluster.layout.group_count + 1):
+                backup.images.append(await source.on_any(partial(save, f"group.{group}", ())))
+        backup.cut_us = await tails.finish() if cluster.needs_cut else 0
+        keyspaces = sorted(cluster.layout.keyspaces.items())
+        for part in (f"keyspace.{name}" for name, one in keyspaces if one.kind == "ranges"):
+            backup.images.append(
+                await source.on_any(partial(save, part, ("AT", backup.cut_us) if backup.cut_us else ()))
+            )
+        for part in (f"keyspace.{name}" for name, one in keyspaces if one.is_leaderless):
+            backup.images += await self._shares(backup, parents, part)
+        after = await source.describe()
+        if after.needs_cut and not cluster.needs_cut:  # the upgrade was finalized meanwhile
+            return await self._save(number, after, parents)
+        backup.cluster = msgspec.structs.replace(cluster, time_us=after.time_us)
         return backup
 
     async def _shares(self, backup: Backup, parents: list[Image], part: str) -> list[Image]:
@@ -117,7 +116,9 @@ class Archiver:
             try:
                 view = await self._source.open(at, part)
                 if view.node not in images:
-                    images[view.node] = await self._image(backup.number, parents, at, view, part=part, node=view.node)
+                    images[view.node] = await self._fill(
+                        backup.number, parents, _image_of(part, view.node, view), at, view
+                    )
             except OperationError as cause:
                 reason = str(cause)
         missing = f"{part} lacks the copies of nodes {sorted(backup.cluster.members.keys() - images)} ({reason})"
@@ -127,19 +128,10 @@ class Archiver:
             backup.warnings.append(f"{missing}; writes that only they have are not saved")
         return list(images.values())
 
-    async def _image(
-        self, number: int, parents: list[Image], at: Address, view: exports.Opened, *, part: str, node: int
-    ) -> Image:
-        """Store the keys of a view that differ from the previous backup."""
-        parent = next((one for one in parents if (one.part, one.node) == (part, node) and _is_short(one)), None)
-        old = self._repository.pairs(parent) if parent else iter(())
-        digest, layer = Digest(), []
-        async for block in _blocks(_differences(old, self._source.pairs(at, view), digest)):
-            name = f"{number}-{sha256(msgspec.msgpack.encode(block)).hexdigest()}"
-            has_pages = not (is_group(part) or node) and any(range_calls.rows.needs_format(*one) for one in block)
-            layer.append((name, self._repository.write(f"blocks/{name}", block, has_pages=has_pages)))
-        layers = (parent.layers if parent else []) + ([layer] if layer else [])
-        return Image(part, node, view.position, view.checksum, view.time_us, self._source.meta, bytes(digest), layers)
+    async def _fill(self, number: int, parents: list[Image], image: Image, at: Address, view: exports.Opened) -> Image:
+        await store_pairs(self._repository, number, parents, image, self._source.pairs(at, view))
+        image.meta = self._source.meta
+        return image
 
     async def _publish(self, source: Source, name: str, time_us: int) -> None:
         """Pass a time to the nodes for their metrics, together with that of the last restore test."""
@@ -158,7 +150,8 @@ class Archiver:
         """
         with closing(self._log_source):
             self._repository.claim(await self._log_source.describe())
-            self._newest = self._readable(self._repository.highest("backups")) or await self.create()
+            newest = readable(self._repository, self._repository.highest("backups"), self._report)
+            self._newest = newest or await self.create()
             self._report(f"archiving the log every {interval_s:g} s")
             tasks = [asyncio.create_task(work) for work in (self._archive(interval_s), self._schedule(next_backup))]
             try:
@@ -198,7 +191,30 @@ class Archiver:
             self._newest = None
             return False
         starts = _starts(self._newest)
-        for part, start in starts.items():
+        groups = [start for start in starts.values() if is_group(start.part)]
+        # The groups come last, so that their log has the decision of every commit in that of the ranges.
+        try:
+            await self._extend((start for start in starts.values() if not is_group(start.part)), heads)
+            has_cut = await self._maybe_cut(cluster)
+        except OperationError:
+            await self._extend(groups, heads)  # they would have a gap when the ranges are available again
+            raise
+        await self._extend(groups, heads)
+        if not has_cut and await self._maybe_cut(cluster):
+            await self._extend(groups, heads)
+        return starts.keys() <= heads.keys()
+
+    async def _maybe_cut(self, cluster: exports.Description) -> bool:
+        """Make a cut if there were commits, so that an idle cluster gets no entries."""
+        if not (cluster.needs_cut and self._lacks_cut):
+            return False
+        await self._log_source.cut()
+        self._lacks_cut = False
+        return True
+
+    async def _extend(self, starts: Iterable[Segment], heads: dict[str, Segment]) -> None:
+        for start in starts:
+            part = start.part
             head = heads.get(part, start)
             try:
                 heads[part] = await self._log_source.on_any(partial(self._segment, head))
@@ -207,14 +223,10 @@ class Archiver:
                 heads.pop(part, None)
                 if start.position <= head.position:
                     self._newest = None
-        return starts.keys() <= heads.keys()
 
     async def _segment(self, head: Segment, at: Address) -> Segment:
-        view, rows, size_bytes = await _open_log(self._log_source, head, at), [], 0
-        async for _number, row in self._log_source.pairs(at, view):
-            rows.append(msgspec.Raw(row))
-            if (size_bytes := size_bytes + len(row)) > SEGMENT_BYTES_MAX:
-                raise TooLarge(f"more than {SEGMENT_BYTES_MAX:,} bytes were written since")
+        view, rows = await self._log_source.log(at, head.part, head.position, head.checksum)
+        self._lacks_cut |= any(not is_group(head.part) or decisions.DECIDE in bytes(row) for row in rows)
         # An empty segment is replaced by the next one, so that an idle cluster adds no objects.
         since = head.position if head.row_count else head.since
         segment = Segment(view.position, view.time_us, since, view.checksum, len(rows), head.part)
@@ -231,46 +243,5 @@ def _starts(backup: Backup | None) -> dict[str, Segment]:
     return {one.part: Segment(one.position, one.time_us, one.position, one.checksum, 0, one.part) for one in images}
 
 
-async def _open_log(source: Source, head: Segment, at: Address) -> exports.Opened:
-    """Open the log after a segment. Raise Fenced if the node's log does not contain the end of the segment."""
-    view = await source.open(at, head.part, head.position)
-    if view.position < head.position or (head.checksum and view.since_checksum not in (0, head.checksum)):
-        raise Fenced(
-            f"the log of {head.part} differs from the repository at index {head.position}, as if the nodes ran on old "
-            "copies of their directories; nothing was saved. Use a new repository"
-        )
-    return view
-
-
-def _is_short(image: Image) -> bool:
-    """Return whether an image may get another layer. This limits the time and memory of a restore."""
-    sizes = [sum(size for _name, size in layer) for layer in image.layers]
-    return len(sizes) < LAYER_COUNT_MAX and sum(sizes[1:]) <= sum(sizes[:1])
-
-
-async def _differences(old: Iterator[Pair], new: AsyncIterator[Pair], digest: Digest) -> AsyncIterator[Change]:
-    """Yield the changes between two sorted sequences, and add the new one to a digest."""
-    known = next(old, None)
-    async for pair in new:
-        digest.add(pair)
-        while known and known[0] < pair[0]:
-            yield known[0], None
-            known = next(old, None)
-        if known != pair:
-            yield pair
-        if known and known[0] == pair[0]:
-            known = next(old, None)
-    while known:
-        yield known[0], None
-        known = next(old, None)
-
-
-async def _blocks(changes: AsyncIterator[Change]) -> AsyncIterator[list[Change]]:
-    block, size_bytes = [], 0
-    async for key, value in changes:
-        block.append((key, value))
-        if (size_bytes := size_bytes + len(key) + len(value or b"")) >= BLOCK_BYTES:
-            yield block
-            block, size_bytes = [], 0
-    if block:
-        yield block
+def _image_of(part: str, node: int, view: exports.Opened) -> Image:
+    return Image(part, node, view.position, view.checksum, view.time_us)

@@ -2,7 +2,7 @@
 
     cluster/identity   name and history of the cluster
     backups/N          a `Backup`, written after its blocks
-    blocks/N-SHA256    sorted pairs, first written for backup N
+    blocks/N-SHA256    sorted pairs, or rows of the tail of an image; first written for backup N
     log/SEGMENT        rows of the committed log; the name is a `Segment`
     pruned/N           backups below N no longer exist
     tested/TIME        the last successful restore test
@@ -37,7 +37,7 @@ Change: TypeAlias = tuple[bytes, bytes | None]
 
 MAGIC: Final = b"quorate repository 1\n"
 PAGED_MAGIC: Final = b"quorate repository 2\n"
-"""Marks an object with pages, heads or streams of a keyspace in ranges, which older versions must refuse."""
+"""Marks what older versions must refuse: pages, heads or streams of a keyspace in ranges, and backups with a cut."""
 _DAY_US: Final = 86_400_000_000
 
 
@@ -55,6 +55,9 @@ class Image(msgspec.Struct):
     digest: bytes = b""
     # Names and sizes of blocks. The first layer is a full copy; each later one has the keys that changed.
     layers: list[list[tuple[str, int]]] = []
+    # In a backup with a cut, the pairs of a group are this many entries before `position`. These blocks hold them.
+    tail_count: int = 0
+    tail: list[tuple[str, int]] = []
 
 
 class Backup(msgspec.Struct):
@@ -65,6 +68,8 @@ class Backup(msgspec.Struct):
     cluster: exports.Description
     images: list[Image]
     warnings: list[str]
+    # The time of all keyspaces in ranges; the groups hold all decisions up to it. 0 if there is no need for one.
+    cut_us: int = 0
 
     @property
     def logged(self) -> list[Image]:
@@ -74,7 +79,7 @@ class Backup(msgspec.Struct):
     @property
     def blocks(self) -> dict[str, int]:
         """The names and sizes of all blocks that a restore needs."""
-        return {name: size for image in self.images for layer in image.layers for name, size in layer}
+        return {name: size for image in self.images for layer in (*image.layers, image.tail) for name, size in layer}
 
     def __str__(self) -> str:
         new_bytes = sum(size for name, size in self.blocks.items() if name.startswith(f"{self.number}-"))
@@ -128,6 +133,17 @@ class Repository:
             raise Conflict(f"another run has written {name} first; this one saved nothing")
         return len(data)
 
+    def write_block(self, number: int, block: object, *, has_pages: bool = False) -> tuple[str, int]:
+        """Create a block for a backup; return its name and size."""
+        name = f"{number}-{sha256(msgspec.msgpack.encode(block)).hexdigest()}"
+        return name, self.write(f"blocks/{name}", block, has_pages=has_pages)
+
+    def add(self, backup: Backup) -> None:
+        """Store a backup whose blocks are written. Raise Conflict if another run was faster."""
+        self.write(f"backups/{backup.number}", backup, has_pages=bool(backup.cut_us))
+        if backup.number < self.highest("pruned"):
+            raise Conflict("other runs have saved newer backups; this one saved nothing")
+
     def read(self, name: str, kind: type[T]) -> T:
         """Return the content of an object."""
         try:
@@ -152,7 +168,8 @@ class Repository:
         if history != cluster.history:
             raise UsageError(
                 f"the repository belongs to cluster {name!r} ({history[:8]}), not to {cluster.name!r} "
-                f"({cluster.history[:8]}); nothing was saved. A new or restored cluster needs a new repository"
+                f"({cluster.history[:8]}); nothing was saved. A new or restored cluster needs a new repository, "
+                "and backups of stopped nodes need their own"
             )
 
     def _numbered(self, folder: str) -> list[tuple[int, str]]:

@@ -4,19 +4,22 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final, TypeVar
 
+from msgspec import Raw
 from msgspec.msgpack import decode
 
 from quorate.api.backups.repository import Pair
-from quorate.client import Connection, RemoteExecutor
+from quorate.client import Connection, LocalExecutor, RemoteExecutor
 from quorate.env import Address
 from quorate.kernel import seconds
 from quorate.kernel.errors import (
+    Fenced,
     IndefiniteError,
     NotLeader,
     OperationError,
     Overloaded,
     Refused,
     StorageError,
+    TooLarge,
     Unreachable,
 )
 from quorate.server import exports, parse_address
@@ -24,22 +27,30 @@ from quorate.storage import ChunkReader, split_chunks
 
 T = TypeVar("T")
 
+SEGMENT_BYTES_MAX: Final = 256 << 20
+_THIS_PROCESS: Final = Address("this process", 0)
 _RETRY_FOR: Final = seconds(15)
 _TIMEOUT_S: Final = 20.0
 _CHECKPOINT_TIMEOUT_S: Final = 120.0
 
 
 class Source:
-    """Connections for one task."""
+    """Connections for one task. An embedded store or a member is asked directly."""
 
-    def __init__(self, executor: RemoteExecutor) -> None:
+    def __init__(self, executor: RemoteExecutor | LocalExecutor) -> None:
         self.executor = executor
         # The node that answered last comes first.
-        self.addresses = list(executor.addresses)
+        self.addresses = [_THIS_PROCESS] if isinstance(executor, LocalExecutor) else list(executor.addresses)
         self.history = ""
         # The metadata of the last view that was read.
         self.meta: bytes | None = None
         self._connections: dict[Address, Connection] = {}
+
+    def fork(self) -> "Source":
+        """Return a source of the same cluster for another task."""
+        other = Source(self.executor)
+        other.addresses, other.history = list(self.addresses), self.history
+        return other
 
     def close(self) -> None:
         """Close all connections."""
@@ -48,11 +59,14 @@ class Source:
 
     async def ask(self, at: Address, *args: object, timeout_s: float = _TIMEOUT_S) -> Any:
         """Send a subcommand to one node. Raise Unreachable if another attempt may succeed."""
+        words = [str(arg).encode() for arg in args]
         try:
+            if isinstance(self.executor, LocalExecutor):
+                await asyncio.sleep(0)  # the node runs on this event loop
+                return await self.executor.admin([b"BACKUP", *words])
             if at not in self._connections or not self._connections[at].is_open:
                 self._connections[at] = await self.executor.connect_to(at)
-            request = [b"QUORATE.BACKUP", *(str(arg).encode() for arg in args)]
-            return await self._connections[at].request(request, timeout_s)
+            return await self._connections[at].request([b"QUORATE.BACKUP", *words], timeout_s)
         except (IndefiniteError, NotLeader, Overloaded, StorageError) as cause:
             raise Unreachable(f"{at}: {cause}") from cause
         except Refused as cause:
@@ -80,15 +94,41 @@ class Source:
     async def describe(self) -> exports.Description:
         """Describe the cluster, and add the addresses of its members."""
         cluster = decode(await self.on_any(lambda at: self.ask(at, "DESCRIBE")), type=exports.Description)
-        members = [parse_address(text, "redis") for text in cluster.members.values() if text]
-        self.addresses = list(dict.fromkeys([self.addresses[0], *self.executor.addresses, *members]))
+        if not isinstance(self.executor, LocalExecutor):
+            members = [parse_address(text, "redis") for text in cluster.members.values() if text]
+            self.addresses = list(dict.fromkeys([self.addresses[0], *self.executor.addresses, *members]))
         self.history = cluster.history
         return cluster
 
-    async def open(self, at: Address, part: str, *since: int) -> exports.Opened:
-        """Open the state of a part, or its log after a position."""
-        timeout_s = _TIMEOUT_S if since else _CHECKPOINT_TIMEOUT_S
-        return decode(await self.ask(at, "OPEN", self.history, part, *since, timeout_s=timeout_s), type=exports.Opened)
+    async def cut(self) -> int:
+        """Return a time after all acknowledged commits, up to which the logs of the groups now hold all decisions."""
+        time_us: int = await self.on_any(lambda at: self.ask(at, "CUT", self.history))
+        return time_us
+
+    async def open(self, at: Address, part: str, *position: int | str) -> exports.Opened:
+        """Open the state of a part, its log after a position, or its state `AT` a cut."""
+        timeout_s = _TIMEOUT_S if position else _CHECKPOINT_TIMEOUT_S
+        opened = await self.ask(at, "OPEN", self.history, part, *position, timeout_s=timeout_s)
+        return decode(opened, type=exports.Opened)
+
+    async def open_log(self, at: Address, part: str, since: int, checksum: int) -> exports.Opened:
+        """Open the log after a position. Raise Fenced if the node's log does not have the entry with this checksum."""
+        view = await self.open(at, part, since)
+        if view.position < since or (checksum and view.since_checksum not in (0, checksum)):
+            raise Fenced(
+                f"the log of {part} differs from the repository at index {since}, as if the nodes ran on old "
+                "copies of their directories; nothing was saved. Use a new repository"
+            )
+        return view
+
+    async def log(self, at: Address, part: str, since: int, checksum: int) -> tuple[exports.Opened, list[Raw]]:
+        """Like `open_log`, and return the rows too."""
+        view, rows, size_bytes = await self.open_log(at, part, since, checksum), [], 0
+        async for _number, row in self.pairs(at, view):
+            rows.append(Raw(row))
+            if (size_bytes := size_bytes + len(row)) > SEGMENT_BYTES_MAX:
+                raise TooLarge(f"more than {SEGMENT_BYTES_MAX:,} bytes were written since")
+        return view, rows
 
     async def pairs(self, at: Address, view: exports.Opened) -> AsyncIterator[Pair]:
         """Yield the content of a view."""

@@ -1,26 +1,44 @@
-"""Finds the times that a repository can restore, and replays its log up to one of them."""
+"""Finds the times that a repository can restore, and replays its log up to one of them.
+
+A joint commit is in the log of its group and in that of the ranges. A restore has it in both or in neither, because it
+ends at a `Cut`: the ranges get the commits up to its time, and each group gets exactly the decisions up to that time.
+"""
 
 import math
 import sqlite3
 from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from dataclasses import dataclass
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from msgspec.msgpack import decode
 
 from quorate.api.backups.repository import Backup, Image, Pair, Repository, Segment, is_group, overlay, to_date
+from quorate.api.range_backup import Row
 from quorate.kernel import Malformed
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.protocols.ordering import Entry
+from quorate.protocols.transactions import RESERVED
 from quorate.replication import STAMP
-from quorate.server import apply_tail, open_state
+from quorate.server import SYSTEM_DB, apply_tail, open_state, parts_of
 from quorate.storage import Base, chunks_of, restore_chunks
-from quorate.store import BATCHES, KeyValueStore
+from quorate.store import BATCHES, Command, KeyValueStore, decisions
 
 _REPLAY_BYTES: Final = 32 << 20
 _CHUNK_BYTES: Final = 1 << 20
 _HINT: Final = "nothing was written. `quorate backup list` shows what can be restored"
+
+
+@dataclass(slots=True)
+class Cut:
+    """Where a restore ends. Load the groups first, because that may raise the time."""
+
+    # No decision that is left out has this time or an earlier one.
+    time_us: int
+    # Each group stops before its first later decision.
+    ceiling_us: int
 
 
 class Point(NamedTuple):
@@ -30,6 +48,13 @@ class Point(NamedTuple):
     before_us: float = math.inf
     # A group and an index, which replaces the time for that group.
     before_entry: tuple[str, int] = ("", 0)
+    # None if there are no joint commits.
+    cut: Cut | None = None
+
+    def is_before(self, image: Image, index: int, time_us: int) -> bool:
+        """Return whether an entry of a group is before this point, apart from the cut."""
+        part, stop_index = self.before_entry
+        return index < stop_index if part == image.part else time_us < self.before_us
 
 
 class Timeline:
@@ -75,13 +100,14 @@ class Timeline:
     def latest(self) -> Point:
         """Return the newest backup with all of the log."""
         self._require_no_gap(backup := next(self.repository.newest_first()))
-        return Point(backup)
+        return self._with_cut(Point(backup))
 
     def of_backup(self, number: int) -> Point:
         """Return a backup without the log."""
         if number not in self.repository.numbers():
             raise UsageError(f"there is no backup {number}; {_HINT}")
-        return Point(self.repository.backup(number), 0)
+        backup = self.repository.backup(number)
+        return Point(backup, 0, cut=Cut(backup.cut_us, backup.cut_us) if backup.cut_us else None)
 
     def before(self, time_us: int, entry: tuple[str, int] = ("", 0)) -> Point:
         """Return the state before a time. Raise UsageError if the log does not cover it."""
@@ -89,7 +115,7 @@ class Timeline:
             own = [image for image in backup.logged if image.part == entry[0]]
             if backup.cluster.time_us <= time_us and all(image.position < entry[1] for image in own):
                 if self.end_of(backup) >= time_us and all(self.reach(one).position + 1 >= entry[1] for one in own):
-                    return Point(backup, time_us, entry)
+                    return self._with_cut(Point(backup, time_us, entry))
                 break
         raise UsageError(f"the archived log does not cover {to_date(time_us)}; {_HINT}")
 
@@ -102,25 +128,77 @@ class Timeline:
                 return self.before(min(next(filter(None, times), segment.time_us), segment.time_us), (part, index))
         raise UsageError(f"the archived log does not have index {index} of group {group}; {_HINT}")
 
+    def _with_cut(self, point: Point) -> Point:
+        """Add the latest cut to a point for which the log of the ranges and of all groups is complete."""
+        backup = point.backup
+        groups = [image for image in backup.logged if is_group(image.part)]
+        if not (ranges := backup.logged[len(groups) :]):
+            return point
+        floor_us = max(image.position for image in ranges)
+        reach_us = min(self.reach(image).position for image in ranges)
+        limited = point._replace(before_us=min(point.before_us, reach_us + 1))
+        target_us = int(limited.before_us) - 1
+        bounds = [self._decided_until(limited, image, target_us) for image in groups]
+        if not backup.cut_us and bounds.count(None) == len(bounds):
+            return point
+        time_us = max(floor_us, min(target_us, *(bound or 0 for bound in bounds)))
+        # A single group can go on to its own end, and the ranges follow it there. Several must agree beforehand.
+        ceiling_us = time_us if len(groups) > 1 else reach_us if point.before_entry[0] else target_us
+        return limited._replace(cut=Cut(time_us, max(time_us, ceiling_us)))
+
+    def _decided_until(self, point: Point, image: Image, target_us: int) -> int | None:
+        """Return a time before all decisions of a group that follow a point; None if its log has no joint commits.
+
+        A decision is not before its votes, and it is after every earlier ADVANCE. So the last ADVANCE also bounds the
+        decisions that are not archived.
+        """
+        advanced_us, bound_us, is_before, is_joint, index = point.backup.cut_us, target_us, True, False, image.position
+        try:
+            for index, (_key, time_us, data) in self.repository.rows(self.chain(image), image.position):
+                is_before = is_before and point.is_before(image, index, time_us)
+                if advanced_us >= bound_us:
+                    break
+                is_relevant = data and (decisions.DECIDE in data or decisions.ADVANCE in data)
+                for command in _commands(data) if is_relevant else ():
+                    if (command.db, command.args[0]) == (SYSTEM_DB, decisions.ADVANCE):
+                        is_joint, advanced_us = True, max(advanced_us, int(command.args[1]))
+                    elif (command.db, command.args[0]) == (SYSTEM_DB, decisions.DECIDE):
+                        is_joint = True
+                        if not is_before and (voted_us := decisions.voted_at(command)):
+                            bound_us = min(bound_us, max(advanced_us, voted_us - 1))
+        except Corrupt:
+            if any(index < segment.position for segment in self._needed(point, image)):
+                raise
+        return min(advanced_us, bound_us) if is_joint else None
+
     async def load_group(self, point: Point, image: Image, base: Base) -> KeyValueStore:
         """Write the state of a group at a point to an empty base."""
         await restore_chunks(base, chunks_of(image.meta or b"", self.repository.pairs(image), _CHUNK_BYTES))
         group = int(image.part.removeprefix("group."))
         state = open_state(base, group=group, group_count=point.backup.cluster.layout.group_count)
-        (part, stop_index), entries, size_bytes = point.before_entry, list[Entry](), 0
-        for index, (_key, time_us, data) in self.repository.rows(self._needed(point, image), image.position):
-            if index >= stop_index if part == image.part else time_us >= point.before_us:
+        for entries in self._entries(point, image):
+            if not await apply_tail(state, entries, decided_until=point.cut.ceiling_us if point.cut else math.inf):
                 break
+        if cut := point.cut:
+            cut.time_us = max(cut.time_us, min(decisions.decided_until(state), cut.ceiling_us))
+        return state
+
+    def _entries(self, point: Point, image: Image) -> Iterator[list[Entry]]:
+        """Yield the entries between the pairs of an image and a point, in portions."""
+        for name, _size in image.tail:
+            yield [decode(data or b"", type=Entry) for _, _, data in self.repository.read(f"blocks/{name}", list[Row])]
+        rows, entries, size_bytes = self.repository.rows(self._needed(point, image), image.position), list[Entry](), 0
+        for _index, (_key, _time, data) in takewhile(lambda one: point.is_before(image, one[0], one[1][1]), rows):
             entries.append(decode(data or b"", type=Entry))
             if (size_bytes := size_bytes + len(data or b"")) > _REPLAY_BYTES:
-                await apply_tail(state, entries)
+                yield entries
                 entries, size_bytes = [], 0
         if entries:
-            await apply_tail(state, entries)
-        return state
+            yield entries
 
     def range_pairs(self, point: Point, image: Image) -> Iterator[Pair]:
         """Yield a keyspace in ranges at a point. The keys that changed after the backup are sorted on disk."""
+        point = point._replace(before_us=point.cut.time_us + 1) if point.cut else point
         rows = self.repository.rows(self._needed(point, image), image.position)
         changes = ((key, value) for _, (key, time_us, value) in rows if time_us < point.before_us)
         with closing(sqlite3.connect("")) as scratch:  # a database without a name is a temporary file
@@ -160,15 +238,19 @@ class Timeline:
         yield f"last successful restore test: {to_date(tested_us) if tested_us else 'never'}"
 
     def search(self, word: bytes) -> Iterator[str]:
-        """Yield a line for each archived command of the groups that contains a word, in upper or lower case."""
+        """Yield a line for each archived command, and each write to a key in ranges, that has a word in any case."""
         for part in filter(is_group, sorted(self._segments)):
             for index, (_key, time_us, data) in self.repository.rows(self._segments[part], 0):
                 if time_us and data and word.lower() in data.lower():
-                    with suppress(Malformed):  # replicas ignore such an entry too
-                        for command in BATCHES.decode(decode(data, type=Entry).payload[STAMP.size :]).commands:
-                            if any(word.lower() in arg.lower() for arg in command.args):
-                                text = repr(b" ".join(command.args[:2])[:80])[2:-1]
-                                yield f"{to_date(time_us)}  {part.replace('.', ' ')}  index {index}  {text}"
+                    for command in (one for whole in _commands(data) for one in parts_of(whole)):
+                        if any(word.lower() in arg.lower() for arg in command.args):
+                            text = repr(b" ".join(command.args[:2])[:80])[2:-1]
+                            yield f"{to_date(time_us)}  {part.replace('.', ' ')}  index {index}  {text}"
+        for part in (one for one in sorted(self._segments) if not is_group(one)):
+            for _position, (key, time_us, value) in self.repository.rows(self._segments[part], 0):
+                if key < RESERVED and word.lower() in key.lower():
+                    text = f"{'deleted' if value is None else 'wrote'} {repr(key[:80])[2:-1]}"
+                    yield f"{to_date(time_us)}  {part.replace('.', ' ')}  {text}"
 
     def problems(self) -> Iterator[str]:
         """Read every object that a restore may need once, and yield what is damaged or missing."""
@@ -186,6 +268,14 @@ class Timeline:
             except Corrupt as cause:
                 yield str(cause)
         try:
-            self.latest()
+            self._require_no_gap(next(repository.newest_first()))
         except Corrupt as cause:
             yield str(cause)
+
+
+def _commands(data: bytes | None) -> list[Command]:
+    """Return the commands of an archived entry."""
+    with suppress(Malformed):  # replicas ignore such an entry too
+        commands = BATCHES.decode(decode(data or b"", type=Entry).payload[STAMP.size :]).commands
+        return [command for command in commands if command.args]
+    return []

@@ -8,6 +8,7 @@ from typing import Any, NoReturn, Self, TypeVar
 from quorate.api.blocking import signatures
 from quorate.api.blocking.batch import K, Mapper, V, arrow_reader, map_span, reduce_pairs
 from quorate.api.blocking.bridge import Twin, blocking, finished, iterated, wrapped
+from quorate.api.online_backup import create_backup
 from quorate.api.range_backup import restore_backup, save_backup
 from quorate.client import Held, Isolation, Key, RangeKeyspace, RangeTransaction, Value
 from quorate.kernel import TimeSpan
@@ -15,6 +16,7 @@ from quorate.kernel.errors import Conflict
 
 T = TypeVar("T")
 
+create_backup_sync = blocking(create_backup)
 save_backup_sync = blocking(save_backup)
 restore_backup_sync = blocking(restore_backup)
 

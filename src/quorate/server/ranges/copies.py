@@ -134,27 +134,29 @@ class Copies:
         )
         self._changed[copy.state.id] = None
 
-    def possible_keys(self, now_ms: int) -> Iterator[bytes]:
-        """Yield the keys that exist if all entries and all prepared parts are committed.
-
-        This applies those entries in memory, so the object must not be used afterwards.
-        """
+    def apply_all(self) -> None:
+        """Apply all entries in memory, also those that may not be committed. The node must not run on this object."""
         self._is_recovering = True
         while copy := next((one for one in self.held.values() if one.applied.index + 1 in one.entries), None):
             while copy.applied.index + 1 in copy.entries:
                 self.apply(copy)
-        for machine in self.machines.values():
-            state = machine.state
-            prepared = {
-                key: value for one in state.prepared.values() for key, value in one.part.writes.items() if value
-            }
-            start, end = machine.versions.extents(state.start, state.end)[1]
-            skip = len(start) - len(state.start)
-            rows = (
-                (name[skip:], data[8:]) for name, data in self.table.scan(start, end) if name[skip:] not in prepared
-            )
+
+    def newest(self, range_id: int) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys that exist in a copy, in order, with their stored values."""
+        state = self.held[range_id].state
+        start, end = self.machines[range_id].versions.extents(state.start, state.end)[1]
+        skip = len(start) - len(state.start)
+        return ((name[skip:], data[8:]) for name, data in self.table.scan(start, end) if len(data) > 8)
+
+    def possible_keys(self, now_ms: int) -> Iterator[bytes]:
+        """Yield the keys that exist if all entries and all prepared parts are committed; see `apply_all`."""
+        self.apply_all()
+        for range_id, copy in self.held.items():
+            parts = copy.state.prepared.values()
+            prepared = {key: value for one in parts for key, value in one.part.writes.items() if value}
+            rows = (pair for pair in self.newest(range_id) if pair[0] not in prepared)
             for key, value in chain(rows, prepared.items()):
-                if value and key < RESERVED and not 0 < split_expiry(value)[0] <= now_ms:
+                if key < RESERVED and not 0 < split_expiry(value)[0] <= now_ms:
                     yield key
 
     # -- the log --------

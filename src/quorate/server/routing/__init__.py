@@ -3,19 +3,22 @@
 from quorate.server.routing.agreement import RouteAgreement
 from quorate.server.routing.by_group import Router, join_lanes
 from quorate.server.routing.by_keyspace import Chooser
-from quorate.server.routing.routes import RoutingRecord, routes_of, write_record
+from quorate.server.routing.routes import Route, RoutingRecord, read_record, routes_of, write_record
 from quorate.server.routing.start_check import check_routes
-from quorate.server.routing.stored_keys import StoredKeys
+from quorate.server.routing.stored_keys import StoredKeys, parts_of
 from quorate.server.routing.without_scripts import without_scripts
 
 __all__ = [
     "Chooser",
+    "Route",
     "RouteAgreement",
     "Router",
     "RoutingRecord",
     "StoredKeys",
     "check_routes",
     "join_lanes",
+    "parts_of",
+    "read_record",
     "routes_of",
     "without_scripts",
     "write_record",

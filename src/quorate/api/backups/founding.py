@@ -1,0 +1,277 @@
+"""Founds a new cluster on saved data.
+
+Groups and leaderless keyspaces are written to the state files. Then all nodes run in this process, on loopback, to
+receive the keyspaces in ranges and to show that they hold what was written.
+"""
+
+import asyncio
+import shutil
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from quorate.api.asynchronous import Member
+from quorate.api.backups.repository import Digest, Pair
+from quorate.api.process import serve_real
+from quorate.api.range_backup import BLOCK_ROW_COUNT, MARKER, Row, write_rows
+from quorate.kernel.errors import ConfigError, Corrupt, Unreachable, UsageError
+from quorate.protocols.leaderless import Stored, rule_named
+from quorate.protocols.transactions import EXPIRING
+from quorate.runtime import free_address, lock_directory, sync_directory, worker
+from quorate.server import (
+    SYSTEM_DB,
+    Config,
+    Joined,
+    Listen,
+    Timing,
+    exports,
+    first_topology,
+    found_keyspace,
+    founding_mark,
+    group_of,
+    load_merges,
+    open_state,
+    records_at_rest,
+)
+from quorate.storage import Base, LMDBBase, restore_chunks
+from quorate.store import KeyValueStore, etcd, is_lasting, page_audit, prefix_end, range_calls
+
+LoadGroup = Callable[[Base], Awaitable[KeyValueStore]]
+
+CHUNK_BYTES: Final = 1 << 20
+_START_TIMEOUT_S: Final = 120
+_ETCD_KEYS: Final = bytes([SYSTEM_DB]) + b"etcd:k"
+_BATCH_BYTES: Final = 512 << 10
+
+
+class Contents(NamedTuple):
+    """What a new cluster begins with."""
+
+    # For each group, a function that writes its state to an empty base.
+    groups: Sequence[LoadGroup]
+    leaderless: Mapping[str, Joined]
+    # The sorted pairs of each keyspace in ranges. They are read after the groups.
+    ranges: Mapping[str, Iterable[Pair]]
+
+
+async def found_cluster(
+    contents: Contents, configs: Sequence[Config], prepare: Callable[[Config], None], *, floor: int, is_tested: bool
+) -> dict[str, int]:
+    """Fill the empty data directories of all nodes; return the number of keys of each keyspace in ranges.
+
+    After an error the directories are empty again.
+
+    Args:
+        contents: The data.
+        configs: Of all nodes.
+        prepare: Adds files to the directory of a node before its first start.
+        floor: See `founding_mark`.
+        is_tested: Start the nodes and compare digests, even if there are no keyspaces in ranges.
+    """
+    with _staged(configs) as staged:
+        for number, load in enumerate(contents.groups, 1):
+            await _found_group(number, load, staged, floor)
+        for config in staged:
+            lock_directory(Path(config.data), node=config.node_id, cluster=config.cluster).close()
+            await _found_keyspaces(config, contents.leaderless)
+            prepare(config)
+        return await _run(contents, staged) if is_tested or contents.ranges else {}
+
+
+async def _run(contents: Contents, configs: list[Config]) -> dict[str, int]:
+    holder, digests = next(config for config in configs if not is_witness(config)), []
+    for number in range(1, holder.group_count + 1):
+        with closing(_open_group(holder, number)) as base:
+            digests.append(_group_digest(base))
+    async with AsyncExitStack() as stack:
+        members = [await stack.enter_async_context(Member(await serve_real(config))) for config in configs]
+        member = members[configs.index(holder)]
+        await _wait_until_founded(member)
+        await _wait_until_served(members)
+        counts = {name: await _fill_ranges(member, f"keyspace.{name}", one) for name, one in contents.ranges.items()}
+        for replica, digest in zip(member.node.replicas.values(), digests, strict=True):
+            await replica.checkpoint()
+            require_equal(f"group.{replica.group_id}", _group_digest(replica.base), digest)
+        for name, one in contents.leaderless.items():
+            await _check_cells(members, name, one)
+    return counts
+
+
+def check_configs(loaded: Sequence[Config]) -> None:
+    """Raise ConfigError unless the configurations are those of all nodes of one cluster."""
+    if len(names := sorted({config.cluster for config in loaded})) != 1:
+        raise ConfigError(f"the configurations name different clusters: {names}")
+    nodes = sorted(config.node for config in loaded)
+    for config in loaded:
+        if sorted(config.peers) != nodes:
+            raise ConfigError(
+                f"give one configuration per node: the files are for nodes {nodes}, but node {config.node} lists "
+                f"{sorted(config.peers)}. If the members have changed, list exactly the new ones under [peers] and "
+                "[redis] in every file, and remove `join`; `quorate init DIRECTORY --for-restore IDS` does that"
+            )
+    first = loaded[0]
+    if any((one.keyspaces, one.nodes, one.merges) != (first.keyspaces, first.nodes, first.merges) for one in loaded):
+        raise ConfigError("the configurations declare different keyspaces, nodes or merges")
+
+
+def is_witness(config: Config) -> bool:
+    """Return whether a founder holds no data."""
+    return config.node_id in config.node_ids[::-1][: config.design.promises(config.node_ids).witness_count]
+
+
+async def _found_keyspaces(config: Config, joined: Mapping[str, Joined]) -> None:
+    """Write one node's share of each leaderless keyspace."""
+    for name, one in joined.items():
+        keyspace = config.keyspaces[name]
+        base = LMDBBase(Path(config.data, "state", f"keyspace-{group_of(name)}"), worker("restore"))
+        try:
+            topology = first_topology(keyspace, config.node_ids, config.sites)
+            await found_keyspace(base, name, keyspace, topology, config.node_id, one)
+        finally:
+            base.close()
+
+
+def require_empty(directory: Path) -> None:
+    """Raise UsageError unless a directory is missing, empty, or a new file system."""
+    if directory.exists() and any(path.name != "lost+found" for path in directory.iterdir()):
+        raise UsageError(f"{directory} is not empty; nothing was written")
+
+
+@contextmanager
+def _staged(configs: Sequence[Config]) -> Iterator[list[Config]]:
+    """Yield configurations for private ports and subdirectories. No node can start from a restore that was killed."""
+    directories = [Path(config.data).resolve() for config in configs]
+    if len(set(directories)) < len(directories):
+        raise ConfigError("two nodes have the same data directory; add --dir, and copy the results to the machines")
+    for directory in directories:
+        require_empty(directory)
+    peers = {config.node: str(free_address()) for config in configs}
+    with ExitStack() as locks, ExitStack() as undo:
+        for config, directory in zip(configs, directories, strict=True):
+            if not directory.exists():
+                directory.mkdir(0o700, parents=True)
+                undo.callback(directory.rmdir)
+            locks.enter_context(closing(lock_directory(directory, node=config.node_id, cluster="unfinished restore")))
+            for name in ("lock", "identity.json"):
+                undo.callback((directory / name).unlink)
+            undo.callback(shutil.rmtree, directory / "restore", ignore_errors=True)
+        yield [
+            Config(
+                **{
+                    key: getattr(config, key)
+                    for key in ("node", "cluster", "signing", "allow_hidden_keys", *exports.Layout.__struct_fields__)
+                },
+                data=str(directory / "restore"),
+                peers=peers,
+                listen=Listen(peer=peers[config.node] if len(peers) > 1 else "", redis="", http=""),
+                timing=Timing(election_timeout_ms=1_000, request_timeout_ms=_START_TIMEOUT_S * 1_000),
+            )
+            for config, directory in zip(configs, directories, strict=True)
+        ]
+        undo.pop_all()
+        for directory in directories:
+            for path in sorted((directory / "restore").iterdir(), key=lambda path: path.name == "identity.json"):
+                path.replace(directory / path.name)
+                sync_directory(directory)
+            (directory / "restore").rmdir()
+
+
+def _open_group(config: Config, number: int) -> LMDBBase:
+    return LMDBBase(Path(config.data, "state", f"group-{number}"), worker("restore"))
+
+
+async def _found_group(number: int, load: LoadGroup, configs: list[Config], floor: int) -> None:
+    first = next(config for config in configs if not is_witness(config))
+    with closing(_open_group(first, number)) as base:
+        # The members come from the new configurations, not from the old cluster.
+        await founding_mark(await load(base), first.node_ids, floor=floor, has_genesis=first.design.machine.HAS_GENESIS)
+        for config in (one for one in configs if one is not first):
+            with closing(_open_group(config, number)) as copy, closing(base.snapshot()) as source:
+                if not is_witness(config):
+                    await restore_chunks(copy, source.chunks(CHUNK_BYTES))
+
+
+def _group_digest(base: Base) -> Digest:
+    """Return the digest of the keys that a node without clients does not change."""
+    digest, state = Digest(), open_state(base)
+    for pair in base.scan(b"", bytes([SYSTEM_DB])):
+        if is_lasting(pair[1]):
+            digest.add(pair)
+            for page in page_audit.pages_of(state, pair[1]):
+                digest.add(page)
+    history = etcd.History(state.spaces[SYSTEM_DB])
+    for pair in base.scan(_ETCD_KEYS, prefix_end(_ETCD_KEYS)):
+        if (version := history.get(pair[0].removeprefix(_ETCD_KEYS))) and not version.lease:
+            digest.add(pair)
+        state.cache.trim()
+    return digest
+
+
+async def _wait_until_founded(member: Member) -> None:
+    """Wait until the log names all directories, so that the nodes refuse old ones and those of another restore."""
+    await member.wait_until_ready(_START_TIMEOUT_S)
+    deadline, count = time.monotonic() + _START_TIMEOUT_S, len(member.node.config.peers)
+    while count > 1 and member.node.members.query([b"HLEN", b"directories"]) != count:
+        if time.monotonic() > deadline:
+            raise Unreachable("the restored nodes did not form a cluster on loopback; nothing was restored")
+        await asyncio.sleep(0.05)
+    await member.executor.read([b"DBSIZE"], "linearizable")
+
+
+async def _wait_until_served(members: list[Member]) -> None:
+    """Wait until the nodes have agreed on the keyspaces that differ from the backup."""
+    for node in (member.node for member in members):
+        await node.context.until(node.routes.is_settled, "the restored nodes did not agree on their keyspaces")
+
+
+async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair]) -> int:
+    keyspace, written, found = member.ranges(part.removeprefix("keyspace.")), Digest(), Digest()
+    rows, size_bytes, count = list[Row](), 0, 0
+    is_marked = needs_unmark = False
+    for key, value in pairs:
+        is_page_row = range_calls.rows.is_page_row(key)
+        if is_page_row and not is_marked:  # so that no page is removed before the digests are compared
+            await keyspace.put(MARKER, b"pages")
+            needs_unmark = True
+        is_marked = is_marked or is_page_row or key == MARKER
+        count += not is_page_row
+        rows.append((key, 0, value))
+        if _is_compared(key, value):
+            written.add((key, value))
+        if (size_bytes := size_bytes + len(key) + len(value)) > _BATCH_BYTES or len(rows) == BLOCK_ROW_COUNT:
+            await write_rows(keyspace, rows)
+            rows, size_bytes = [], 0
+    await write_rows(keyspace, rows)
+    async for key, _time, stored in keyspace.stored_rows(None, await keyspace.now()):
+        if stored and _is_compared(key, stored):
+            found.add((key, stored))
+    require_equal(part, found, written)
+    if needs_unmark:
+        await keyspace.delete(MARKER)
+    return count
+
+
+def _is_compared(key: bytes, stored: bytes) -> bool:
+    """Return whether a row is unaffected by expiry, which also adds garbage rows, and by the restore itself."""
+    return not (stored.startswith(EXPIRING) or key.startswith(range_calls.rows.GARBAGE_ROWS[0]) or key == MARKER)
+
+
+async def _check_cells(members: list[Member], name: str, joined: Joined) -> None:
+    config, found = members[0].node.config, dict[bytes, bytes]()
+    rule = rule_named(config.keyspaces[name].rule, merges=load_merges(config.merges))
+    for part in (member.node.keyspaces[name] for member in members):
+        await part.checkpoint()
+        found |= {record.key: record.cell for record in records_at_rest(part.base) if isinstance(record, Stored)}
+
+    def living(cells: dict[bytes, bytes]) -> Digest:
+        return Digest(pair for pair in sorted(cells.items()) if rule.deleted_at_ms(pair[1]) is None)
+
+    require_equal(f"keyspace.{name}", living(found), living(joined.cells))
+
+
+def require_equal(part: str, found: Digest, expected: Digest | bytes) -> None:
+    """Raise Corrupt if two digests differ."""
+    if bytes(found) != bytes(expected):
+        raise Corrupt(f"{part} has the digest {bytes(found).hex()} after the restore, not {bytes(expected).hex()}")
