@@ -105,7 +105,7 @@ def simulated(**options: Any) -> Any:
                 async with bed.db:
                     await test(bed, **arguments)
 
-            with World(1) as world:
+            with World(arguments.get("seed", 1)) as world:
                 bed = Bed(world, **options | arguments.get("options", {}))
                 world.run(main(), timeout=seconds(600))
 
