@@ -83,7 +83,7 @@ def _versions(infos: list[dict[str, Any]]) -> str:
 
 
 _KEYSPACE_COUNTERS = ("keys", "reads", "writes", "failed", "hints", "topology_version")
-_RANGE_COUNTERS = ("ranges", "ranges_held", "ranges_led", "commits", "aborts")
+_RANGE_COUNTERS = ("ranges", "ranges_held", "ranges_led", "ranges_degraded", "commits", "aborts")
 
 
 def _show_keyspaces(console: Console, infos: list[dict[str, Any]]) -> None:

@@ -317,7 +317,7 @@ class Node:
     def _look_at_space(self) -> None:
         if not self.is_stopped and not self.failed.done():
             bases = [part.base for part in self.parts.values()]
-            self.context.space.measure(bases, self.config.storage.state_bytes_max)
+            self.context.space.measure(bases, self.config.storage.state_bytes_max, self.config.storage.free_bytes_min)
             for part in self.parts.values():
                 part.adapt_to_space()
 

@@ -49,6 +49,8 @@ class DiskSpace:
         # Whether this node should transfer leadership now.
         self.hands_over = False
         self.free_bytes = 0
+        # How much data may be moved to this node. It leaves a margin, so that such data never makes the node short.
+        self.spare_bytes = 0
         # For drills: act as if the disk were short of space.
         self.is_drilled = False
         self._is_above_quota = False
@@ -62,7 +64,7 @@ class DiskSpace:
         self._hand_over_at = Instant(0)
         links.on_frame(Kind.SHORT_OF_SPACE, self._on_short_peer)
 
-    def measure(self, bases: Collection[Base], quota_bytes: int) -> None:
+    def measure(self, bases: Collection[Base], quota_bytes: int, free_bytes_min: int = 0) -> None:
         """Measure the free space, also in the stored states of all parts, and inform the peers if it is short."""
         wal = self._wal
         reusable_bytes = sum(base.usage.reusable_bytes for base in bases)
@@ -72,7 +74,11 @@ class DiskSpace:
         wal.reusable_bytes = reusable_bytes
         if quota_bytes:  # only a checkpoint shows how much of it is used
             self._log_bytes_max = min(self._log_bytes_max, quota_bytes // 8)
-        self._is_above_quota = quota_bytes > 0 and sum(base.usage.used_bytes for base in bases) > quota_bytes
+        self.spare_bytes = self.free_bytes + reusable_bytes - 2 * free_bytes_min
+        used_bytes = sum(base.usage.used_bytes for base in bases) if quota_bytes else 0
+        if quota_bytes:
+            self.spare_bytes = min(self.spare_bytes, quota_bytes * 3 // 4 - used_bytes)
+        self._is_above_quota = used_bytes > quota_bytes
         is_short = wal.is_short_of_space or self._is_above_quota or self.is_drilled
         has_changed = is_short != self.is_short
         if has_changed:

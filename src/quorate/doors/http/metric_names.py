@@ -164,6 +164,7 @@ KEYSPACE: Final = {
     "ranges": "Ranges that this node knows.",
     "ranges_held": "Ranges of which this node has a copy.",
     "ranges_led": "Ranges that this node leads.",
+    "ranges_degraded": "Ranges with a copy on a member that this node cannot reach.",
     "ranges_awake": "Ranges on this node that exchange heartbeats.",
 }
 HELP: Final = NODE | {f"keyspace_{name}": text for name, text in KEYSPACE.items()}

@@ -29,6 +29,7 @@ _RANGES: Final = {
     "election_timeout_ms": (50, 60_000),
     "heartbeat_interval_ms": (5, 20_000),
     "request_timeout_ms": (50, 3_600_000),
+    "replace_after_ms": (0, 1 << 40),
     "trailing_entry_count": (0, 10_000_000),
     "memory_bytes_max": (16 << 20, 1 << 50),
     "segment_bytes_max": (64 << 10, 4 << 30),

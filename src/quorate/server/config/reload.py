@@ -28,6 +28,7 @@ RELOADABLE: Final = (
     "storage.checkpoint_log_bytes",
     "storage.memory_bytes_max",
     "storage.state_bytes_max",
+    "timing.replace_after_ms",
     "timing.request_timeout_ms",
     "tls.authority",
     "tls.certificate",

@@ -120,6 +120,9 @@ class Timing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     heartbeat_interval_ms: int = 80
     # A request without an answer fails after this time.
     request_timeout_ms: int = 5_000
+    # The copies of ranges on a member that is unreachable for this time are replaced on other nodes; 0: never. Greater:
+    # longer restarts copy no data, but the ranges tolerate one failure less for longer.
+    replace_after_ms: int = 600_000
 
 
 class Storage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -15,6 +15,8 @@ from quorate.replication import Kind, TrustedClock
 from quorate.server.part import PartContext
 from quorate.server.ranges.directory import Report
 
+SURVEY_FORMAT: Final = 3
+"""Older versions close the link when they get a `Survey`."""
 _FRAME_BYTES: Final = 1 << 20
 _AWAKE_COUNT_PER_FACTOR: Final = 50
 
@@ -76,7 +78,18 @@ class Move(Tagged):
     leader: NodeId | None = None
 
 
-Note: TypeAlias = RaftMessage | Ask | Answer | Report | Sleep | Missing | Move
+class Survey(Tagged):
+    """The balancer asks a node for its `Vitals`."""
+
+
+class Vitals(Tagged):
+    """How much more the sender can store, and the nodes that it reaches."""
+
+    spare_bytes: int
+    peers: list[NodeId]
+
+
+Note: TypeAlias = RaftMessage | Ask | Answer | Report | Sleep | Missing | Move | Survey | Vitals
 # The time of the sender, its number of awake ranges, and notes with the ids of their ranges.
 _FRAMES: Final[Codec[tuple[int, int, list[tuple[int, Note]]]]] = Codec(tuple[int, int, list[tuple[int, Note]]])
 

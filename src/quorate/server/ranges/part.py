@@ -18,17 +18,17 @@ from quorate.protocols.transactions import expired_keys
 from quorate.server.checkpoints import Throttle
 from quorate.server.config import Keyspace
 from quorate.server.part import KeyspacePart, PartContext, Seat
-from quorate.server.ranges.balancer import plan
 from quorate.server.ranges.clients import Clients
 from quorate.server.ranges.copies import FIRST_RANGE, Copies
 from quorate.server.ranges.directory import Report
-from quorate.server.ranges.exchange import Answer, Ask, Exchange, Missing, Move, Note, Piece
+from quorate.server.ranges.exchange import Answer, Ask, Exchange, Missing, Move, Note, Piece, Survey, Vitals
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.index_builder import IndexBuilder
 from quorate.server.ranges.joint import JointCommit
 from quorate.server.ranges.page_sweeper import PageSweeper
 from quorate.server.ranges.replica import RangeReplica
+from quorate.server.ranges.steward import Steward
 from quorate.server.ranges.transfers import Transfers
 from quorate.server.ranges.upkeep import Upkeep
 from quorate.server.routing.shares import JointRequest
@@ -63,6 +63,7 @@ class RangesPart(KeyspacePart):
         self._clients = Clients(self.shared, self.gateway, name)
         self._page_sweeper = PageSweeper(self.shared, self.gateway, self.replicas, self._pause)
         self._transfers = Transfers(self.shared, lambda range_id: self._spawn(self._start_when_durable(range_id)))
+        self._steward = Steward(self.shared)
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._lock = asyncio.Lock()
         self._is_running = self._is_sweeping = False
@@ -179,6 +180,8 @@ class RangesPart(KeyspacePart):
                 self.context.fail(cause)
         elif isinstance(note, Report):
             self.shared.directory.learn(note)
+        elif isinstance(note, (Survey, Vitals)):
+            self._steward.receive(sender, note)
         elif replica is None:
             if isinstance(note, (AppendEntries, RequestVote)) and range_id not in self.copies.held:
                 self.exchange.send(sender, range_id, Missing())
@@ -343,16 +346,14 @@ class RangesPart(KeyspacePart):
 
     # -- members --------
 
-    def _replica_count(self, node_count: int) -> int:
-        declared = self.keyspace.replication.replicas
-        return declared if isinstance(declared, int) else min(3, node_count)
-
     async def _found(self) -> None:
         """Agree on the nodes of the first range in the settings of the cluster, and create it on them."""
         cluster, key = self.context.cluster, b"ranges:" + self.name.encode()
         while not isinstance(agreed := cluster.query([b"GET", key]), bytes):
             if cluster.is_leader and (voters := cluster.voters()):
-                chosen = sorted(voters, key=self.exchange.is_up, reverse=True)[: self._replica_count(len(voters))]
+                chosen = sorted(voters, key=self.exchange.is_up, reverse=True)[
+                    : self._steward.replica_count(len(voters))
+                ]
                 with contextlib.suppress(OperationError):
                     await cluster.run([b"SETNX", key, b" ".join(b"%d" % node for node in sorted(chosen))])
             await asyncio.sleep(0.05)
@@ -363,23 +364,17 @@ class RangesPart(KeyspacePart):
 
     async def _balance(self) -> None:
         await self._found()
-        cluster = self.context.cluster
         while True:
             await asyncio.sleep(_BALANCE_INTERVAL_S)
-            if cluster.is_leader and (members := cluster.voters()):
-                reports = [
-                    one for one in self.shared.directory.reports if one.leader and self.exchange.is_up(one.leader)
-                ]
-                count, sites = self._replica_count(len(members)), self.context.config.sites
-                for report, move in plan(reports, members, self._usable(members), count, sites):
-                    assert report.leader is not None, "only ranges with a leader are planned"
-                    self.exchange.send(report.leader, report.id, move)
+            self._steward.look()
 
     def check_removal(self, node: NodeId) -> None:
         """Raise Refused if fewer nodes than copies would remain."""
         count = sum(voter != node for voter in self.context.cluster.voters())
-        if count < self._replica_count(count):
-            raise Refused(f"keyspace {self.name} needs {self._replica_count(count)} nodes, but {count} would remain")
+        if count < self._steward.replica_count(count):
+            raise Refused(
+                f"keyspace {self.name} needs {self._steward.replica_count(count)} nodes, but {count} would remain"
+            )
 
     async def release(self, node: NodeId) -> None:
         """Wait until the balancer has moved all ranges away from a node; give up if it makes no progress."""
@@ -405,6 +400,7 @@ class RangesPart(KeyspacePart):
             "ranges_held": len(self.replicas),
             "ranges_led": sum(replica.is_leader for replica in self.replicas.values()),
             "ranges_awake": len(self.shared.awake),
+            "ranges_degraded": self._steward.degraded_count(),
             "checkpoints": self.checkpoint_count,
             "checkpoint_waits": self._throttle.held_count,
             **self._transfers.counters(),
@@ -419,8 +415,8 @@ class RangesPart(KeyspacePart):
         return self.shared.directory.reports
 
     def placement(self) -> list[str]:
-        """Describe where the ranges are, and those that are hot or moving."""
-        return self.shared.directory.summary()
+        """Describe where the ranges are, those that are hot or moving, and the nodes that are down."""
+        return [*self.shared.directory.summary(), *self._steward.summary()]
 
     async def administer(self, command: bytes, args: list[bytes]) -> Reply:
         """Refuse the commands of leaderless keyspaces."""
