@@ -7,15 +7,17 @@ from contextlib import closing
 
 import pytest
 
-from quorate.api.backups import Repository, back_up_stopped
+from quorate.api.backups import Archiver, Repository, back_up_stopped
 from quorate.api.backups.repository import is_group
+from quorate.api.backups.source import Source
 from quorate.api.range_backup import write_rows
 from quorate.kernel import NodeId
 from quorate.kernel.errors import Refused, UsageError
 from quorate.lab.campaigns import SimCluster
 from quorate.runtime import lock_directory, worker
-from quorate.server import SYSTEM_DB, Keyspace, Placement, founding_mark, is_in_ranges
+from quorate.server import SYSTEM_DB, Keyspace, Placement, exports, founding_mark, is_in_ranges
 from quorate.server.formats import Formats
+from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.joint import JointCommit
 from quorate.storage import DiskBase, LMDBBase, MemoryBase, restore_chunks
 from quorate.store import Command, place_of
@@ -110,7 +112,13 @@ async def test_jobs_take_effect_once_after_every_kind_of_restore(bed, options, s
         await asyncio.sleep(bed.env.rng.choice([0, 0, 0.02, 0.2]))  # decisions overtake each other
         return await decide(self, parts)
 
+    async def cut_early(self, cut=Source.cut):
+        time_us = await cut(self)
+        await asyncio.sleep(0.15)  # later decisions get into the tails
+        return time_us
+
     monkeypatch.setattr(JointCommit, "_decide", decide_late)
+    monkeypatch.setattr(Source, "cut", cut_early)
     assert len({place_of(bed.db.queue(name).key, 2) for name in QUEUES}) == 2
     placed, acknowledged, latest = [], {}, []
     start_workers(bed.db)
@@ -148,6 +156,10 @@ async def test_jobs_take_effect_once_after_every_kind_of_restore(bed, options, s
     kinds = [timeline.of_backup(2), latest[2], timeline.before(sorted(acknowledged)[3]), points[-1]]
     for number, point in enumerate(sized(quick=kinds[options["group_count"] - 1 :: 2], soak=kinds)):
         await require_each_effect_once(bed, point, f"restored-{number}")
+    for segment in bed.repository.segments():  # as if the groups were unavailable
+        if is_group(segment.part) and segment.time_us > sorted(acknowledged)[3]:
+            del bed.objects[str(segment)]
+    await require_consistent(bed, bed.timeline.latest())
 
 
 def copy_directory(path, node, files, states):
@@ -163,8 +175,8 @@ def copy_directory(path, node, files, states):
 
 @pytest.mark.real
 @pytest.mark.parametrize("seed", search(range(1, 9), quick_count=1))
-def test_nodes_that_lose_power_together_have_every_acknowledged_commit_once(seed, tmp_path):
-    """The power fails while a joint commit and a plain one are decided, but not resolved in the ranges."""
+def test_nodes_that_lose_power_together_have_every_acknowledged_commit_once(seed, tmp_path, monkeypatch):
+    """The ranges have prepared three transactions: a plain one, a decided one and an undecided one."""
     found, placed = {}, []
 
     @simulated(keyspaces=KEYSPACES, node_count=4, group_count=2)
@@ -172,14 +184,21 @@ def test_nodes_that_lose_power_together_have_every_acknowledged_commit_once(seed
         start_workers(bed.db)
         tasks = [asyncio.create_task(place_orders(bed, name, placed)) for name in ("a1", "a2", "b1", "b2")]
         await asyncio.sleep(2 + bed.env.rng.random())
+        monkeypatch.setattr(Gateway, "_resolve", lambda *_: asyncio.sleep(0))
         await bed.db.ranges("orders").run(lambda tx: put_all(tx, "a-plain", "z-plain"))
-        async with bed.db.ranges("orders").transaction() as tx:
-            tx.put("a-last", 1)
-            bed.db.queue("a").put_in(tx, "a-last")
+        await order(bed.db, "a-last")
+        monkeypatch.setattr(JointCommit, "_decide", lambda *_: asyncio.sleep(9))
+        tasks.append(asyncio.create_task(order(bed.db, "a-undecided")))
+        await asyncio.sleep(0.1)
         placed.append("a-last")
         found.update(bed=bed, images=[disasters.Bed.image(bed.cluster, node) for node in bed.cluster.live()])
         assert all(task.cancel() for task in tasks)
         found["placed"] = set(placed)
+
+    async def order(db, key):
+        async with db.ranges("orders").transaction() as tx:
+            tx.put(key, 1)
+            db.queue("a").put_in(tx, key)
 
     async def put_all(tx, *keys):
         for key in keys:
@@ -191,6 +210,7 @@ def test_nodes_that_lose_power_together_have_every_acknowledged_commit_once(seed
         assert found["placed"] <= require_jobs_match(bed, states, pairs)
 
     run(seed=seed)
+    monkeypatch.undo()
     bed, paths = found["bed"], [copy_directory(tmp_path / str(one[0]), *one) for one in found["images"]]
     assert "no majority" not in str(back_up_stopped(paths[:3], bed.repository, print))
     asyncio.run(require_complete(bed))
@@ -232,6 +252,23 @@ async def test_a_plain_commit_in_ranges_is_restored_without_any_joint_commit(bed
         await bed.db.ranges("done").put("after", 1)
     assert list((await load(bed, bed.timeline.of_backup(1)))[1]["done"]) == [b"before"]
     assert list((await load(bed, bed.timeline.latest()))[1]["done"]) == [b"after", b"before"]
+
+
+@simulated(keyspaces=KEYSPACES, node_count=1)
+async def test_a_slow_backup_keeps_more_entries_than_the_node_does(bed, monkeypatch):
+    async def fill_slowly(*args, fill=Archiver._fill):
+        await asyncio.sleep(12)
+        return await fill(*args)
+
+    monkeypatch.setattr(exports, "_RECENT_BYTES_MAX", 10_000)
+    monkeypatch.setattr(Archiver, "_fill", fill_slowly)
+    task = asyncio.create_task(bed.archiver().create())
+    for _ in range(15):
+        await bed.run("INCR a", 10)
+        await asyncio.sleep(0.6)
+    await task
+    (state,), _pairs = await load(bed, bed.timeline.of_backup(1))
+    assert state.query(Command(0, [b"GET", b"a"]), 0) == b"150"
 
 
 @pytest.fixture

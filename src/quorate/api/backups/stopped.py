@@ -165,7 +165,8 @@ def _describe(stopped: SavedNodes, config: Config | None) -> exports.Description
                 f"of the keyspaces {sorted(keyspaces)}, a directory records only kind, prefix and conflict rule; "
                 "declare indexes and other settings again after a restore"
             )
-    members = dict.fromkeys(stopped.groups[0].voters or [one.node for one in stopped.headers] or [1], "")
+    nodes = stopped.groups[0].voters or [one.node for one in (*stopped.headers, header)]
+    members = {int(node): "" for node in nodes}
     # Not the history of online backups: the logs of stopped nodes have entries that the cluster may still discard.
     history = f"{header.directory:016x}-stopped"
     return exports.Description(header.cluster, history, time.time_ns() // 1_000, layout, members)
