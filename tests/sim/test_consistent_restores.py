@@ -112,8 +112,8 @@ async def test_jobs_take_effect_once_after_every_kind_of_restore(bed, options, s
         await asyncio.sleep(bed.env.rng.choice([0, 0, 0.02, 0.2]))  # decisions overtake each other
         return await decide(self, parts)
 
-    async def cut_early(self, cut=Source.cut):
-        time_us = await cut(self)
+    async def cut_early(self, *option, cut=Source.cut):
+        time_us = await cut(self, *option)
         await asyncio.sleep(0.15)  # later decisions get into the tails
         return time_us
 

@@ -2,7 +2,8 @@
 
     DESCRIBE                   → `Description`
     OPEN history part [since]  → `Opened`: a view of a part's state, or of its log after a position
-    CUT history                → a time: all groups have decided the joint commits up to it (see `store/decisions.py`)
+    CUT history [ALL]          → a time: all groups have decided the joint commits up to it (see `store/decisions.py`).
+                                 With ALL, it is after all acknowledged commits, which costs an entry in each range
     OPEN history part AT time  → `Opened`: a view of a keyspace in ranges at such a time
     READ handle                → the next chunks of a view (see `storage.chunks`); empty at the end
     DONE history (name ms)*    stores the times that all nodes report as metrics
@@ -134,9 +135,9 @@ class Exports:
             case [b"OPEN", history, part, *since] if len(since) < 2 and all(map(_is_number, since)):
                 await self._require(history)
                 return encode(await self._open(part.decode(errors="replace"), *map(int, since)))
-            case [b"CUT", history]:
+            case [b"CUT", history, *option] if option in ([], [b"ALL"]):
                 await self._require(history)
-                return await self._cut()
+                return await self._cut(asks_ranges=bool(option))
             case [b"OPEN", history, part, b"AT", time] if _is_number(time):
                 await self._require(history)
                 if int(time) > decisions.decided_until(self._node.first.state):
@@ -162,15 +163,16 @@ class Exports:
     def _ranges(self) -> list[RangesPart]:
         return [part for part in self._node.keyspaces.values() if isinstance(part, RangesPart)]
 
-    async def _cut(self) -> int:
-        """Return a time after all acknowledged commits and all decisions, and give later decisions a higher one."""
+    async def _cut(self, *, asks_ranges: bool) -> int:
+        """Return a time that is not before the present or any decision, and give later decisions a higher one."""
         replicas = self._node.replicas.values()
         await asyncio.gather(*map(_barrier, replicas))
         if self._node.formats.current < decisions.FORMAT:
             raise Unreachable("the groups have different formats; complete `quorate rollout finalize`")
         times = [decisions.decided_until(replica.state) for replica in replicas]
         for part in self._ranges():
-            await part.gateway.require(0)  # the clock of this node may be behind that of a range
+            if asks_ranges:  # the clock of this node may be behind that of a range
+                await part.gateway.require(0)
             times.append(part.gateway.clock.now())
         answers = [Answer() for _ in replicas]
         for replica, answer in zip(replicas, answers, strict=True):

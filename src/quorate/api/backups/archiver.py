@@ -195,21 +195,22 @@ class Archiver:
         # The groups come last, so that their log has the decision of every commit in that of the ranges.
         try:
             await self._extend((start for start in starts.values() if not is_group(start.part)), heads)
-            has_cut = await self._maybe_cut(cluster)
+            has_cut = await self._maybe_cut(cluster, heads)
         except OperationError:
             await self._extend(groups, heads)  # they would have a gap when the ranges are available again
             raise
         await self._extend(groups, heads)
-        if not has_cut and await self._maybe_cut(cluster):
+        if not has_cut and await self._maybe_cut(cluster, heads):
             await self._extend(groups, heads)
         return starts.keys() <= heads.keys()
 
-    async def _maybe_cut(self, cluster: exports.Description) -> bool:
+    async def _maybe_cut(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
         """Make a cut if there were commits, so that an idle cluster gets no entries."""
         if not (cluster.needs_cut and self._lacks_cut):
             return False
-        await self._log_source.cut()
-        self._lacks_cut = False
+        cut_us = await self._log_source.cut()
+        # The clock of the node that has answered may be behind.
+        self._lacks_cut = any(head.position > cut_us for head in heads.values() if not is_group(head.part))
         return True
 
     async def _extend(self, starts: Iterable[Segment], heads: dict[str, Segment]) -> None:

@@ -100,9 +100,9 @@ class Source:
         self.history = cluster.history
         return cluster
 
-    async def cut(self) -> int:
-        """Return a time after all acknowledged commits, up to which the logs of the groups now hold all decisions."""
-        time_us: int = await self.on_any(lambda at: self.ask(at, "CUT", self.history))
+    async def cut(self, *option: str) -> int:
+        """Return a time up to which the logs of the groups now hold all decisions; see `exports` for the option."""
+        time_us: int = await self.on_any(lambda at: self.ask(at, "CUT", self.history, *option))
         return time_us
 
     async def open(self, at: Address, part: str, *position: int | str) -> exports.Opened:

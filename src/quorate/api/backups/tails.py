@@ -49,7 +49,7 @@ class Tails:
 
     async def finish(self) -> int:
         """Return a cut, after extending all images to it."""
-        cut_us = await self._source.cut()
+        cut_us = await self._source.cut("ALL")
         try:
             await self._extend_all(self._source)
         except HistoryCollected as cause:
