@@ -27,6 +27,6 @@ def test_pages_are_restored_from_a_backup_and_its_log() -> None:
     save()
     [bed], lines = beds, []
     marked = {name.partition("/")[0] for name, data in bed.objects.items() if data.startswith(b"quorate repository 2")}
-    assert marked == {"blocks", "log"}
+    assert marked == {"backups", "blocks", "log"}
     asyncio.run(rehearse(bed.timeline, lines.append))
     assert any(line.startswith("keyspace.shop: 2 keys") for line in lines), lines

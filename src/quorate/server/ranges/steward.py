@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.kernel import NodeId, marks, seconds
+from quorate.kernel import NodeId, seconds
 from quorate.server.ranges.balancer import plan
 from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import SURVEY_FORMAT, Survey, Vitals
@@ -105,7 +105,6 @@ class Steward:
         lost, name = {node: None for node in self._down_at if not self._why_kept(node, up)}, self._shared.name
         for node in lost:
             if node not in self._lost:
-                marks.hit("ranges: a node is lost")
                 down_s = (self._shared.now() - self._down_at[node]) // seconds(1)
                 log.warning("keyspace %s: node %d is unreachable for %d s; replacing its copies", name, node, down_s)
         for node in self._lost:
