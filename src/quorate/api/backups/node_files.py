@@ -167,7 +167,9 @@ def save_node(directory: Path, file: Path) -> list[str]:
         shares, ranges = _shares(directory, log.groups, file.parent), []
         for path in sorted((directory / "state").glob("ranges-*")):
             group = GroupId(int(path.name.removeprefix("ranges-")))
-            ranges += saved_ranges(stack.enter_context(_opened(path, file.parent)), group, log.groups.get(group, ()))
+            ranges += saved_ranges(
+                node, stack.enter_context(_opened(path, file.parent)), group, log.groups.get(group, ())
+            )
         for group, _path in groups:
             logged = log.groups.get(group, ())
             with _salvaged(directory, node, (group, len(groups)), logged, file.parent) as (state, report):

@@ -26,6 +26,8 @@ class SavedRange(msgspec.Struct, frozen=True, array_like=True):
     # Term and index of that entry.
     position: tuple[int, int]
     voters: tuple[NodeId, ...]
+    # The node that held it, which may no longer be a voter.
+    node: NodeId
 
 
 class Chosen(NamedTuple):
@@ -38,7 +40,9 @@ class Chosen(NamedTuple):
     doubtful_count: int
 
 
-def saved_ranges(base: Base, group: GroupId, logged: Logged) -> list[tuple[SavedRange, Iterator[tuple[bytes, bytes]]]]:
+def saved_ranges(
+    node: NodeId, base: Base, group: GroupId, logged: Logged
+) -> list[tuple[SavedRange, Iterator[tuple[bytes, bytes]]]]:
     """Return the copies of a stopped node, each with its keys and stored values. Nothing is written."""
     copies = Copies(base, cast("WriteAheadLog", None), group, logged=logged)
     copies.apply_all()
@@ -46,13 +50,13 @@ def saved_ranges(base: Base, group: GroupId, logged: Logged) -> list[tuple[Saved
     def pairs(range_id: int) -> Iterator[tuple[bytes, bytes]]:
         yield from copies.newest(range_id)
 
-    return [
-        (
-            SavedRange(group, one.state, (one.applied.epoch, one.applied.index), one.applied.configuration.voters),
-            pairs(at),
+    found = []
+    for range_id, copy in copies.held.items():
+        last = copy.applied
+        found.append(
+            (SavedRange(group, copy.state, (last.epoch, last.index), last.configuration.voters, node), pairs(range_id))
         )
-        for at, one in copies.held.items()
-    ]
+    return found
 
 
 def choose_ranges(copies: Sequence[SavedRange]) -> Chosen:
@@ -68,7 +72,7 @@ def choose_ranges(copies: Sequence[SavedRange]) -> Chosen:
             start, range_id = min(later, default=(END, 0))
             continue
         ranges.append(best := max(by_id[range_id], key=lambda one: one.position))
-        doubtful_count += 2 * len(by_id[range_id]) <= len(best.voters)
+        doubtful_count += 2 * sum(one.node in best.voters for one in by_id[range_id]) <= len(best.voters)
         start, range_id = best.state.end, best.state.right
     return Chosen(ranges, gaps, doubtful_count)
 
