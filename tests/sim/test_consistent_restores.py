@@ -142,9 +142,12 @@ async def test_jobs_take_effect_once_after_every_kind_of_restore(bed, options, s
     timeline = bed.timeline
     assert before_backup <= await require_consistent(bed, timeline.of_backup(2))
     assert acknowledged[max(acknowledged)] <= await require_consistent(bed, timeline.latest())
+    log = [one for one in bed.repository.segments() if one.part == "keyspace.orders"]
+    commits = [(key.decode(), at) for at, (key, _, _) in bed.repository.rows(log, 0)]
     for time_us, orders in acknowledged.items():
         found = await require_consistent(bed, timeline.before(time_us))
-        assert options["group_count"] > 1 or orders <= found
+        # After a range has changed its leader, commit times are ahead of the clocks.
+        assert options["group_count"] > 1 or orders - found <= {key for key, at in commits if at >= time_us}
         assert len(found) <= len(orders) + len(tasks)
     indexes = [int(line.split()[4]) for line in timeline.search(b"a1-") if " group " in line]
     group = 1 + place_of(bed.db.queue("a").key, options["group_count"])
