@@ -317,8 +317,6 @@ def test_bad_sources_names_and_urls_are_refused(db):
     ]:
         with pytest.raises(UsageError, match=cause):
             quorate.sql.open(source, name)
-    with pytest.raises(UsageError, match="default keyspace"):
-        db.queue("mail").put_in(quorate.sql.open(db.ranges("shop"), "app"), 1)
     db.put(layout.Layout("newer").head, b"\2")
     with pytest.raises(sqlite3.OperationalError, match="has format 2"):
         quorate.sql.open(db, "newer")

@@ -13,6 +13,7 @@ from quorate.client.lock_cycles import enclosing_blocks, set_enclosing_blocks
 from quorate.client.locks import Held, Lock
 from quorate.client.participants import SqlConnection, add_command
 from quorate.client.ranges.indexes import Catalog, Indexer, Term, entry_of, entry_span
+from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, to_time, transactional
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
@@ -37,6 +38,7 @@ __all__ = [
     "Executor",
     "Held",
     "Indexer",
+    "InnerTransaction",
     "Isolation",
     "Item",
     "Key",

@@ -211,10 +211,8 @@ class Transaction:
     def tx_in(self, keyspace: RangeKeyspace | str) -> RangeTransaction:
         """Return the part of this transaction in a keyspace in ranges. It has indexes, and no key prefix."""
         name = keyspace if isinstance(keyspace, str) else keyspace.name
-        if self.db is None:
-            raise UsageError("only a transaction from db.transaction() can have a part in ranges")
         if not isinstance(inner := self.participants.get((InnerTransaction, name)), InnerTransaction):
-            self.enlist((InnerTransaction, name), inner := InnerTransaction(self.db.ranges(name)._channel, self))
+            self.enlist((InnerTransaction, name), inner := InnerTransaction(self, name))
         return inner
 
     def enlist(self, name: object, participant: Participant) -> None:
@@ -236,6 +234,9 @@ class Transaction:
 
     async def changed_key(self) -> bytes | None:
         """Return the first key that has changed since the transaction read it, or None."""
+        for one in list(self.participants.values()):
+            if isinstance(one, InnerTransaction) and (changed := await one.changed_key()):
+                return changed
         keys = sorted(self._watches)
         try:
             versions = await self._executor.read([b"QUORATE.VERSIONS", *keys], "linearizable") if keys else []
@@ -253,13 +254,21 @@ class Transaction:
         if not self.participants:
             return await self._commit([])
         try:
-            replies = await self._commit([await one.prepare() for one in self.participants.values()])
+            replies = await self._commit(await self._prepare())
         except Conflict:
             self.has_conflict = True
             self.leave()
             raise
         self.leave()
         return replies
+
+    async def _prepare(self) -> list["Transaction"]:
+        """Return the parts of the participants. A part may have participants too."""
+        parts: list[Transaction] = []
+        for participant in list(self.participants.values()):
+            part = await participant.prepare()
+            parts += [*await part._prepare(), part]
+        return parts
 
     async def _commit(self, parts: list["Transaction"]) -> list[Any]:
         watches = [(0, key, version) for one in (*parts, self) for key, version in one._watches.items()]
@@ -282,7 +291,12 @@ class Transaction:
             self.has_conflict = True
             raise Conflict("a key that was read has changed; nothing was applied")
         replies, self._is_applied = replies[len(checks) :], True
-        self.replies, self._has_ended = list(replies[len(added) :]), True
+        for part in parts:
+            part.replies, replies = replies[: len(part._commands)], replies[len(part._commands) :]
+            part._is_applied = True
+        for part in parts:
+            part.leave()
+        self.replies, self._has_ended = list(replies), True
         return self.replies
 
     async def __aenter__(self) -> Self:

@@ -69,7 +69,7 @@ class Location:
 
     def can_commit_queues_of(self, other: "Location") -> bool:
         """Return whether a transaction of this database can put jobs into the queues of a location."""
-        if self.keyspace or self.cluster != other.cluster:
+        if self.cluster != other.cluster:
             return False
         return _place_of(self.name, self._group_count) == _place_of(other.name, self._group_count)
 

@@ -6,7 +6,7 @@ import functools
 import inspect
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, cast
 
@@ -38,9 +38,13 @@ class _PatientExecutor:
         return getattr(self._db.executor, name)
 
     async def read(self, args: list[bytes], consistency: Consistency) -> Any:
+        return await self.patiently(self._db.executor.read, args, consistency)
+
+    async def patiently(self, read: Callable[..., Awaitable[Any]], *args: object) -> Any:
+        """Make a read of any kind. The parts of the transaction in ranges call it too."""
         while True:
             try:
-                return await self._db.executor.read(args, consistency)
+                return await read(*args)
             except OUTAGES:
                 if self._db.is_closed or not self._held.remaining:
                     raise

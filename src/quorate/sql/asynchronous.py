@@ -6,8 +6,8 @@ import sqlite3
 from collections.abc import Awaitable, Callable
 from typing import Any, cast
 
-from quorate.api import BorrowedDatabase, BorrowedLoop, SyncRangeKeyspace, SyncTransaction
-from quorate.client import Database, RangeKeyspace, Transaction
+from quorate.api import BorrowedDatabase, BorrowedLoop, SyncRangeKeyspace, SyncRangeTransaction, SyncTransaction
+from quorate.client import Database, InnerTransaction, RangeKeyspace, RangeTransaction, Transaction
 from quorate.kernel.errors import Refused, UsageError
 from quorate.services import Client
 from quorate.sql import databases, dbapi
@@ -59,22 +59,26 @@ class _Thread:
 
 
 async def open_async(
-    source: Client | RangeKeyspace | Transaction | databases.Source, name: str | None = None, **options: Any
+    source: Client | RangeKeyspace | Transaction | RangeTransaction | databases.Source,
+    name: str | None = None,
+    **options: Any,
 ) -> AsyncDatabase:
     """Open a database without blocking the event loop. The keywords are those of `open`.
 
     Args:
-        source: A client, an app, a keyspace in ranges, a URL, or a transaction that commits the rows, such as `job.tx`.
+        source: See `open`.
         name: The name of the database; by default the one in the URL.
         options: See `open`.
     """
     loop = asyncio.get_running_loop()
-    if isinstance(source, Transaction) and source.db is not None:
-        key = (_Thread, name)
-        if not isinstance(thread := source.participants.get(key), _Thread):
-            joined = SyncTransaction(BorrowedLoop(loop), source)
+    tx, keyspace = (source.store_transaction, source.keyspace) if isinstance(source, InnerTransaction) else (source, "")
+    if isinstance(tx, Transaction) and tx.db is not None:
+        key = (_Thread, keyspace, name)
+        if not isinstance(thread := tx.participants.get(key), _Thread):
+            outer = SyncTransaction(BorrowedLoop(loop), tx)
+            joined = outer.tx_in(keyspace) if keyspace else outer
             # Before the participant of the database, which the thread adds, so that it is prepared first.
-            source.enlist(key, thread := _Thread(source.db))
+            tx.enlist(key, thread := _Thread(tx.db))
             thread.opening = thread.connection._open(functools.partial(databases.open, joined, name, **options))
         await asyncio.shield(thread.opening)
         return thread.connection
@@ -82,6 +86,8 @@ async def open_async(
         source = BorrowedDatabase(source, loop)
     elif isinstance(source, RangeKeyspace):
         source = SyncRangeKeyspace(BorrowedLoop(loop), source)
+    elif isinstance(source, RangeTransaction):
+        source = SyncRangeTransaction(BorrowedLoop(loop), source)
     elif not isinstance(source, databases.Source):
         raise UsageError(
             "a database needs a client, its db.ranges(…), a transaction such as job.tx, or a URL; "

@@ -46,7 +46,7 @@ def commit_work(keyspace: SyncRangeKeyspace, work: Work) -> None:
     try:
         _commit_at_once(keyspace, work)
     except TooLarge:
-        if not work.writes:
+        if not work.writes and not work.steps:
             work.tx.check_reads()
         elif sum(len(key) + len(work.writes[key] or b"") for key in work.row_keys) > ARGUMENT_BYTES_MAX:
             raise
@@ -55,7 +55,7 @@ def commit_work(keyspace: SyncRangeKeyspace, work: Work) -> None:
 
 
 def _commit_at_once(keyspace: SyncRangeKeyspace, work: Work) -> None:
-    _write(work.tx, work.writes)
+    _add(work.tx, work)
     if work.writes and (work.lock is not None or work.has_notice):
         work.tx.__exit__(Conflict, None, None)
         _wait_while(lambda: keyspace.get(NOTICE_KEY) is not None, _NOTICE_S)
@@ -63,16 +63,28 @@ def _commit_at_once(keyspace: SyncRangeKeyspace, work: Work) -> None:
         try:
             work.tx.__exit__(None, None, None)
         except Conflict:
-            if not _OWN_KEYS[0] <= (work.tx.conflict_key or b"") < _OWN_KEYS[1]:
+            key = work.tx.conflict_key  # a commit together with services does not report it
+            if work.tx._inner.conflict is None or not (_OWN_KEYS[0] <= key < _OWN_KEYS[1] if key else work.steps):
                 raise
         else:
             return
 
     def repeat(tx: SyncRangeTransaction) -> None:
         tx.inherit_reads(work.tx, ignored=_OWN_KEYS)
-        _write(tx, work.writes)
+        _add(tx, work)
 
     _run_unlocked(keyspace, work, repeat, writes_schema=SCHEMA_KEY in work.writes)
+
+
+def hand_over(keyspace: SyncRangeKeyspace, work: Work) -> None:
+    """Add a work to its transaction, which a service commits. After waiting for a large commit, raise Conflict."""
+    if work.writes and work.lock is not None:
+        with _before_the_decision():
+            _outlast(keyspace, work.lock)
+        work.tx.raise_conflict(SCHEMA_KEY)
+    if work.writes and work.has_notice:
+        _wait_while(lambda: keyspace.get(NOTICE_KEY) is not None, _NOTICE_S)
+    _add(work.tx, work)
 
 
 def _commit_in_steps(keyspace: SyncRangeKeyspace, work: Work) -> None:
@@ -85,6 +97,11 @@ def _commit_in_steps(keyspace: SyncRangeKeyspace, work: Work) -> None:
             work.tx.raise_conflict(SCHEMA_KEY)
         tx.put(key, value)
 
+    def decide(tx: SyncRangeTransaction) -> None:
+        write_locked(tx, SCHEMA_KEY, msgpack.encode(replace(lock, stage="committed", schema=work.schema())))
+        for step in work.steps:
+            tx._inner._join(step)
+
     try:
         with _before_the_decision():
             _run_unlocked(keyspace, work, lambda tx: tx.put(SCHEMA_KEY, msgpack.encode(lock)), writes_schema=True)
@@ -92,8 +109,7 @@ def _commit_in_steps(keyspace: SyncRangeKeyspace, work: Work) -> None:
             for number, part in enumerate(parts):
                 stage = partial(write_locked, key=JOURNAL[0] + number.to_bytes(4), value=part)
                 keyspace.run(stage, isolation="serializable")
-        committed = msgpack.encode(replace(lock, stage="committed", schema=work.schema()))
-        keyspace.run(partial(write_locked, key=SCHEMA_KEY, value=committed), isolation="serializable")
+        keyspace.run(decide, isolation="serializable")
     finally:
         with contextlib.suppress(OperationError):  # the next writer continues
             _release(keyspace, lock.owner)
@@ -189,6 +205,12 @@ def _release(keyspace: SyncRangeKeyspace, owner: bytes) -> None:
 
     while keyspace.run(maybe_step, isolation="serializable"):
         pass
+
+
+def _add(tx: SyncRangeTransaction, work: Work) -> None:
+    _write(tx, work.writes)
+    for step in work.steps:
+        tx._inner._join(step)
 
 
 def _write(tx: SyncRangeTransaction, writes: Writes) -> None:

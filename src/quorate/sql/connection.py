@@ -13,7 +13,9 @@ from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.kernel.errors import Conflict, IndefiniteError, OperationError, TooLarge
 from quorate.sql import errors, migration
 from quorate.sql.commits import commit_work
+from quorate.sql.databases.keys import Step
 from quorate.sql.engine import Engine, Result
+from quorate.sql.joined_tables import joined_tables
 from quorate.sql.schema import Row
 from quorate.sql.text import quoted, words_of
 from quorate.sql.work import Work
@@ -54,7 +56,8 @@ class Connection:
     """A connection for one thread. `with connection:` commits, or rolls back after an exception.
 
     Args:
-        keyspace: `db.ranges(name)` of a database from `quorate.sync`.
+        keyspace: `db.ranges(name)` of a database from `quorate.sync`; or `job.tx_in(name)` or the like, which then
+            commits all statements that were not rolled back, and has one connection.
         autocommit: Commit each statement outside of BEGIN, and repeat it after conflicts. By default, the first
             statement begins a transaction.
         isolation: Weaker levels are not offered, because they would not keep indexes correct.
@@ -64,15 +67,29 @@ class Connection:
     text_factory = _refused("text_factory")
     isolation_level = _refused("isolation_level")
 
+    def __new__(cls, keyspace: object = None, *_args: object, **_options: object) -> Self:
+        """Return the connection that a transaction has already, or a new one."""
+        joined = joined_tables(keyspace)
+        return joined.connection if joined is not None and joined.connection else super().__new__(cls)
+
     def __init__(
         self,
-        keyspace: SyncRangeKeyspace,
+        keyspace: SyncRangeKeyspace | SyncRangeTransaction,
         *,
         autocommit: bool = False,
         isolation: Literal["serializable", "strict-serializable"] = "serializable",
     ) -> None:
+        self._joined = joined_tables(keyspace)
+        if self._joined is not None:
+            if autocommit:
+                raise errors.unsupported("autocommit inside the transaction of a handler")
+            if self._joined.connection is self:
+                return
+            keyspace = self._joined.blocking_keyspace
         if not isinstance(keyspace, SyncRangeKeyspace):
-            raise errors.ProgrammingError(f"expected quorate.sync.connect(…).ranges(name), got {type(keyspace)}")
+            raise errors.ProgrammingError(
+                f"expected quorate.sync.connect(…).ranges(name) or job.tx_in(name), got {type(keyspace)}"
+            )
         if isolation not in ("serializable", "strict-serializable"):
             raise errors.unsupported(f"isolation {isolation!r}")
         self.autocommit = autocommit
@@ -83,6 +100,8 @@ class Connection:
         self._savepoints: list[tuple[str | None, int]] = []
         self._is_closed = False
         self._thread = threading.current_thread()
+        if self._joined is not None:
+            self._joined.connection = self
 
     @property
     def in_transaction(self) -> bool:
@@ -105,16 +124,20 @@ class Connection:
         """Commit the open transaction, if there is one. It ends even if this raises."""
         with self._calling():
             work, self._work = self._work, None
-            if work is not None:
+            if work is not None and self._joined is None:
                 commit_work(self._keyspace, work)
 
     def rollback(self) -> None:
         """Discard the open transaction, if there is one. It holds nothing on the nodes."""
         self._require_own_thread()
+        if self._joined is not None and self._work is not None:
+            self._work.undo(self._savepoints[0][1])
         self._work = None
 
     def close(self) -> None:
-        """Roll back and close this connection, but not the database."""
+        """Roll back and close this connection, but not the database. That of a handler ends with its transaction."""
+        if self._joined is not None:
+            return
         self.rollback()
         self._engine.sqlite.close()
         self._is_closed = True
@@ -135,6 +158,8 @@ class Connection:
         self._require_own_thread()
         if self._is_closed:
             raise errors.InterfaceError("the connection is closed")
+        if self._joined is not None:
+            self._joined._require_open()
         try:
             yield
         except KeyError as cause:
@@ -143,9 +168,22 @@ class Connection:
             raise next(ours for kind, ours in _ERRORS.items() if isinstance(cause, kind))(str(cause)) from cause
 
     def _begin(self) -> Work:
-        self._work = Work(self._keyspace.transaction(isolation=self._isolation).__enter__())
-        self._savepoints = [(None, 0)]
+        if self._joined is not None:
+            self._work = self._joined.work
+        else:
+            self._work = Work(self._keyspace.transaction(isolation=self._isolation).__enter__())
+        self._savepoints = [(None, self._work.mark())]
         return self._work
+
+    def _join(self, step: Step) -> None:
+        """Add the commands of a service to the open transaction, as an INSERT would add a row."""
+
+        def add(work: Work) -> None:
+            work.schema()
+            work.join(step)
+
+        with self._calling():
+            self._alone(add) if self._work is None and self.autocommit else add(self._work or self._begin())
 
     def _execute(self, text: str, parameters: Parameters) -> Result:
         with self._calling():

@@ -14,6 +14,7 @@ from sortedcontainers import SortedDict
 from quorate.api import SyncRangeTransaction
 from quorate.kernel.errors import TooLarge
 from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX
+from quorate.sql.databases.keys import Step
 from quorate.sql.errors import DataError
 
 Writes: TypeAlias = dict[bytes, bytes | None]
@@ -84,7 +85,9 @@ class Work:
         self._journal = SortedDict()
         self._cache = _Cache()
         # For each write: the key, whether it was written before, and that value.
-        self._undo: list[tuple[bytes, bool, bytes | None]] = []
+        self._undo: list[tuple[bytes, bool, bytes | None] | None] = []
+        # What services have added to the commit. Each has a None in the list above.
+        self.steps: list[Step] = []
 
     def schema(self) -> bytes | None:
         """Return the encoded schema."""
@@ -194,6 +197,11 @@ class Work:
                 "split it, or run CREATE INDEX and DROP with autocommit"
             )
 
+    def join(self, step: Step) -> None:
+        """Add the commands of a service."""
+        self.steps.append(step)
+        self._undo.append(None)
+
     def mark(self) -> int:
         """Return the present point, for `undo`."""
         return len(self._undo)
@@ -201,7 +209,10 @@ class Work:
     def undo(self, mark: int) -> None:
         """Forget the writes after a point. The reads are still checked by the commit."""
         while len(self._undo) > mark:
-            key, was_written, value = self._undo.pop()
+            if (write := self._undo.pop()) is None:
+                self.steps.pop()
+                continue
+            key, was_written, value = write
             if was_written:
                 self.writes[key] = value
             else:

@@ -1,27 +1,58 @@
 """A transaction over ranges inside the transaction of a job, a step, an event or `db.transaction()`."""
 
+import contextlib
 import weakref
-from typing import TYPE_CHECKING, Any, Self
+from functools import partial
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from quorate.client.locks import Held
 from quorate.client.ranges.channel import Channel
 from quorate.client.ranges.transaction import RangeTransaction
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import OperationError, UsageError
+from quorate.protocols.transactions import Check, Claim
 
 if TYPE_CHECKING:
     from quorate.client.ranges.keyspace import RangeKeyspace
     from quorate.client.transaction import Transaction
 
 
+class _PatientChannel:
+    """A channel whose reads wait through an outage, if those of the outer transaction do."""
+
+    def __init__(self, channel: Channel, patiently: Any) -> None:
+        self._channel = channel
+        self.ask, self.prepare, self.find_index = (
+            partial(patiently, request) for request in (channel.ask, channel.prepare, channel.find_index)
+        )
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._channel, name)
+
+    pages = Channel.pages
+
+
 class InnerTransaction(RangeTransaction):
     """A serializable transaction over ranges that commits with a transaction of the store; see `Participant`."""
 
-    def __init__(self, channel: Channel, outer: "Transaction | RangeTransaction") -> None:
+    def __init__(self, outer: "Transaction | RangeTransaction", keyspace: str) -> None:
+        if outer.db is None:
+            raise UsageError("only a transaction from db.transaction() can have a part in ranges")
+        self.keyspace = keyspace
+        channel = self._shared_channel = outer.db.ranges(keyspace)._channel
+        if patiently := None if isinstance(outer, RangeTransaction) else getattr(outer._executor, "patiently", None):
+            channel = cast("Channel", _PatientChannel(channel, patiently))
         super().__init__(channel, "serializable", db=outer.db)
-        # Weak, so that a transaction that is dropped releases its participants at once.
-        self._outer = weakref.ref(outer)
         self._stage = "open"
         self._part: Transaction | None = None
+        # Weak, so that a transaction that is dropped releases its participants at once.
+        self._outer = weakref.ref(outer)
+
+    @property
+    def store_transaction(self) -> "Transaction":
+        """The outer transaction, for SQL. Raise UsageError if that is one over ranges."""
+        if isinstance(outer := self.outer, RangeTransaction):
+            raise UsageError("SQL cannot join the transaction of a keyspace; use db.transaction().tx_in(…)")
+        return outer
 
     @property
     def outer(self) -> "Transaction | RangeTransaction":
@@ -56,6 +87,12 @@ class InnerTransaction(RangeTransaction):
         """Raise UsageError."""
         raise UsageError("this is a part of another transaction; call commit() on that one")
 
+    async def changed_key(self) -> bytes | None:
+        """Return a name for a key that has changed since this transaction read it, or None."""
+        compared = self._compared()
+        key = (await self._shared_channel.ask(Check(compared, self.read_time))).key if compared else None
+        return None if key is None else b"%b %b" % (self.keyspace.encode(), key)
+
     async def prepare(self) -> "Transaction":
         """Return the commit of this transaction, and the commands of the services that have joined it."""
         if self._part is None:
@@ -64,6 +101,21 @@ class InnerTransaction(RangeTransaction):
         return self._part
 
     def finish(self, *, is_applied: bool) -> None:
-        """End it. Locks that the commit has not released end with their lease."""
-        del is_applied
+        """End it, and release its advisory locks in the background."""
         self._stage = "ended"
+        if is_applied and self._part is not None and self._writes:
+            self.commit_time = self._part.replies[-1]
+            self._shared_channel.seen = max(self._shared_channel.seen, self.commit_time)
+            self._claimed.difference_update(self._compared().points, self._writes)
+        renewal, self._renewal = self._renewal, None
+        if renewal is not None and self._claimed:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                renewal.get_loop().call_soon_threadsafe(self._release)
+
+    def _release(self) -> None:
+        async def release() -> None:
+            with contextlib.suppress(OperationError):  # their lease ends them
+                await self._shared_channel.ask(Claim(self._owner, sorted(self._claimed), is_release=True))
+
+        if self.db is not None and not self.db.is_closed:
+            self.db.spawn(release(), "release advisory locks")

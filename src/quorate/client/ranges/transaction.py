@@ -365,8 +365,7 @@ class RangeTransaction:
                 tx.enlist((InnerTransaction, name), inner)
 
             self._join(enlist)
-            assert self.db is not None, "`_join` has checked it"
-            inner = self._others[name] = InnerTransaction(self.db.ranges(name)._channel, self)
+            inner = self._others[name] = InnerTransaction(self, name)
         return self._others.get(name, self)
 
     def _join(self, step: "Callable[[Transaction], Awaitable[None]]") -> None:

@@ -25,7 +25,7 @@ from quorate.sql.databases.vfs import open_engine
 from quorate.sql.dbapi.statements import Statement
 
 T = TypeVar("T")
-Source: TypeAlias = App | SyncDatabase | SyncRangeKeyspace | SyncTransaction | str
+Source: TypeAlias = App | SyncDatabase | SyncRangeKeyspace | SyncTransaction | SyncRangeTransaction | str
 
 # For statements that SQLite has marked as not read-only.
 _WRITE: Final = re.compile(r"\s*(?:begin|with)\b", re.IGNORECASE)
@@ -126,11 +126,6 @@ class Database(dbapi.Connection):
 
     def _join(self, step: Step) -> None:
         """Add the commands of a service to the open transaction, as an INSERT would add a row."""
-        if keyspace := self._file.session.store.pages.keys.name:
-            raise UsageError(
-                f"queues, streams and workflows cannot commit with a database in the keyspace {keyspace!r}, because "
-                "they are in the default keyspace; open the database there"
-            )
         with self._using() as engine:
             self._outbox = self._outbox or Outbox(engine, self._file.steps)
             self._outbox.waiting.append(step)
@@ -161,6 +156,8 @@ class _Place(NamedTuple):
     db: client.Database
     keyspace: str
     name: str
+    # The transaction that commits the rows.
+    tx: client.Transaction | None = None
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         try:
@@ -177,11 +174,14 @@ def _place_of(source: Source, name: str | None) -> _Place:
         source = source.sync
     if isinstance(source, SyncDatabase):
         return _Place(source._loop, source._inner, "", name or "")
-    if isinstance(source, SyncRangeKeyspace | SyncTransaction) and (db := source._inner.db) is not None:
-        keyspace = source._inner.name if isinstance(source, SyncRangeKeyspace) else ""
-        return _Place(source._loop, db, keyspace, name or "")
+    if isinstance(source, SyncRangeKeyspace) and (db := source._inner.db) is not None:
+        return _Place(source._loop, db, source._inner.name, name or "")
+    if isinstance(source, SyncTransaction) and (db := source._inner.db) is not None:
+        return _Place(source._loop, db, "", name or "", source._inner)
     if isinstance(source, SyncRangeTransaction):
-        raise UsageError("a database cannot join a transaction over ranges; open it on the keyspace itself")
+        if not isinstance(inner := source._inner, client.InnerTransaction) or inner.db is None:
+            raise UsageError("a database cannot join the transaction of a keyspace; use db.transaction().tx_in(…)")
+        return _Place(source._loop, inner.db, inner.keyspace, name or "", inner.store_transaction)
     raise UsageError(
         "a database needs a client of quorate.sync, its db.ranges(…), a transaction such as job.tx, or a URL; got "
         f"{type(source).__name__}. In asyncio programs, use quorate.sql.open_async"
@@ -205,7 +205,8 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     """Open a database. It is created by its first write. The other keywords are those of `sqlite3.connect`.
 
     Args:
-        source: A client, an app, a keyspace in ranges, a URL, or a transaction that commits the rows, such as `job.tx`.
+        source: A client, an app, a keyspace in ranges, a URL, or a transaction that commits the rows, such as `job.tx`
+            or `job.tx_in(keyspace)`.
         name: The name of the database; by default the one in the URL.
         timeout: Time for which a write waits for other writers.
         factory: A subclass of `Database`.
@@ -223,13 +224,13 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     store = store_of(place.db, place.keyspace, place.name)
     options: dict[str, Any] = {"detect_types": detect_types, "isolation_level": isolation_level}
     options |= {"cached_statements": cached_statements, "autocommit": autocommit}
-    if isinstance(source, SyncTransaction):
-        joined = source._inner.participants.get(store)
+    if place.tx is not None:
+        joined = place.tx.participants.get(store)
         if not isinstance(joined, Participant):
             session = JoinedSession(place.runner, store, timeout)
             connection = _JoinedDatabase(session, check_same_thread=False, **options)
             joined = Participant(connection, session, connection._end_with_transaction)
-            source._inner.enlist(store, joined)
+            place.tx.enlist(store, joined)
         assert isinstance(joined.connection, Database), "it was opened here"
         return joined.connection
     if not store.is_checked:
@@ -248,7 +249,6 @@ def names(source: Source) -> list[str]:
 
 def drop(source: Source, name: str | None = None, *, timeout: TimeSpan = 5.0) -> None:
     """Remove a database, if it exists. Open connections then see an empty one. After an error, call it again."""
-    if isinstance(source, SyncTransaction):
+    if (place := _place_of(source, name)).tx is not None:
         raise UsageError("a database cannot be dropped inside a transaction")
-    place = _place_of(source, name)
     place.run(store_of(place.db, place.keyspace, place.name).drop(parse_span(timeout, "timeout")))

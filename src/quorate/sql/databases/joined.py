@@ -120,7 +120,7 @@ class JoinedSession(Session):
             commit = Commit(pages, self._head, self._changes)
             await commit.prepare()
             self._new_head, write = commit.head, commit.write
-        write.add_to(part)
+        await pages.keys.add(write, part)
         for step in self._steps:
             await step(part)
         return part

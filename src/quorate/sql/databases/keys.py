@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias, TypeVar
 
-from quorate.client import Database, RangeKeyspace, RangeTransaction, Transaction
+from quorate.client import Database, InnerTransaction, RangeKeyspace, RangeTransaction, Transaction
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, IndefiniteError, NotLeader, Overloaded, Unreachable
 from quorate.store import prefix_end
@@ -42,11 +42,25 @@ class Write:
         if self.deletes:
             tx.execute(b"DEL", *self.deletes)
 
+    async def add_to_ranges(self, tx: RangeTransaction) -> None:
+        """Make it a part of a transaction over ranges. Raise Unexpected."""
+        keys = list(self.expected)
+        for first in range(0, len(keys), _KEY_COUNT_MAX):
+            some = keys[first : first + _KEY_COUNT_MAX]
+            for key, value in zip(some, await tx.get_many(some), strict=True):
+                start = self.expected[key]
+                if not ((value or b"").startswith(start) if start else value is None):
+                    raise Unexpected(f"{key!r} has changed")
+        for key, value in self.puts.items():
+            tx.put(key, value)
+        for key in self.deletes:
+            tx.delete(key)
+
 
 class Keys(Protocol):
     """A keyspace."""
 
-    # Empty for the default keyspace, the only one in which `write` takes steps.
+    # Empty for the default keyspace.
     name: str
 
     async def get(self, key: bytes) -> bytes | None:
@@ -60,6 +74,9 @@ class Keys(Protocol):
 
     async def write(self, write: Write, steps: Sequence[Step] = ()) -> None:
         """Apply a write. Raise Unexpected, or any error of a request."""
+
+    async def add(self, write: Write, tx: Transaction) -> None:
+        """Make a write a part of a transaction of the store. This or the commit may raise Conflict."""
 
 
 class DefaultKeys:
@@ -100,6 +117,10 @@ class DefaultKeys:
             else:
                 return
 
+    async def add(self, write: Write, tx: Transaction) -> None:
+        """See `Keys`."""
+        write.add_to(tx)
+
 
 class RangeKeys:
     """A keyspace in ranges."""
@@ -122,27 +143,26 @@ class RangeKeys:
 
     async def write(self, write: Write, steps: Sequence[Step] = ()) -> None:
         """See `Keys`."""
-        assert not steps, "services cannot join a transaction over ranges"
+        attempts: list[RangeTransaction] = []
 
         async def body(tx: RangeTransaction) -> None:
-            keys = list(write.expected)
-            for first in range(0, len(keys), _KEY_COUNT_MAX):
-                some = keys[first : first + _KEY_COUNT_MAX]
-                for key, value in zip(some, await tx.get_many(some), strict=True):
-                    start = write.expected[key]
-                    if not ((value or b"").startswith(start) if start else value is None):
-                        raise Unexpected(f"{key!r} has changed")
-            for key, value in write.puts.items():
-                tx.put(key, value)
-            for key in write.deletes:
-                tx.delete(key)
+            attempts[:] = [tx]
+            await write.add_to_ranges(tx)
+            for step in steps:
+                tx._join(step)
 
         try:
             await self._keyspace.run(body, isolation="serializable")
         except Conflict as cause:
-            if isinstance(cause, Unexpected):
-                raise
+            if attempts and attempts[0].conflict is None:
+                raise Unexpected(str(cause)) from None
             raise Overloaded(str(cause)) from cause  # a range without a leader keeps the keys locked
+
+    async def add(self, write: Write, tx: Transaction) -> None:
+        """See `Keys`. It has a snapshot of its own, because that of the handler may be older than the turn."""
+        inner = InnerTransaction(tx, self.name)
+        await write.add_to_ranges(inner)
+        tx.enlist(self, inner)
 
 
 def span_of(prefix: bytes) -> tuple[bytes, bytes]:
