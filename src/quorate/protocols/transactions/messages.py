@@ -91,15 +91,15 @@ def joined_spans(spans: list[Span]) -> list[Span]:
 
 
 def with_group(keys: Keys, group: int) -> Keys:
-    """Return the keys of a joint commit, as its ranges store them: with a span beyond all keys that names its group."""
-    return Keys(keys.points, [*keys.spans, (END, END + group.to_bytes(4))])
+    """Return the keys of a joint commit, as its ranges store them: with an empty span that names its group."""
+    return Keys(keys.points, [*keys.spans, (group.to_bytes(4), b"")])
 
 
 def split_group(everything: Keys) -> tuple[Keys, int]:
     """Undo `with_group`. The group is 0 if the ranges decide alone."""
-    if not everything.spans or everything.spans[-1][0] != END:
+    if not everything.spans or everything.spans[-1][1]:
         return everything, 0
-    return Keys(everything.points, everything.spans[:-1]), int.from_bytes(everything.spans[-1][1][len(END) :])
+    return Keys(everything.points, everything.spans[:-1]), int.from_bytes(everything.spans[-1][0])
 
 
 # -- from a client to a gateway, which cuts them by range --------

@@ -60,6 +60,8 @@ class Gateway:
         self._settled: dict[bytes, list[bytes]] = {}
         # Joint commits that are resolved everywhere, by the group that still has their record.
         self._recorded: dict[int, list[Coordinator]] = {}
+        # Joint commits that were decided in this turn.
+        self._decided: list[Coordinator] = []
 
     async def run(self, request: Request) -> Response:
         """Run a valid request."""
@@ -148,6 +150,21 @@ class Gateway:
         if self.clock.error_us:  # the gateway of the writer may still be waiting
             await self._outlast(max(row[1] for row in rows))
         return Rows(pages[0].at, rows)
+
+    def read_copy(self, keys: list[bytes]) -> Rows | None:
+        """Read sorted keys from the copies on this node, however old they are; None if a key is elsewhere or locked."""
+        everything = Keys(keys)
+        reports = self._shared.directory.cover(everything) or []
+        local = [one for to in reports if (one := self._replicas.get(to.id)) and one.machine.serves(to.epoch)]
+        if not local or len(local) < len(reports):
+            return None
+        at, rows = min([one.state.time for one in local]), []
+        for one in local:
+            own = everything.within(one.state.start, one.state.end)
+            if at <= one.state.floor or one.machine.locked(own, one.state.time) is not None:
+                return None
+            rows += one.machine.versions.lookup(own.points, at, one.state.floor).rows
+        return Rows(at, rows)
 
     async def _get_bundle(self, get: Get) -> Rows:
         """Give up early, so that one unavailable range does not hold back unrelated reads."""
@@ -315,11 +332,22 @@ class Gateway:
         self.counts["commits" if time else "aborts"] += 1
         self.clock.observe(time)
         if not self._shared.context.env.buggify("ranges: the gateway does not resolve"):
-            self._shared.spawn(self._resolve(coordinator))
+            if not self._decided:
+                self._shared.spawn(self._resolve_decided())
+            self._decided.append(coordinator)
+
+    async def _resolve_decided(self) -> None:
+        decided, self._decided = self._decided, []
+        await self._resolve_all(decided)
 
     def finish_in_doubt(self, coordinator: Coordinator) -> None:
         """Finish a part of a joint commit whose decision was sent, but not answered."""
         self._shared.spawn(self._resolve(coordinator))
+
+    async def wait_for_votes(self, time: int) -> None:
+        """Wait until a joint commit may be decided. Raise Unreachable."""
+        if self.clock.error_us:
+            await self._outlast(time)
 
     async def wait_for_commit(self, time: int) -> None:
         """Wait until a commit may be acknowledged."""
@@ -386,7 +414,7 @@ class Gateway:
 
     async def _resolve_all(self, coordinators: list[Coordinator]) -> None:
         for coordinator in await self._round_for_all(coordinators):
-            self._settle(coordinator)
+            self._after_resolve(coordinator)
         for coordinator in coordinators:
             if not coordinator.is_resolved:
                 self._shared.spawn(self._resolve(coordinator))
@@ -411,12 +439,14 @@ class Gateway:
         with contextlib.suppress(Unreachable):  # the leaders of the ranges call `recover`
             if coordinator.is_undecided:
                 await self._ask_for_outcome(coordinator)
-            if not await self._round(coordinator):
-                return
-            if coordinator.group:
-                self._recorded.setdefault(coordinator.group, []).append(coordinator)
-            else:
-                self._settle(coordinator)
+            if await self._round(coordinator):
+                self._after_resolve(coordinator)
+
+    def _after_resolve(self, coordinator: Coordinator) -> None:
+        if coordinator.group:
+            self._recorded.setdefault(coordinator.group, []).append(coordinator)
+        else:
+            self._settle(coordinator)
 
     async def _forget(self, group: int, coordinators: list[Coordinator]) -> None:
         """Remove records first: as long as a range remembers a transaction, it repeats this step."""

@@ -5,27 +5,26 @@ keys are in ranges, and each of its final replies passes through the session: an
 """
 
 import asyncio
-import contextlib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
-from itertools import combinations, count
-from typing import TYPE_CHECKING, Any, Final
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.kernel import RequestKey
 from quorate.kernel.errors import (
     OUTAGE_CODES,
+    Conflict,
     DefiniteError,
     HistoryCollected,
     Overloaded,
-    Refused,
-    TooLarge,
     UsageError,
     from_code,
 )
-from quorate.protocols.transactions import COMMAND, DONE, Claim, Commit, Coordinator, Vote
+from quorate.protocols.transactions import COMMAND, DONE, Claim, Commit, Keys, Vote
 from quorate.server.part import PartContext
+from quorate.server.ranges.joint_parts import NO_ID, Part, Unit, units_of
 from quorate.server.routing.shares import Share
 from quorate.store import NIL_ARRAY, CommandError, Reply, ReplyError, decisions, named_keys, place_of, range_calls
 
@@ -35,22 +34,8 @@ if TYPE_CHECKING:
 _AGAIN: Final = object()
 # In a note: the next reply of the group's own transaction belongs here.
 _OWN: Final = None
-
-
-@dataclass(slots=True)
-class _Part:
-    """A share in ranges, and its current attempt."""
-
-    clients: "Clients"
-    share: Share
-    # The commands to run; None if the client has sent a complete commit.
-    call: range_calls.Call | None
-    commit: Commit | None = None
-    owner: bytes = b""
-    is_claimed: bool = False
-    replies: list[Reply] = field(default_factory=list)
-    # Set while it is prepared.
-    coordinator: Coordinator | None = None
+_Note: TypeAlias = tuple[bool, list[Any]]
+"""Whether the reply is a list; and for each command `_OWN`, or its reply and the unit that dates it, or -1."""
 
 
 class JointCommit:
@@ -64,7 +49,7 @@ class JointCommit:
         self._shares = shares
         self._key = key
         self._own = next((share for share in shares if not share.keyspace), None)
-        self._parts: list[_Part] = []
+        self._parts: list[Part] = []
         self._group = 1
         self._deadline = context.env.clock.now() + context.config.request_timeout
 
@@ -73,12 +58,8 @@ class JointCommit:
         self._group = self._find_group()
         try:
             self._parts = [await self._parse(share) for share in self._shares if share.keyspace]
-            async with contextlib.AsyncExitStack() as turns:
-                for part in sorted(self._parts, key=lambda part: part.share.keyspace):
-                    if part.call is not None:
-                        await turns.enter_async_context(part.clients.turns.take(part.call.keys, self._remaining_s))
-                return await self._attempts()
-        except (CommandError, HistoryCollected, Refused, TooLarge, UsageError) as cause:
+            return await self._in_turn(sorted({part.share.keyspace for part in self._parts}))
+        except (CommandError, DefiniteError, UsageError) as cause:
             reply = cause.reply if isinstance(cause, CommandError) else ReplyError(cause.code, str(cause))
             return await self._refuse(reply)
 
@@ -97,14 +78,22 @@ class JointCommit:
             raise CommandError("CROSSSLOT", "Keys in request don't hash to the same slot")
         return 1 + max(places, default=0)
 
-    async def _parse(self, share: Share) -> _Part:
+    async def _parse(self, share: Share) -> Part:
         clients, args = self._keyspaces[share.keyspace], share.command.args
         await clients.wait_for_clock()
         if args[0] == COMMAND:
-            return _Part(clients, share, None, await clients.parse_commit(args[2]))
+            return Part(clients, share, None, await clients.parse_commit(args[2]))
         if isinstance(call := clients.parse_call(args), ReplyError):
             raise CommandError(call.code, call.text)
-        return _Part(clients, share, call, owner=clients.gateway.new_id())
+        return Part(clients, share, call, Commit(NO_ID, 0, Keys(), {}))
+
+    async def _in_turn(self, names: list[str]) -> Reply:
+        """Make the attempts after the earlier requests of this node on the same keys."""
+        if not names:
+            return await self._attempts()
+        keys = [key for part in self._parts if part.share.keyspace == names[0] for key in part.keys]
+        async with self._keyspaces[names[0]].turns.take(keys, self._remaining_s):
+            return await self._in_turn(names[1:])
 
     async def _attempts(self) -> Reply:
         try:
@@ -117,124 +106,130 @@ class JointCommit:
                 await asyncio.sleep(self._context.env.rng.random() * min(1 + number, 16) / 1_000)
         finally:
             for part in self._parts:
-                if part.is_claimed and part.call is not None:
-                    part.clients.gateway.release(Claim(part.owner, sorted(set(part.call.keys))))
+                if part.is_claimed:
+                    part.clients.gateway.release(Claim(part.commit.owner, sorted(set(part.keys))))
         raise Overloaded("other clients kept changing the keys of this request; it was not executed")
 
     async def _attempt(self, *, is_first: bool) -> Any:
         for part in self._parts:
-            if part.call is not None:
+            if part.call is not None and not (is_first and part.maybe_write_blindly(part.clients.gateway.read_copy)):
                 reply = await self._run_call(part, part.call, is_first=is_first)
                 if reply is _AGAIN:
                     return reply
                 if part.share.places is not None and type(reply) is not list:
                     return await self._refuse(reply)
                 part.replies = [reply] if part.share.places is None else reply
-        parts = [part for part in self._parts if part.commit is not None and part.commit.keys]
-        if len(self._shares) == 1 and not any(part.call is None or part.commit.writes for part in parts if part.commit):
-            parts = []  # it has only read one snapshot
-        _require_apart(parts)
+        first = self._parts[0]
+        is_one_read = len(self._shares) == 1 and first.call is not None and not first.commit.writes
+        units = [] if is_one_read else units_of(self._parts)
         try:
-            for part in parts:
-                if not (vote := await self._prepare(part)).time:
-                    self._finish(parts, {})
-                    return await self._after_objection(part, vote)
+            for unit in units:
+                if not (vote := await self._prepare(unit)).time:
+                    _finish(units, {})
+                    return await self._after_objection(unit, vote)
+            for unit in units:  # before the group shows its part to any client
+                await unit.clients.gateway.wait_for_votes(_prepared(unit).time)
         except DefiniteError:
-            self._finish(parts, {})
+            _finish(units, {})
             raise
-        return await self._decide(parts)
+        return await self._decide(units)
 
-    async def _run_call(self, part: _Part, call: range_calls.Call, *, is_first: bool) -> Any:
+    async def _run_call(self, part: Part, call: range_calls.Call, *, is_first: bool) -> Any:
         gateway, keys = part.clients.gateway, sorted(set(call.keys))
         if keys and not is_first:
-            part.is_claimed = True
-            if await gateway.claim(Claim(part.owner, keys)) != DONE:
+            # One owner for each keyspace, so that parts which are prepared as one hold their locks together.
+            owners = [one.commit.owner for one in self._parts if one.clients is part.clients and one.commit.owner]
+            part.commit.owner, part.is_claimed = part.commit.owner or (owners or [gateway.new_id()])[0], True
+            if await gateway.claim(Claim(part.commit.owner, keys)) != DONE:
                 return _AGAIN
-        read, compared = await part.clients.read_for([call])
+        try:
+            read, compared = await part.clients.read_for([call])
+        except Conflict:  # it has found no strict snapshot
+            return _AGAIN
         (reply,), writes = await part.clients.run_calls([call], read)
-        part.commit = Commit(gateway.new_id(), read.at, compared, writes, part.owner)
+        part.commit = Commit(NO_ID, read.at, compared, writes, part.commit.owner)
         return reply
 
-    async def _prepare(self, part: _Part) -> Vote:
-        gateway = part.clients.gateway
+    async def _prepare(self, unit: Unit) -> Vote:
+        gateway = unit.clients.gateway
 
         async def prepare(commit: Commit) -> Vote:
-            vote, part.coordinator = await gateway.prepare(commit, self._group)
+            unit.commit = commit
+            vote, unit.coordinator = await gateway.prepare(commit, self._group)
             return vote
 
-        assert part.commit is not None, "only parts with keys are prepared"
-        return await part.clients.indexer.commit(msgspec.structs.replace(part.commit, id=gateway.new_id()), prepare)
+        try:
+            return await unit.clients.indexer.commit(replace(unit.commit, id=gateway.new_id()), prepare)
+        except HistoryCollected:  # while it read the old entries of an index
+            return Vote("collected")
 
-    async def _after_objection(self, part: _Part, vote: Vote) -> Any:
-        if part.call is not None or vote.kind == "forgotten":
+    async def _after_objection(self, unit: Unit, vote: Vote) -> Any:
+        sent = [part.commit for part in unit.parts if part.call is None]
+        if not any(commit.compared for commit in sent) or vote.kind == "forgotten":
             return _AGAIN
         if vote.kind == "collected":
             raise HistoryCollected("the transaction did not commit, because it took longer than history_s")
+        if vote.key is None or vote.key not in unit.commit.compared:  # its reads may still be valid
+            return _AGAIN
         return await self._refuse(NIL_ARRAY)
 
-    async def _decide(self, parts: list[_Part]) -> Any:
-        prepared = [
-            decisions.Prepared(part.share.keyspace, one.id, one.outcome.time)
-            for part in parts
-            if (one := part.coordinator) is not None and one.outcome is not None
-        ]
+    async def _decide(self, units: list[Unit]) -> Any:
+        prepared, note = [_prepared(unit) for unit in units], self._note(units)
         if self._context.env.buggify("ranges: the gateway is slow to decide"):
             await asyncio.sleep(
                 self._context.env.rng.random() * 4 * self._context.config.timing.election_timeout_ms / 1e3
             )
-        args = decisions.decide(prepared, self._note(parts), self._own.command if self._own else None)
+        # Only a session needs the replies in the log.
+        args = decisions.decide(prepared, b"" if self._key is None else _encode(note), self._own and self._own.command)
         reply = await self._context.ask_group(self._group, args, self._key)
-        if reply == decisions.TOO_LATE or (isinstance(reply, ReplyError) and _is_in_doubt(reply)):
-            for part in parts:
-                if part.coordinator is not None:
-                    part.clients.gateway.finish_in_doubt(part.coordinator)
-                    part.coordinator = None
+        if isinstance(reply, ReplyError) and (reply == decisions.TOO_LATE or _is_in_doubt(reply)):
+            for unit in units:  # the answer also tells the gateway which ids are too old
+                if unit.coordinator is not None:
+                    unit.clients.gateway.finish_in_doubt(unit.coordinator)
             return _AGAIN if reply == decisions.TOO_LATE else reply
         times = dict(zip(reply[1], reply[2], strict=True)) if _is_decided(reply) else {}
-        committed = [(part, times[one.id]) for part, one in zip(parts, prepared, strict=True) if one.id in times]
-        self._finish(parts, times)
-        for part, time in committed:
-            part.is_claimed = False  # the ranges have released the keys
-            await part.clients.gateway.wait_for_commit(time)
-        return _final(reply)
-
-    def _finish(self, parts: list[_Part], times: Mapping[bytes, int]) -> None:
-        for part in parts:
-            if (coordinator := part.coordinator) is not None:
-                part.clients.gateway.finish(coordinator, times.get(coordinator.id, 0))
-                part.coordinator = None
+        _finish(units, times)
+        is_own = bool(prepared) and prepared[0].id in times
+        for unit, one in zip(units, prepared, strict=True) if is_own else ():
+            for part in unit.parts:
+                part.is_claimed &= part.commit.owner != unit.commit.owner  # the ranges have released the keys
+            await unit.clients.gateway.wait_for_commit(times[one.id])
+        return _final(reply, note if is_own or self._key is None else None)
 
     async def _refuse(self, reply: Reply) -> Reply:
         """Return a reply without any effect, or that of an earlier attempt."""
         if self._key is None or (isinstance(reply, ReplyError) and reply.code in OUTAGE_CODES):
             return reply
-        args = decisions.decide([], _encode([[reply, -1]], is_list=False), None)
+        args = decisions.decide([], _encode((False, [[reply, -1]])), None)
         final: Reply = _final(await self._context.ask_group(self._group, args, self._key))
         return final
 
-    def _note(self, prepared: list[_Part]) -> bytes:
+    def _note(self, units: list[Unit]) -> _Note:
         """Return what is needed to build the reply from a decision, on any node."""
         entries: dict[int, Reply] = dict.fromkeys(self._own.places or () if self._own else (), _OWN)
-        numbers = {id(part): number for number, part in enumerate(prepared)}
+        numbers = {part: number for number, unit in enumerate(units) for part in unit.parts}
         for part in self._parts:
-            places, number = [0] if part.share.places is None else part.share.places, numbers.get(id(part), -1)
+            places, number = [0] if part.share.places is None else part.share.places, numbers.get(part, -1)
             if part.call is None:
                 entries[places[0]] = [range_calls.UNCOMMITTED if number >= 0 else 0, number]
                 continue
             for place, args, reply in zip(places, part.call.commands, part.replies, strict=True):
                 entries[place] = [reply, number if args[0] in range_calls.WITH_VERSIONS else -1]
-        return _encode([entries[place] for place in sorted(entries)], is_list=self._shares[0].places is not None)
+        return self._shares[0].places is not None, [entries[place] for place in sorted(entries)]
 
 
-def _require_apart(parts: list[_Part]) -> None:
-    """Raise UsageError if two parts would wait for each other's locks."""
-    for one, other in combinations([(part.share.keyspace, part.commit) for part in parts if part.commit], 2):
-        for (_, writer), (_, user) in ((one, other), (other, one)) if one[0] == other[0] else ():
-            if key := next((key for key in writer.writes if key in user.writes or key in user.compared), None):
-                raise UsageError(
-                    f"the transaction uses the key {key[:100]!r} of keyspace {one[0]} both with its prefix and through "
-                    "tx_in() or SQL; use one of them. Nothing was applied"
-                )
+def _prepared(unit: Unit) -> decisions.Prepared:
+    coordinator = unit.coordinator
+    assert coordinator is not None, "the unit is prepared"
+    assert coordinator.outcome is not None, "its ranges have voted"
+    return decisions.Prepared(unit.parts[0].share.keyspace, coordinator.id, coordinator.outcome.time)
+
+
+def _finish(units: list[Unit], times: Mapping[bytes, int]) -> None:
+    for unit in units:
+        if (coordinator := unit.coordinator) is not None:
+            unit.clients.gateway.finish(coordinator, times.get(coordinator.id, 0))
+            unit.coordinator = None
 
 
 def _is_in_doubt(error: ReplyError) -> bool:
@@ -245,17 +240,22 @@ def _is_decided(reply: Any) -> bool:
     return type(reply) is list and reply[:1] == [decisions.DECIDED]
 
 
-def _encode(entries: list[Reply], *, is_list: bool) -> bytes:
-    return msgspec.msgpack.encode([is_list, range_calls.pack_reply(entries)])
+def _encode(note: _Note) -> bytes:
+    return msgspec.msgpack.encode([note[0], range_calls.pack_reply(note[1])])
 
 
-def _final(reply: Any) -> Any:
+def _decode(data: bytes) -> _Note:
+    is_list, packed = msgspec.msgpack.decode(data)
+    entries: Any = range_calls.unpack_reply(packed)
+    return is_list, entries
+
+
+def _final(reply: Any, note: _Note | None = None) -> Any:
     """Return the reply for the client. A session may hold one from the time when the keys were not in ranges."""
     if not _is_decided(reply):
         return reply
-    _, _ids, times, note, own = reply
-    is_list, packed = msgspec.msgpack.decode(note)
-    entries: Any = range_calls.unpack_reply(packed)
+    _, _ids, times, stored, own = reply
+    is_list, entries = note or _decode(stored)
     own_replies = iter(own)
     replies = [
         next(own_replies)

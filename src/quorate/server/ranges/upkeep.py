@@ -121,12 +121,13 @@ class Upkeep:
 
     def _recover(self) -> None:
         state, now = self.replica.state, self._shared.now()
+        commit_wait = 2_000 * self._gateway.clock.error_us
         self._unfinished = {one: self._unfinished.get(one, now) for one in (*state.prepared, *state.unsettled)}
         for one, seen_at in self._unfinished.items():
             keys = state.prepared[one].everything if one in state.prepared else state.unsettled[one][1]
             # Asking for the outcome aborts a joint commit that still waits for its group.
             patience = 4 if one not in state.prepared else 2 if split_group(keys)[1] else 1
-            if now - seen_at > self._shared.election_timeout * patience:
+            if now - seen_at > self._shared.election_timeout * patience + commit_wait:
                 self._shared.spawn(self._gateway.recover(one, keys))
 
     def _sleep_if_idle(self, role: Leader) -> None:
