@@ -5,18 +5,34 @@ import contextvars
 import functools
 import inspect
 import os
+import re
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, cast
 
 from quorate.client import Consistency, Database, Executor, Held, Transaction, enclosing_blocks, set_enclosing_blocks
-from quorate.kernel.errors import DiskFull, IndefiniteError, NotLeader, Overloaded, Unreachable
+from quorate.kernel.errors import (
+    DiskFull,
+    IndefiniteError,
+    NotLeader,
+    Overloaded,
+    Refused,
+    TooLarge,
+    Unreachable,
+    UsageError,
+)
 from quorate.services.stopping import worker_threads
 
 OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
 """Errors that end when the cluster recovers. The request may have been applied, so it must be safe to repeat."""
 RETRY_S: Final = 0.5
+
+# The protocol of Redis gives these the same code as refusals that depend on the data, or that end with an upgrade.
+_FINAL_TEXT: Final = re.compile(
+    r"Keys in request |unknown command|unknown subcommand|wrong number of arguments|syntax error|scripts are disabled"
+    r"|is not available|is refused in keyspace|are reserved for indexes|cannot be nested|scripts cannot access"
+)
 
 # Services limit their own concurrency. In a small pool such as asyncio's, functions that call each other could
 # deadlock, and long ones would block name lookups. A thread starts only if no other is idle.
@@ -25,6 +41,13 @@ _THREAD_COUNT_MAX: Final = 10_000
 _waiting_loop: Final[contextvars.ContextVar[asyncio.AbstractEventLoop | None]] = contextvars.ContextVar(
     "quorate_waiting_loop", default=None
 )
+
+
+def is_final(error: BaseException) -> bool:
+    """Return whether an error refuses the request itself, so that running the same handler again cannot help."""
+    return isinstance(error, UsageError | TooLarge) or (
+        isinstance(error, Refused) and _FINAL_TEXT.search(str(error)) is not None
+    )
 
 
 class _PatientExecutor:

@@ -1,18 +1,22 @@
 """Functions that contend for one key all succeed, with work in proportion to their number."""
 
 import asyncio
+import itertools
 
 import pytest
 
 from quorate.client import contention
 from quorate.kernel.errors import Conflict
 from quorate.lab.campaigns import Fleet
+from quorate.server import Keyspace, Placement
 from quorate.services.workflows import Failed, current_step, step, workflow
 from quorate.sim import World
+from tests.searches import search
 
 pytestmark = pytest.mark.slow
 COUNT = 60
 CALLS = []
+WAY = {"way": "prefix"}
 
 
 @pytest.fixture
@@ -24,9 +28,10 @@ def fleet():
 
 async def take(tx, attempt=1):
     CALLS.append(attempt)
-    taken = int(await tx.get("taken") or 0)
+    tx, key = (tx.tx_in("shop"), "ken") if WAY["way"] == "tx_in" else (tx, "taken")
+    taken = int(await tx.get(key) or 0)
     await asyncio.sleep(0.01)
-    tx.put("taken", taken + 1)
+    tx.put(key, taken + 1)
 
 
 @step(attempts=1)
@@ -87,6 +92,29 @@ def test_a_conflict_uses_no_attempt_and_little_work(fleet, contend):
         return await db.get("taken")
 
     assert fleet.run(main, timeout_s=100) == b"%d" % COUNT
+    assert set(CALLS) == {1}
+    assert COUNT < len(CALLS) <= 3 * COUNT
+
+
+@pytest.mark.parametrize(
+    "case",
+    search(
+        itertools.product([with_jobs, with_runs, with_events, with_idempotency_keys], ["tx_in", "prefix"]),
+        quick_count=2,
+    ),
+)
+def test_in_ranges_too(case, monkeypatch):
+    contend, way = case
+
+    async def main(db):
+        await contend(db)
+        return await db.get("taken")
+
+    CALLS.clear()
+    monkeypatch.setitem(WAY, "way", way)
+    with World(1) as world:
+        fleet = Fleet(world, keyspaces={"shop": Keyspace(Placement("range"), database=0, prefix="ta")})
+        assert fleet.run(main, timeout_s=100) == b"%d" % COUNT
     assert set(CALLS) == {1}
     assert COUNT < len(CALLS) <= 3 * COUNT
 

@@ -16,7 +16,7 @@ from quorate.django.tasks.backend import QuorateBackend
 from quorate.django.tasks.framework import InvalidTask, base, normalize_json, signals, task_backends
 from quorate.django.tasks.records import Call, Progress, progress_key, read_progress, to_result
 from quorate.kernel.errors import Fenced, UsageError
-from quorate.services import OUTAGES, RETRY_S, Drop, encode
+from quorate.services import OUTAGES, RETRY_S, Drop, encode, is_final
 
 _ERROR_COUNT_MAX: Final = 20
 _TRACEBACK_COUNT_MAX: Final = 50_000
@@ -91,7 +91,8 @@ class _Attempt:
         errors = self._progress.errors
         errors[:] = [*errors, (f"{kind.__module__}.{kind.__qualname__}", text)][-_ERROR_COUNT_MAX:]
         attempt_count_max = self._backend.options["ATTEMPTS"]
-        if isinstance(error, Drop) or (attempt_count_max is not None and self._job.attempt >= attempt_count_max):
+        is_last = attempt_count_max is not None and self._job.attempt >= attempt_count_max
+        if is_last or isinstance(error, Drop) or is_final(error):
             self._finish("FAILED")
             return True
         self._save()

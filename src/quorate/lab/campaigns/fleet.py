@@ -2,13 +2,13 @@
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeVar
 
 from quorate.env import Env
 from quorate.kernel import NodeId, seconds
 from quorate.lab.campaigns.cluster import SimCluster
-from quorate.server import Timing
+from quorate.server import Keyspace, Timing
 from quorate.services import Client
 from quorate.sim import Host, World, make_env
 
@@ -19,11 +19,21 @@ _DRIFT_PPB: Final = 5_000_000
 
 
 class Fleet:
-    """Three nodes, and processes that use them from hosts of their own."""
+    """Three nodes or more, and processes that use them from hosts of their own."""
 
-    def __init__(self, world: World, *, group_count: int = 1, timing: Timing | None = None) -> None:
+    def __init__(
+        self,
+        world: World,
+        *,
+        group_count: int = 1,
+        timing: Timing | None = None,
+        keyspaces: Mapping[str, Keyspace] | None = None,
+        node_count: int = 3,
+    ) -> None:
         self.world = world
-        self.cluster = SimCluster(world, node_count=3, group_count=group_count, timing=timing)
+        self.cluster = SimCluster(
+            world, node_count=node_count, group_count=group_count, timing=timing, keyspaces=keyspaces
+        )
         self.cluster.start()
         self.hosts: list[Host] = []
 

@@ -281,5 +281,7 @@ async def host_actors(
         registration = await stack.enter_async_context(exposed)
         host.id = registration.instance.id
         if kind.on_reminder is not Actor.on_reminder:
-            stack.push_async_callback(host.reminders.worker(lease=lease_s)(host._remind).stop, 1)
+            worker = host.reminders.worker(lease=lease_s)(host._remind)
+            worker.on_refusal = "retry"
+            stack.push_async_callback(worker.stop, 1)
         yield registration

@@ -147,6 +147,8 @@ async def unschedule(db: Database, name: str) -> bool:
 class Schedule(Worker):
     """A worker that stores its plan, and then runs ticks of whichever plan was stored last."""
 
+    on_refusal = "skip"
+
     def __init__(
         self, db: Database, handler: TickHandler, plan: Plan, name: str | None, attempts: int, lease: Span
     ) -> None:
@@ -246,7 +248,7 @@ class Schedule(Worker):
             self.queue.put_in(job.tx, None, delay=delay_ms / 1000, key=_ALARM)
 
     async def _run_tick(self, job: Job[datetime]) -> None:
-        if job.attempt <= self._attempt_count:
+        if job.attempt <= self._attempt_count and not job._was_refused:
             with contextlib.suppress(Drop):
                 await (self._on_tick(job) if self._takes_job else self._on_tick())
                 return

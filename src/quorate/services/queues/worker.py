@@ -9,7 +9,7 @@ import math
 import typing
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeVar
 
 import msgspec
 
@@ -23,7 +23,7 @@ from quorate.kernel.errors import (
 )
 from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.queues.lookup import NOT_RETURNED
-from quorate.services.running import OUTAGES, RETRY_S, work_transaction
+from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import observe
 from quorate.services.values import check_type, decode, encode
@@ -68,6 +68,8 @@ class Job(Generic[T]):
     _remaining: Callable[[], float] = field(default=lambda: math.inf, repr=False)
     # Whether `cancel(running=True)` has reached this worker.
     is_cancelled: bool = field(default=False, init=False)
+    # Whether the last run of the handler has ended with a final refusal; see `Worker.on_refusal`.
+    _was_refused: bool = field(default=False, init=False, repr=False)
 
     @property
     def remaining(self) -> float:
@@ -130,6 +132,10 @@ def result_type(handler: Callable[..., object]) -> Any:
 
 class Worker(Stoppable):
     """Runs jobs in the background, through any outage, until `stop` or until the database is closed."""
+
+    # What follows an error that `is_final`: a dead letter, a run of the handler that skips the work, or the next
+    # attempt. Services that depend on their own jobs must not lose one.
+    on_refusal: Literal["drop", "skip", "retry"] = "drop"
 
     def __init__(
         self, queue: "Queue", handler: Handler, concurrency: int, lease_s: float, timeout_s: float | None = None
@@ -316,24 +322,27 @@ class _Shift:
                 observe("queue.process", self._queue.name, link=delivery.traceparent.decode()),
                 self._db._contender() as contender,
             ):
-                while True:
+                is_ended = was_refused = False
+                while not is_ended:
                     payload = decode(delivery.payload, self._worker.payload_type, "the payload", find_subclasses=True)
                     job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
-                    self._jobs[delivery.id, step] = job
-                    result = await self._call_handler(job)
-                    if job.is_cancelled:  # the handler has caught the cancellation
-                        break
-                    if self._queue.keep_results_ms and not job.tx.replies:
-                        self._keep_result(job.tx, job.id, self._encode_result(result))
-                    if job._tx is None or job.tx.replies or await self._maybe_commit(job.tx, outcome, contender):
-                        break
+                    self._jobs[delivery.id, step], job._was_refused = job, was_refused
+                    try:
+                        is_ended = await self._maybe_end(job, outcome, contender)
+                    except QuorateError as refusal:
+                        if was_refused or self._worker.on_refusal != "skip" or not is_final(refusal):
+                            raise
+                        log.warning("job %d in %r was refused", job.id, self._queue.name, exc_info=True)
+                        job.rollback()
+                        was_refused = True
         except (Exception, asyncio.CancelledError) as error:
             if self._is_over:
                 return
             if self._is_interrupted or ((last := self._jobs.get((delivery.id, step))) and last.is_cancelled):
                 outcome.verdict = "conflict"  # uses no attempt; the queue returns the job, or removes a cancelled one
             else:
-                outcome.verdict = "dropped" if isinstance(error, Drop) else "failed"
+                is_dropped = isinstance(error, Drop) or (self._worker.on_refusal == "drop" and is_final(error))
+                outcome.verdict = "dropped" if is_dropped else "failed"
                 outcome.error = f"{type(error).__name__}: {error}".encode(errors="replace")[: messages.ERROR_BYTES_MAX]
                 log.warning(
                     "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=True
@@ -346,6 +355,15 @@ class _Shift:
         if outcome.verdict != "conflict" or not self._is_interrupted or self._worker.threads:
             self._outcomes.append(outcome)
         self._worker.wake.set()
+
+    async def _maybe_end(self, job: Job[Any], outcome: messages.Outcome, contender: Contender) -> bool:
+        """Run the handler and apply its transaction; return False if it should run again."""
+        result = await self._call_handler(job)
+        if job.is_cancelled:  # the handler has caught the cancellation
+            return True
+        if self._queue.keep_results_ms and not job.tx.replies:
+            self._keep_result(job.tx, job.id, self._encode_result(result))
+        return job._tx is None or bool(job.tx.replies) or await self._maybe_commit(job.tx, outcome, contender)
 
     async def _call_handler(self, job: Job[Any]) -> object:
         """Run the handler within its time limit. The end is delayed until its threads have ended."""

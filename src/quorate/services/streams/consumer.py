@@ -16,7 +16,7 @@ from quorate.client import Contender, Held, Transaction
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
 from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.queues.worker import Drop, check_handler, payload_type
-from quorate.services.running import RETRY_S, work_transaction
+from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import Stoppable, worker_threads
 from quorate.services.streams.events import Event, Record, read_page
 from quorate.services.telemetry import observe
@@ -196,12 +196,27 @@ class _Reader:
             if not self.is_assigned:
                 return
             self._is_busy = False
+            if is_final(error):  # skipping the event would lose it
+                log.error("partition %d for %s waits for a new consumer", self.partition, self._consumer.title)
+                await asyncio.Event().wait()
             await asyncio.sleep(min(2 ** (attempt - 1), _BACKOFF_S_MAX))
             self._is_busy = True
 
     async def _handle(self, event: Event[Any]) -> None:
         async with ExecutorCalls():
             await self._consumer.handler(event)
+
+    async def _commit(self, tx: Transaction) -> None:
+        """Send a transaction again while it certainly had no effect. The end of the lease cancels this."""
+        while True:
+            try:
+                await tx.commit()
+            except OUTAGES as error:
+                if isinstance(error, IndefiniteError):
+                    raise
+                await asyncio.sleep(RETRY_S)
+            else:
+                return
 
     async def _attempt(self, record: Record, held: Held, attempt: int, contender: Contender) -> BaseException | None:
         """Run the handler and apply its transaction, again after each conflict. Return the error of a failure."""
@@ -225,7 +240,7 @@ class _Reader:
             try:
                 if event._tx is not None:
                     if not event.tx.replies:  # else the handler has committed it
-                        await event.tx.commit()
+                        await self._commit(event.tx)
                     self._saved = record.position
             except Conflict as error:
                 if not contender.may_repeat(event.tx):

@@ -20,8 +20,8 @@ from typing import Any, Final
 import msgspec
 
 from quorate.client import Contender, Held, Transaction
-from quorate.kernel.errors import Conflict, DefiniteError, TooLarge
-from quorate.services.running import OUTAGES, RETRY_S, work_transaction
+from quorate.kernel.errors import Conflict, DefiniteError, TooLarge, UsageError
+from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import decode
@@ -260,7 +260,7 @@ class Activation:
             try:
                 await self._store(running.tx, event, is_deferred=is_stopping)
                 is_stored = True
-            except DefiniteError as error:  # if this worker has lost the run, recording the failure is refused too
+            except (DefiniteError, UsageError) as error:  # if this worker has lost the run, the failure is refused too
                 if isinstance(error, TooLarge) and not is_stopping and not await self._has_room_for(event):
                     self._overflow = error
                     del running.tx._commands[command_count:]
@@ -271,7 +271,7 @@ class Activation:
                     or self._is_abandoned(call)
                     or not running.contender.may_repeat(running.tx)
                 ):
-                    event = failure(call, error, may_retry=not isinstance(error, TooLarge))
+                    event = failure(call, error, may_retry=not is_final(error))
                 elif await self._has_history_changed():
                     raise  # an earlier request with this commit may have been applied
                 else:

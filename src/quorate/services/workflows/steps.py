@@ -10,7 +10,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, cast
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
 from quorate.services.executor_calls import ExecutorCalls
-from quorate.services.running import run_function
+from quorate.services.running import is_final, run_function
 from quorate.services.telemetry import observe
 from quorate.services.values import decode
 from quorate.services.workflows.history import Address, Error, Event, Undo, to_data
@@ -135,7 +135,8 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pul
         if isinstance(error, StepCancelled) and pulse.stop_reason:
             return cancellation(call, pulse.stop_reason) if call.is_done else failure(call, error)
         log.warning("attempt %d of %s in run %r failed", call._attempt, step.name, run.id, exc_info=True)
-        return failure(call, error, may_retry=isinstance(error, step.retry_on) and not isinstance(error, Undo))
+        may_retry = isinstance(error, step.retry_on) and not isinstance(error, Undo) and not is_final(error)
+        return failure(call, error, may_retry=may_retry)
     what = f"the result of {step.name!r}"
     try:
         data = to_data(result, what, step.result_type)

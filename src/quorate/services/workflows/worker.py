@@ -62,6 +62,7 @@ class _Runner:
         self._sweep_at = 0.0
         self._warnings = ChildWarnings(db, workflow.name)
         self.worker = self._records.queue.worker(concurrency=concurrency, lease=lease)(self._handle)
+        self.worker.on_refusal = "retry"
 
     async def _handle(self, job: Job[Message]) -> None:
         message, db = job.payload, self._records.db
