@@ -8,6 +8,7 @@ from quorate.kernel import marks
 from quorate.kernel.errors import Conflict, DiskFull, Refused
 from quorate.lab.campaigns import Fleet
 from quorate.server import Index, Keyspace, Placement
+from quorate.server.part import PartContext
 from quorate.server.ranges.clients import Clients
 from quorate.sim import World
 from tests.sim.test_joint_commits import require_nothing_left
@@ -135,3 +136,31 @@ def test_with_interval_time_the_group_shows_its_part_only_after_the_wait():
     with World(1) as world:
         shop = Keyspace(Placement("range"), database=0, prefix="s:", time="interval", clock_error_ms=500)
         (fleet := Fleet(world, keyspaces={"shop": shop})).run(main, timeout_s=60)
+
+
+@pytest.mark.parametrize("way", ["prefix", "tx_in"])
+@simulated()
+async def test_readers_of_one_key_neither_wait_for_each_other_nor_starve_its_writer(bed, way, monkeypatch):
+    async def ask_slowly(*args, ask=PartContext.ask_group):
+        await asyncio.sleep(0.05 * bed.env.rng.random())
+        return await ask(*args)
+
+    async def read(number):
+        async def body(tx):
+            seen.append(await (tx.get("s:a") if way == "prefix" else tx.tx_in("shop").get("a")))
+            tx.put(f"s:c{number}", 1)
+
+        await asyncio.sleep(number / 700)
+        while b"new" not in seen:
+            await bed.db.run(body)
+
+    seen = []
+    monkeypatch.setattr(PartContext, "ask_group", ask_slowly)
+    await bed.shop.put("a", "old")
+    readers = asyncio.gather(*map(read, range(8)))
+    await asyncio.sleep(0.05)
+    prepared = [one.state.prepared for part in bed.parts() for one in part.replicas.values() if not one.state.start]
+    assert max(map(len, prepared)) > 2
+    async with asyncio.timeout(0.5):
+        await bed.db.put("s:a", "new")
+    await readers

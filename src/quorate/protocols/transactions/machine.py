@@ -224,6 +224,10 @@ class RangeMachine:
                 return key
         return None
 
+    def is_only_compared(self, key: bytes) -> bool:
+        """Return whether prepared parts have compared a key, and none writes it."""
+        return key not in self._locks and (key in self._compared or any(key in one for one in self._scanning.values()))
+
     def compare(self, keys: Keys, since: int) -> Vote | None:
         """Return an objection unless the keys are certainly unchanged after a time."""
         key = self.locked(keys, self.state.time)

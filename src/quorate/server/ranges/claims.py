@@ -8,11 +8,13 @@ Source      Rosenkrantz, Stearns & Lewis 1978 (wound-wait).
 from collections.abc import Iterable
 from typing import Final
 
-from quorate.kernel import seconds
-from quorate.protocols.transactions import DONE, Claim, Vote
+from quorate.kernel import milliseconds, seconds
+from quorate.protocols.transactions import DONE, Claim, Commit, Vote
 
 _LEASE: Final = seconds(2)
 _KEY_COUNT_MAX: Final = 100_000
+# Longer than the pause of a writer between its attempts.
+_WANTED_FOR: Final = milliseconds(200)
 
 
 class Claims:
@@ -50,3 +52,26 @@ class Claims:
 
     def __bool__(self) -> bool:
         return bool(self._held)
+
+
+class WaitingWriters:
+    """The keys whose writers were refused because of readers. New readers stand back, or there would always be one."""
+
+    def __init__(self) -> None:
+        # Key → the end of the wait.
+        self._wanted: dict[bytes, int] = {}
+
+    def add(self, key: bytes, now: int) -> None:
+        """Note that a prepared part has compared a key that a writer wants."""
+        self._wanted[key] = now + _WANTED_FOR
+
+    def remove(self, keys: Iterable[bytes]) -> None:
+        """Note that a writer has got its keys."""
+        for key in keys if self._wanted else ():
+            self._wanted.pop(key, None)
+
+    def are_delayed_by(self, part: Commit, now: int) -> bool:
+        """Return whether a part compares one of the keys without writing it."""
+        if self._wanted:
+            self._wanted = {key: end for key, end in self._wanted.items() if now < end}
+        return any(key in part.compared and key not in part.writes for key in self._wanted)

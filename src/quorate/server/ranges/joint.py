@@ -136,11 +136,11 @@ class JointCommit:
 
     async def _run_call(self, part: Part, call: range_calls.Call, *, is_first: bool) -> Any:
         gateway, keys = part.clients.gateway, sorted(set(call.keys))
-        if keys and not is_first:
+        if part.keys and not is_first:
             # One owner for each keyspace, so that parts which are prepared as one hold their locks together.
             owners = [one.commit.owner for one in self._parts if one.clients is part.clients and one.commit.owner]
             part.commit.owner, part.is_claimed = part.commit.owner or (owners or [gateway.new_id()])[0], True
-            if await gateway.claim(Claim(part.commit.owner, keys)) != DONE:
+            if await gateway.claim(Claim(part.commit.owner, sorted(set(part.keys)))) != DONE:
                 return _AGAIN
         try:
             read, compared = await part.clients.read_for([call])

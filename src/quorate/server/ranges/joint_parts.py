@@ -45,8 +45,8 @@ class Part:
 
     @property
     def keys(self) -> list[bytes]:
-        """The keys on which it takes turns with other requests."""
-        return list(self.commit.writes) if self.call is None else self.call.keys
+        """The keys on which it takes turns with other requests: not those that it only compares."""
+        return list(self.commit.writes) if self.call is None else self.call.keys[len(self.call.watches or ()) :]
 
     def maybe_write_blindly(self, read_copy: Callable[[list[bytes]], Rows | None]) -> bool:
         """Make the commit of a call that only sets strings, without a request; return whether that was possible.

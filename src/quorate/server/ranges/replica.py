@@ -31,10 +31,12 @@ from quorate.protocols.transactions import (
     BATCHES,
     BUNDLE_COUNT_MAX,
     DONE,
+    END,
     SECOND_US,
     Change,
     Check,
     Claim,
+    Commit,
     Forget,
     Get,
     Keys,
@@ -44,9 +46,10 @@ from quorate.protocols.transactions import (
     Scan,
     Vote,
     Votes,
+    split_group,
 )
 from quorate.replication import LogHolds
-from quorate.server.ranges.claims import Claims
+from quorate.server.ranges.claims import Claims, WaitingWriters
 from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import Changes, Follow, Respond, Result, Sleep
 from quorate.server.ranges.feed import Feed
@@ -76,6 +79,7 @@ class RangeReplica:
         self.host = RangeHost(shared, self.copy, self._on_output)
         self.raft = self.host.machine
         self.claims = Claims()
+        self._writers = WaitingWriters()
         # Counted here, and turned into the estimates of a `Report` by `Upkeep`.
         self.request_count = self.applied_bytes = self.size_bytes = self.requests_per_s = 0
         self.samples: deque[bytes] = deque(maxlen=SAMPLE_COUNT)
@@ -170,6 +174,10 @@ class RangeReplica:
             self._count(list(part.writes))
             if self.claims:
                 change = Prepare(part, change.everything, self.claims.against(part.owner, part.writes))
+            everything = change.everything
+            # Only a joint commit, because its gateway tries again by itself after a conflict on a key that it lacks.
+            if everything and self._writers.are_delayed_by(part, self._shared.now()) and split_group(everything)[1]:
+                change = Prepare(part, everything, END)
         self.propose(change, respond)
 
     def _count(self, keys: list[bytes]) -> None:
@@ -335,6 +343,14 @@ class RangeReplica:
         except StorageError as cause:
             self._shared.context.fail(cause)
 
+    def _on_vote(self, part: Commit, vote: Vote) -> None:
+        if vote.time:
+            self._writers.remove(part.writes)
+            if self.claims:
+                self.claims.release(part.owner, part.keys.points)
+        elif vote.key is not None and vote.key in part.writes and self.machine.is_only_compared(vote.key):
+            self._writers.add(vote.key, self._shared.now())
+
     def _apply(self, entries: tuple[Entry, ...]) -> None:
         if not isinstance(self.raft.role, Leader) and (self._proposed or self._reads):
             self._redirect_all()  # `RoleChanged` follows, but these may already be the entries of another leader
@@ -348,8 +364,8 @@ class RangeReplica:
             self.applied_bytes += len(entry.payload)
             self._clock.observe(self.state.time)
             for (_epoch, change, respond), vote in zip(self._proposed.pop(entry.index, ()), votes, strict=False):
-                if self.claims and isinstance(change, Prepare) and vote is not None and vote.time:
-                    self.claims.release(change.part.owner, change.part.keys.points)
+                if isinstance(change, Prepare) and vote is not None:
+                    self._on_vote(change.part, vote)
                 respond(vote or self.report())
         timings.record("apply", self._shared.now() - began_at, self._shared.name)
         if not self._proposed:
