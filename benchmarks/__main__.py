@@ -96,7 +96,10 @@ def queues(
     rounds: int = 5,
     celery: Annotated[Path | None, typer.Option(help="A Python with celery[redis], to compare with Celery.")] = None,
     delayed: Annotated[int, typer.Option(help="Instead measure memory and restart with this many delayed jobs.")] = 0,
-    ranges: Annotated[bool, typer.Option(help="Instead compare commits in ranges and in the default keyspace.")] = False,
+    *,
+    ranges: Annotated[
+        bool, typer.Option(help="Instead compare commits in ranges and in the default keyspace.")
+    ] = False,
 ) -> None:
     """Benchmark durable jobs, compared with PostgreSQL's SKIP LOCKED and Celery on Redis."""
     from benchmarks.joint_commits import compare_keyspaces

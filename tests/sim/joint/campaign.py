@@ -209,7 +209,7 @@ class Campaign:
             service, counts = self.rng.choice(SERVICES), []
             with contextlib.suppress(OperationError):
                 for key in self.rng.sample([f"{{{service}}}", f"s:a-{service}", f"s:z-{service}"], 3):
-                    counts.append(int(await self.rng.choice(clients).get(key) or 0))
+                    counts.append(int(await self.rng.choice(clients).get(key) or 0))  # noqa: PERF401  (kept after an error)
             assert counts == sorted(counts), f"a reader saw a part of a commit of {service}: {counts}"
             await asyncio.sleep(0.3 * self.rng.random())
 

@@ -19,7 +19,12 @@ BUGS = {
     "a late decision is accepted": (decisions._decide, "born_at(part.id) <=", "1 << 63 <=", 2),
     "a question does not refuse the transaction": (decisions._outcome, "if not record and", "if False and", 2),
     "a decision leaves no record": (decisions._decide, "for part in parts:\n", "for part in ():\n", 2),
-    "the ranges commit although the group's part has failed": (decisions._decide, "return replies", "replies = [0] * 50", 2),
+    "the ranges commit although the group's part has failed": (
+        decisions._decide,
+        "return replies",
+        "replies = [0] * 50",
+        2,
+    ),
     "commit times do not increase": (decisions._decide, "max(time + 1,", "max(0,", 2),
     "a recovery takes the votes for the outcome": (Gateway.recover, "group=group", "group=0", 2),
     "records are never removed": (Gateway._after_resolve, "if coordinator.group:", "if False:", 2),

@@ -150,15 +150,15 @@ async def test_readers_of_one_key_neither_wait_for_each_other_nor_starve_its_wri
             seen.append(await (tx.get("s:a") if way == "prefix" else tx.tx_in("shop").get("a")))
             tx.put(f"s:c{number}", 1)
 
-        await asyncio.sleep(number / 700)
-        while b"new" not in seen:
-            await bed.db.run(body)
+        async with bed.cluster.connect(bed.env) as db:
+            while b"new" not in seen:
+                await db.run(body)
 
     seen = []
     monkeypatch.setattr(PartContext, "ask_group", ask_slowly)
     await bed.shop.put("a", "old")
     readers = asyncio.gather(*map(read, range(8)))
-    await asyncio.sleep(0.05)
+    await asyncio.sleep(0.15)
     prepared = [one.state.prepared for part in bed.parts() for one in part.replicas.values() if not one.state.start]
     assert max(map(len, prepared)) > 2
     async with asyncio.timeout(0.5):

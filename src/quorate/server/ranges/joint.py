@@ -135,7 +135,7 @@ class JointCommit:
         return await self._decide(units)
 
     async def _run_call(self, part: Part, call: range_calls.Call, *, is_first: bool) -> Any:
-        gateway, keys = part.clients.gateway, sorted(set(call.keys))
+        gateway = part.clients.gateway
         if part.keys and not is_first:
             # One owner for each keyspace, so that parts which are prepared as one hold their locks together.
             owners = [one.commit.owner for one in self._parts if one.clients is part.clients and one.commit.owner]
@@ -180,7 +180,8 @@ class JointCommit:
                 self._context.env.rng.random() * 4 * self._context.config.timing.election_timeout_ms / 1e3
             )
         # Only a session needs the replies in the log.
-        args = decisions.decide(prepared, b"" if self._key is None else _encode(note), self._own and self._own.command)
+        stored = b"" if self._key is None else _encode(note)
+        args = decisions.decide(prepared, stored, self._own.command if self._own else None)
         reply = await self._context.ask_group(self._group, args, self._key)
         if isinstance(reply, ReplyError) and (reply == decisions.TOO_LATE or _is_in_doubt(reply)):
             for unit in units:  # the answer also tells the gateway which ids are too old
