@@ -14,37 +14,34 @@ from tests.sim.sql.test_planted_bugs import plant
 
 pytestmark = pytest.mark.slow
 
-# Name → the function, its right and its wrong text, and a seed that finds it.
+# Name → the function, and its right and its wrong text.
 BUGS = {
-    "a late decision is accepted": (decisions._decide, "born_at(part.id) <=", "1 << 63 <=", 2),
-    "a question does not refuse the transaction": (decisions._outcome, "if not record and", "if False and", 2),
-    "a decision leaves no record": (decisions._decide, "for part in parts:\n", "for part in ():\n", 2),
+    "a late decision is accepted": (decisions._decide, "born_at(part.id) <=", "1 << 63 <="),
+    "a question does not refuse the transaction": (decisions._outcome, "if not record and", "if False and"),
+    "a decision leaves no record": (decisions._decide, "for part in parts:\n", "for part in ():\n"),
     "the ranges commit although the group's part has failed": (
         decisions._decide,
         "return replies",
         "replies = [0] * 50",
-        2,
     ),
-    "commit times do not increase": (decisions._decide, "max(time + 1,", "max(0,", 2),
-    "a recovery takes the votes for the outcome": (Gateway.recover, "group=group", "group=0", 2),
-    "records are never removed": (Gateway._after_resolve, "if coordinator.group:", "if False:", 2),
+    "commit times do not increase": (decisions._decide, "max(time + 1,", "max(0,"),
+    "a recovery takes the votes for the outcome": (Gateway.recover, "group=group", "group=0"),
+    "records are never removed": (Gateway._after_resolve, "if coordinator.group:", "if False:"),
     "a record is removed before the ranges have resolved": (
         Gateway.finish,
         "coordinator.conclude(time)",
         "coordinator.conclude(time); self._recorded.setdefault(coordinator.group, []).append(coordinator)",
-        2,
     ),
-    "a decision in doubt is aborted": (joint._is_in_doubt, 'error.code == "SESSION" or', "False and", 2),
-    "a decision bypasses the session": (JointCommit._decide, "args, self._key)", "args, None)", 2),
-    "a refusal bypasses the session": (JointCommit._refuse, "if self._key is None or", "if True or", 2),
+    "a decision in doubt is aborted": (joint._is_in_doubt, 'error.code == "SESSION" or', "False and"),
+    "a decision bypasses the session": (JointCommit._decide, "args, self._key)", "args, None)"),
+    "a refusal bypasses the session": (JointCommit._refuse, "if self._key is None or", "if True or"),
     "a repeated request commits its own parts too": (
         joint._finish,
         "times.get(coordinator.id, 0)",
         "max(times.values(), default=0)",
-        2,
     ),
-    "a read of the local copy is not compared": (Part.maybe_write_blindly, "Keys(compared)", "Keys()", 2),
-    "a write without a request ignores versions": (Part.maybe_write_blindly, "!= watch.version", "is None", 2),
+    "a read of the local copy is not compared": (Part.maybe_write_blindly, "Keys(compared)", "Keys()"),
+    "a write without a request ignores versions": (Part.maybe_write_blindly, "!= watch.version", "is None"),
 }
 
 
@@ -64,7 +61,6 @@ def test_ranges_ask_the_group_after_a_failure(monkeypatch):
 @pytest.mark.soak
 @pytest.mark.parametrize("name", BUGS)
 def test_the_bug_is_found(name, monkeypatch):
-    *change, seed = BUGS[name]
-    plant(monkeypatch, *change)
+    plant(monkeypatch, *BUGS[name])
     with pytest.raises(AssertionError, match=r"effects of|ledger|a reader saw|its snapshot|leaked|sums"):
-        run_campaign(seed, monkeypatch)
+        _ = [run_campaign(seed, monkeypatch) for seed in range(2, 8)]

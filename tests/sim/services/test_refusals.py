@@ -21,7 +21,7 @@ async def refuse(tx, how):
         case "an unknown keyspace":
             await tx.tx_in("shopp").get("a")
         case "a command that ranges lack":
-            tx.execute("EVAL", "return 1", 1, "s:a")
+            tx.execute("SORT", "s:a", "BY", "s:*")
         case "keys of two keyspaces":
             tx.execute("RENAME", "s:a", "b")
         case "keys of two groups":
