@@ -67,8 +67,16 @@ class Connection:
     text_factory = _refused("text_factory")
     isolation_level = _refused("isolation_level")
 
-    def __new__(cls, keyspace: object = None, *_args: object, **_options: object) -> Self:
-        """Return the connection that a transaction has already, or a new one."""
+    def __new__(
+        cls,
+        keyspace: object = None,
+        *_args: object,
+        autocommit: bool = False,
+        isolation: str = "serializable",
+        **_options: object,
+    ) -> Self:
+        """Return the connection that a transaction has already, or a new one. Subclasses may have more arguments."""
+        del autocommit, isolation  # named for `inspect.signature`, which prefers this method
         joined = joined_tables(keyspace)
         return joined.connection if joined is not None and joined.connection else super().__new__(cls)
 
