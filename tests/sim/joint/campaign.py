@@ -220,7 +220,7 @@ class Campaign:
             service, server = self.rng.choice(SERVICES), self.rng.choice(list(self.cluster.live().values()))
             key = b"{%b}" % service.encode()
             store = server.node.replicas[GroupId(1 + place_of(key, self.group_count))].state
-            if time := decisions.decided_until(store, "shop"):
+            if time := decisions.decided_until(store):
                 own = store.query(Command(0, [b"GET", key]), 0)
                 with contextlib.suppress(OperationError):
                     found = await db.ranges("shop").get_many([f"a-{service}", f"z-{service}"], as_of=time)

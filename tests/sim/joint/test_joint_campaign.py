@@ -18,13 +18,13 @@ pytestmark = pytest.mark.slow
 BUGS = {
     "a late decision is accepted": (decisions._decide, "born_at(part.id) <=", "1 << 63 <="),
     "a question does not refuse the transaction": (decisions._outcome, "if not record and", "if False and"),
-    "a decision leaves no record": (decisions._decide, "for part in parts:\n", "for part in ():\n"),
+    "a decision leaves no record": (decisions._decide, "RECORD_PREFIX + part.id", "CLOCK_PREFIX + part.id"),
     "the ranges commit although the group's part has failed": (
         decisions._decide,
         "return replies",
         "replies = [0] * 50",
     ),
-    "commit times do not increase": (decisions._decide, "max(time + 1,", "max(0,"),
+    "commit times do not increase": (decisions._decide, "decided_until(store) + 1,", "0,"),
     "a recovery takes the votes for the outcome": (Gateway.recover, "group=group", "group=0"),
     "records are never removed": (Gateway._after_resolve, "if coordinator.group:", "if False:"),
     "a record is removed before the ranges have resolved": (
