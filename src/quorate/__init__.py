@@ -17,7 +17,7 @@ if sys.flags.optimize:  # assertions check invariants in production too
 if TYPE_CHECKING:
     from quorate.api import App, connect, create_backup, join, restore_backup, save_backup
     from quorate.api import open_ as open  # noqa: A004  (quorate.open is named after the builtin)
-    from quorate.client import SessionForgotten, transactional
+    from quorate.client import SessionForgotten, move_keys, transactional
     from quorate.kernel.errors import (
         BadPayload,
         ConfigError,
@@ -117,6 +117,7 @@ __all__ = [
     "connect",
     "create_backup",
     "join",
+    "move_keys",
     "open",
     "restore_backup",
     "save_backup",
@@ -127,7 +128,7 @@ __all__ = [
 # The other names of `__all__` are in `kernel.errors`.
 _PACKAGES = {
     "api": ("App", "connect", "create_backup", "join", "open", "restore_backup", "save_backup"),
-    "client": ("SessionForgotten", "transactional"),
+    "client": ("SessionForgotten", "move_keys", "transactional"),
     "resilience": ("Rejected",),
     "services": (
         "CallCycle",

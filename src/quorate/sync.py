@@ -50,6 +50,7 @@ from quorate.api import SyncDatabase, SyncEvent, SyncJob, SyncRun, SyncTransacti
 from quorate.api import connect_sync as connect
 from quorate.api import create_backup_sync as create_backup
 from quorate.api import join_sync as join
+from quorate.api import move_keys_sync as move_keys
 from quorate.api import open_sync as open  # noqa: A004  (quorate.sync.open reads like the builtin that it resembles)
 from quorate.api import restore_backup_sync as restore_backup
 from quorate.api import save_backup_sync as save_backup
@@ -107,6 +108,7 @@ __all__ = [
     "create_backup",
     "current_step",
     "join",
+    "move_keys",
     "open",
     "restore_backup",
     "save_backup",

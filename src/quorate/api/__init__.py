@@ -21,6 +21,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         SyncRangeKeyspace,
         SyncRangeTransaction,
         create_backup_sync,
+        move_keys_sync,
         restore_backup_sync,
         save_backup_sync,
     )
@@ -31,6 +32,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.joining import join_snapshots, member_addresses
     from quorate.api.local_configs import write_local_configs
     from quorate.api.maintenance import examine
+    from quorate.api.moving import move_store, read_keyspaces
     from quorate.api.online_backup import create_backup
     from quorate.api.process import run_local_cluster, run_node, serve_real
     from quorate.api.provisioning import rewrite_for_restore, write_cluster, write_next_node
@@ -65,12 +67,15 @@ __all__ = [
     "join_sync",
     "load_config",
     "member_addresses",
+    "move_keys_sync",
+    "move_store",
     "open_",
     "open_member",
     "open_skipping",
     "open_skipping_sync",
     "open_sync",
     "parse_config",
+    "read_keyspaces",
     "restore_backup",
     "restore_backup_sync",
     "restore_snapshot",

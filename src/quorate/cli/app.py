@@ -31,6 +31,7 @@ _SECTIONS: Final = {
         "rollout": "rollout:app",
         "keyspaces": "keyspaces:keyspaces",
         "ranges": "keyspaces:ranges",
+        "move": "moving:app",
         "incident": "incident:incident",
     },
     "Back up and repair": {

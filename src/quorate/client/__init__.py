@@ -11,6 +11,7 @@ from quorate.client.keyspace import Keyspace, KeyspaceSession, Level
 from quorate.client.local import LocalExecutor
 from quorate.client.lock_cycles import enclosing_blocks, set_enclosing_blocks
 from quorate.client.locks import Held, Lock
+from quorate.client.moves import MoveStatus, move_keys
 from quorate.client.participants import SqlConnection, add_command
 from quorate.client.ranges.indexes import Catalog, Indexer, Term, entry_of, entry_span
 from quorate.client.ranges.inner import InnerTransaction
@@ -49,6 +50,7 @@ __all__ = [
     "LocalExecutor",
     "Lock",
     "Moment",
+    "MoveStatus",
     "RangeKeyspace",
     "RangeTransaction",
     "RemoteExecutor",
@@ -70,6 +72,7 @@ __all__ = [
     "fork_count",
     "format_time",
     "is_tracing",
+    "move_keys",
     "operation_name",
     "program_span",
     "set_enclosing_blocks",

@@ -51,13 +51,23 @@ from quorate.server.raft_recovery import SYSTEM_DB, founding_mark, initial_recor
 from quorate.server.ranges.exchange import Move
 from quorate.server.ranges.part import RangesPart
 from quorate.server.ranges.salvage import SavedRange, choose_ranges, saved_ranges, unresolved_writes
-from quorate.server.routing import Route, RoutingRecord, parts_of, read_record, routes_of, write_record
+from quorate.server.routing import (
+    EMBEDDED,
+    Route,
+    RoutingRecord,
+    StoredKeys,
+    parts_of,
+    read_record,
+    routes_of,
+    write_record,
+)
 from quorate.server.salvage import apply_tail, read_tail
 from quorate.server.server import Server
 from quorate.server.status import design_of
 
 __all__ = [
     "AUDIT_GROUP",
+    "EMBEDDED",
     "RELOADABLE",
     "SYSTEM_DB",
     "Config",
@@ -82,6 +92,7 @@ __all__ = [
     "Signing",
     "Site",
     "Storage",
+    "StoredKeys",
     "Timing",
     "apply_tail",
     "changed_keys",

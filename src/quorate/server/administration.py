@@ -21,6 +21,7 @@ class Administration:
     """Runs administrative commands on one node."""
 
     back_up: Callable[[list[bytes]], Awaitable[Reply]]
+    move: Callable[[list[bytes]], Awaitable[Reply]]
 
     def __init__(
         self, config: Config, members: Members, parts: Mapping[GroupId, Part], keyspaces: Mapping[str, KeyspacePart]
@@ -63,7 +64,7 @@ class Administration:
     async def run(self, name: bytes, args: list[bytes]) -> Reply:
         """Run a command and return its reply.
 
-        Any node accepts MEMBERS, SNAPSHOT, REPAIR and ABSORB. ADD, EDGE, REMOVE and TRANSFER need the leader.
+        Any node accepts MEMBERS, SNAPSHOT, REPAIR and ABSORB. ADD, EDGE, MOVE, REMOVE and TRANSFER need the leader.
 
         Raises:
             DefiniteError: Refused, with the reason; NOTLEADER names the leader.
@@ -91,6 +92,8 @@ class Administration:
                 raise Refused(f"{self._config.design.name} cannot transfer leadership; every node accepts writes")
         self._members.require_leadership()
         match name:
+            case b"MOVE":
+                return await self.move(args)
             case b"TRANSFER":
                 await self._members.transfer(NodeId(int(args[0])))
             case b"ADD":

@@ -16,7 +16,8 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import ExitStack, closing
-from typing import TYPE_CHECKING, Any, Final
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final, cast
 from zlib import crc32
 
 import msgspec
@@ -28,12 +29,12 @@ from quorate.kernel.errors import Conflict, HistoryCollected, Refused, StorageEr
 from quorate.protocols.ordering import COMMAND, Entry
 from quorate.replication import STAMP
 from quorate.server.config import Keyspace, Site
-from quorate.server.part import Part
+from quorate.server.part import KeyspacePart, Part
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
 from quorate.server.ranges.part import RangesPart
 from quorate.storage import chunks_of
-from quorate.store import OK, Answer, Command, Reply, decisions, log_time, range_calls
+from quorate.store import OK, Answer, Backend, Caller, Command, Reply, decisions, leaderless, log_time, range_calls
 
 if TYPE_CHECKING:
     from quorate.server.node import Node
@@ -205,7 +206,7 @@ class Exports:
         elif node.keyspaces[name].keyspace.is_leaderless:
             _, chunks = await _state(node.keyspaces[name], stack)
         else:
-            keyspace = RangeKeyspace(LocalExecutor(node, node.env), name)
+            keyspace = RangeKeyspace(LocalExecutor(_backend_of(node, node.keyspaces[name]), node.env), name)
             node.keyspaces[name].observe(at)
             opened.position = opened.time_us = at or max(await keyspace.now(), since or 0)
             chunks = _rows(keyspace, since, opened.position)
@@ -275,6 +276,15 @@ def _log(entries: list[Entry], now_us: int) -> AsyncIterator[bytes]:
 async def _each(chunks: Iterable[bytes]) -> AsyncIterator[bytes]:
     for chunk in chunks:
         yield chunk
+
+
+def _backend_of(node: "Node", part: KeyspacePart) -> Backend:
+    """Return a way to a keyspace. Clients cannot reach it while keys move in, but a backup needs the copy."""
+
+    def send(command: Command, caller: Caller) -> None:
+        part.execute(command.args, leaderless.PLAIN, caller)
+
+    return cast("Backend", SimpleNamespace(read=send, write=send)) if part.is_moving_in else node
 
 
 async def _rows(keyspace: RangeKeyspace, since: int | None, until: int) -> AsyncIterator[bytes]:

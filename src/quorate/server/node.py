@@ -28,9 +28,10 @@ from quorate.server.formats import Formats
 from quorate.server.handover import Handover
 from quorate.server.kinds import open_keyspaces, settle_undeclared
 from quorate.server.members import REPLACED, Members
+from quorate.server.moves import Supervisor
 from quorate.server.part import KeyspacePart, Part, PartContext
 from quorate.server.raft_part import Replica
-from quorate.server.routing import Chooser, RouteAgreement, StoredKeys, check_routes, join_lanes, without_scripts
+from quorate.server.routing import Chooser, Gate, RouteAgreement, StoredKeys, check_routes, join_lanes, without_scripts
 from quorate.server.space import DiskSpace
 from quorate.server.status import keyspace_infos
 from quorate.server.timekeeping import Timekeeping
@@ -103,6 +104,7 @@ class Node:
         self.replicas: dict[GroupId, Replica] = {}
         self.keyspaces: dict[str, KeyspacePart] = {}
         self.audit: AuditPart | None = None
+        self.moves: Supervisor | None = None
         self.members = Members(env, config, self.links, self.replicas, self.parts)
         self.formats = Formats(self.links, self.replicas)
         self.time = Timekeeping(env, self.links, self.replicas)
@@ -110,7 +112,8 @@ class Node:
         # The release, for the status.
         self.version = ""
         self._context: PartContext | None = None
-        self._chooser: Chooser | None = None
+        self._chooser: Chooser | Gate | None = None
+        self.gate: Gate | None = None
         self._checkpoints = Checkpoints()
         self._make_base = make_base
         self._replica_class = replica_class
@@ -197,9 +200,16 @@ class Node:
         self.routes = RouteAgreement(self.context, record, self.replicas, self._lanes.read)
         if not self.config.scripts:
             self._lanes = without_scripts(self._lanes)
-        if self.routes.has_routes:
+        if self.routes.waiting:
+            states = [replica.state for replica in self.replicas.values()]
+            self._chooser = self.gate = Gate(self.context, states, self.keyspaces, self._lanes, self.routes)
+            self.on_look.append(self.gate.look)
+        elif self.routes.has_routes:
             self._chooser = Chooser(self.config.keyspaces, self.keyspaces, self._lanes, self.routes.refusal)
-            self._lanes = self._chooser.lanes()
+        self._lanes = self._chooser.lanes() if self._chooser else self._lanes
+        self.moves = Supervisor(self.context, list(self.replicas.values()), self.keyspaces, self.routes, self)
+        self._administration.move = self.moves.administer
+        self.on_look.append(self.moves.look)
 
     def _on_decided(self, keyspace: str, time: int) -> None:
         if keyspace in self.keyspaces:
@@ -273,6 +283,8 @@ class Node:
             return
         self.is_stopped = True
         await self._administration.stop()
+        if self.moves is not None:
+            await self.moves.stop()
         for part in self.parts.values():
             part.stop()
         self.links.flush()

@@ -251,6 +251,8 @@ class KeyspacePart(Part):
         super().__init__(context, group_of(name, keyspace.kind), base)
         self.name = name
         self.keyspace = keyspace
+        # Whether its keys are still served by the default keyspace. Then only the mover may change it.
+        self.is_moving_in = False
 
     @abstractmethod
     def execute(
@@ -263,10 +265,10 @@ class KeyspacePart(Part):
         raise NotImplementedError
 
     def subscribe(
-        self, start: bytes, end: bytes, listener: Callable[[Change | None], None]
+        self, start: bytes, end: bytes, listener: Callable[[Change | None], None], since: int = 0
     ) -> subscriptions.Subscription | ReplyError:
         """Return a subscription to the changes of a span, or why there is none; see `subscriptions.subscribe`."""
-        del start, end, listener
+        del start, end, listener, since
         return leaderless.refusal(b"QUORATE.WATCH", self.name)
 
     def observe(self, time: int) -> None:

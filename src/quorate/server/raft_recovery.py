@@ -121,6 +121,7 @@ async def founding_mark(
     commands = [[b"QUORATE.RELEASE", name, holder.name] for name, holder in all_tenures(system)]
     commands += [[b"DEL", key] for name in _OF_OLD_CLUSTER for key in keys_in_order(system, name, prefix_end(name))]
     commands.append([b"SET", LAST_EPOCH, b"%d" % raised(int(system.value(LAST_EPOCH, bytes) or 0))])
+    commands += state.moves.interruptions()
     if system.find(ETCD_STATE):
         from quorate.store import etcd
 

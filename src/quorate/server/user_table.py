@@ -26,7 +26,12 @@ def users_of(node: Node) -> Users:
     """Return the users of a node, at first only those of its configuration."""
     config = node.config
     areas = [
-        access.Area(name, (one.database or 0) if one.is_selectable else -1, one.prefix.encode(), one.kind == "raft")
+        access.Area(
+            name,
+            (one.database or 0) if one.is_selectable else -1,
+            one.prefix.encode(),
+            one.kind == "raft" or one.move_in,
+        )
         for name, one in sorted(config.keyspaces.items())
     ]
     return Users(node.env, users_in(config), areas)

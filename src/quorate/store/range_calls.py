@@ -9,7 +9,7 @@ from typing import Final, NamedTuple, TypeAlias
 from quorate.kernel import FORMAT, LogIndex
 from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX, RESERVED, Rows
 from quorate.storage import MemoryBase
-from quorate.store import range_scripts
+from quorate.store import moves, range_scripts
 from quorate.store.command import COMMANDS, Command, Where, keys_of, needs_format
 from quorate.store.commands import phantoms
 from quorate.store.commands.scripts import SCRIPT_PREFIX
@@ -25,6 +25,7 @@ from quorate.store.limits import (
 from quorate.store.pages.head import Head
 from quorate.store.random_stream import Stream
 from quorate.store.range_pages import rows
+from quorate.store.range_pages.move_source import MoveSource, OutdatedError
 from quorate.store.range_pages.plain import LargeCollection, Plain, assemble, to_plain
 from quorate.store.range_pages.probe import Probe
 from quorate.store.range_pages.rows import is_valid, type_name
@@ -44,13 +45,16 @@ __all__ = [
     "WITH_VERSIONS",
     "Call",
     "LargeCollection",
+    "MoveSource",
     "Outcome",
+    "OutdatedError",
     "Plain",
     "Setting",
     "assemble",
     "dated",
     "fetch_and_run",
     "is_valid",
+    "moves",
     "pack_reply",
     "parse_call",
     "range_scripts",

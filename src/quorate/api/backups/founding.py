@@ -90,7 +90,10 @@ async def _run(contents: Contents, configs: list[Config]) -> dict[str, int]:
         member = members[configs.index(holder)]
         await _wait_until_founded(member)
         await _wait_until_served(members)
-        counts = {name: await _fill_ranges(member, f"keyspace.{name}", one) for name, one in contents.ranges.items()}
+        counts = {
+            name: await _fill_ranges(member, f"keyspace.{name}", one) if _has_its_keys(member, name) else 0
+            for name, one in contents.ranges.items()
+        }
         for replica, digest in zip(member.node.replicas.values(), digests, strict=True):
             await replica.checkpoint()
             require_equal(f"group.{replica.group_id}", _group_digest(replica.base), digest)
@@ -224,6 +227,16 @@ async def _wait_until_served(members: list[Member]) -> None:
     """Wait until the nodes have agreed on the keyspaces that differ from the backup."""
     for node in (member.node for member in members):
         await node.context.until(node.routes.is_settled, "the restored nodes did not agree on their keyspaces")
+
+
+def _has_its_keys(member: Member, name: str) -> bool:
+    """Return whether a keyspace is more than the unfinished copy of a move, which the next move makes again."""
+    if name not in member.node.routes.waiting:
+        return True
+    records = [replica.state.moves.records.get(name) for replica in member.node.replicas.values()]
+    if any(move and move.has_moved for move in records):
+        raise UsageError(f"at this time only some groups had moved their keys into {name}; restore another time")
+    return False
 
 
 async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair]) -> int:

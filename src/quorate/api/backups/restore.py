@@ -97,7 +97,8 @@ def _check_layout(layout: exports.Layout, configs: Sequence[Config]) -> None:
 def _record_routes(layout: exports.Layout, config: Config) -> None:
     """Record the routes that a node shares with the backup, so that its start checks the others against the keys."""
     saved, declared = routes_of(layout.keyspaces), routes_of(config.keyspaces)
-    served = {name: declared[name] for name in saved if declared[name].claim == saved[name].claim}
+    names = [name for name in saved if not (layout.keyspaces[name].move_in or config.keyspaces[name].move_in)]
+    served = {name: declared[name] for name in names if declared[name].claim == saved[name].claim}
     groups = sorted(declared[name].group(name) for name in saved if declared[name].has_part)
     with closing(RealDisk(Path(config.data))) as disk:
         write_record(disk, RoutingRecord(served, groups, hiding=sorted(served)))

@@ -10,7 +10,7 @@ from quorate.api.blocking.batch import K, Mapper, V, arrow_reader, map_span, red
 from quorate.api.blocking.bridge import Twin, blocking, finished, iterated, wrapped
 from quorate.api.online_backup import create_backup
 from quorate.api.range_backup import restore_backup, save_backup
-from quorate.client import Held, Isolation, Key, RangeKeyspace, RangeTransaction, Value
+from quorate.client import Held, Isolation, Key, RangeKeyspace, RangeTransaction, Value, move_keys
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict
 
@@ -18,6 +18,7 @@ T = TypeVar("T")
 
 create_backup_sync = blocking(create_backup)
 save_backup_sync = blocking(save_backup)
+move_keys_sync = blocking(move_keys)
 restore_backup_sync = blocking(restore_backup)
 
 

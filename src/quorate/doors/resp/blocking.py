@@ -63,6 +63,8 @@ class Blocking:
     def __init__(self, backend: Backend, clock: Clock) -> None:
         self._backend = backend
         self._clock = clock
+        # Called with a keyspace in ranges and a key to wait for: returns whether the default keyspace still has it.
+        self.has_yet_to_move: Callable[[str, bytes], bool] = lambda _keyspace, _key: False
         self._by_connection: dict[Connection, Waiter] = {}
         # Clients in order of arrival.
         self._queues: dict[QueueKey, dict[Waiter, None]] = {}
@@ -85,14 +87,9 @@ class Blocking:
             waiter: a new waiter.
             timeout: how long to wait; 0: forever.
         """
-        for one in self._in_ranges:  # their changes are not reported, so the client would never wake
-            if one.database == waiter.connection.db and any(key.startswith(one.prefix.encode()) for key in waiter.keys):
-                waiter.connection.reply(
-                    ReplyError(
-                        "ERR", f"commands cannot block in keyspace {one.name}, which is in ranges; poll, or use a queue"
-                    )
-                )
-                return
+        if (refusal := self._refusal(waiter)) is not None:
+            waiter.connection.reply(refusal)
+            return
         is_first = waiter.count == XREADY or not any(queue_key in self._queues for queue_key in waiter.queue_keys)
         # Watch for changes before the first attempt, so that none is missed in between.
         if not self._by_connection:
@@ -109,6 +106,21 @@ class Blocking:
             # An unconditional attempt could take an element that an earlier client is about to get.
             for queue_key in waiter.queue_keys:
                 self._serve(queue_key)
+
+    def _refusal(self, waiter: Waiter) -> ReplyError | None:
+        """Return the error for keys in ranges. Their changes are not reported, so the client would never wake."""
+        for one in self._in_ranges:
+            keys = [key for key in waiter.keys if key.startswith(one.prefix.encode())]
+            if one.database == waiter.connection.db and keys and not self.has_yet_to_move(one.name, keys[0]):
+                text = f"commands cannot block in keyspace {one.name}, which is in ranges; poll, or use a queue"
+                return ReplyError("ERR", text)
+        return None
+
+    def end_moved(self) -> None:
+        """End the waiting for keys that have moved to ranges."""
+        for waiter in list(self._by_connection.values()):
+            if (refusal := self._refusal(waiter)) is not None:
+                self._end(waiter, refusal)
 
     def release(self, connection: "Connection", *, is_error: bool) -> bool:
         """Unblock a client, for CLIENT UNBLOCK; return whether it was waiting."""

@@ -1,7 +1,7 @@
 """The configuration of a node: the TOML schema, keyspaces, and whether what they declare can be satisfied."""
 
 from quorate.env import parse_address
-from quorate.server.config.feasibility import STICKY, keyspace_problems, level_word
+from quorate.server.config.feasibility import STICKY, covers_services, keyspace_problems, level_word
 from quorate.server.config.keyspaces import (
     DATABASE_COUNT,
     Index,
@@ -39,6 +39,7 @@ __all__ = [
     "changed_keys",
     "check",
     "check_keyspaces",
+    "covers_services",
     "group_of",
     "is_in_ranges",
     "is_leaderless",

@@ -87,6 +87,8 @@ def _only_for_ranges(keyspace: Keyspace) -> Iterator[Refusal]:
         yield Refusal("history_s", 'only keyspaces with placement.by = "range" keep old versions')
     if placement.by != "range" and keyspace.indexes:
         yield Refusal("indexes", 'only keyspaces with placement.by = "range" have indexes')
+    if keyspace.move_in and (reason := _why_immovable(keyspace)):
+        yield Refusal("move_in", reason)
     error_ms = keyspace.clock_error_ms
     if keyspace.time not in ("hybrid", "interval"):
         yield Refusal("time", f"must be hybrid or interval, got {keyspace.time!r}")
@@ -97,6 +99,24 @@ def _only_for_ranges(keyspace: Keyspace) -> Iterator[Refusal]:
         yield Refusal("time", 'interval needs placement.by = "range"')
     elif not 0.001 <= error_ms <= 250:
         yield Refusal("clock_error_ms", f"interval time needs the error of the clocks, 0.001 to 250 ms, got {error_ms}")
+
+
+def _why_immovable(keyspace: Keyspace) -> str:
+    prefix = keyspace.prefix
+    if keyspace.kind != "ranges" or not keyspace.is_selectable:
+        return 'needs placement.by = "range", and the prefix or database of the keys that move'
+    if not keyspace.database and covers_services(prefix):
+        return (
+            f"prefix {prefix!r} of database 0 covers keys of queues, workflows and other services, which stay in the "
+            'default keyspace; choose another prefix, such as "quorate:sql:{NAME}:" for a SQL database'
+        )
+    return ""
+
+
+def covers_services(prefix: str) -> bool:
+    """Return whether a prefix of database 0 includes keys of services, or only a part of a SQL database."""
+    is_sql = re.fullmatch(r"quorate:sql:(\{[^{}]*|\{[^{}]+\}:?)?", prefix) is not None
+    return "quorate:".startswith(prefix) or (prefix.startswith("quorate:") and not is_sql)
 
 
 def keyspace_problems(config: Config) -> Iterator[tuple[str, Refusal]]:

@@ -315,7 +315,9 @@ class Clients:
         spared = _SQL_PREFIXES if store_commands.spares_services(args) else ()
         try:
             async for page in self._listing.all_keys(_BATCH_KEY_COUNT):
-                keys = [key for key in page if not key.startswith(spared)]
+                keys = [
+                    key for key in page if not (key.startswith(spared) or (self._prefix + key).startswith(spared[:1]))
+                ]
                 calls = [range_calls.Call([[b"DEL", self._prefix + key]], [key], None) for key in keys]
                 for reply in await self._replies(calls) if calls else ():
                     if isinstance(reply, ReplyError):

@@ -157,12 +157,13 @@ class RangesPart(KeyspacePart):
         self._clients.execute(args, caller, owner, is_local=options.level == "ONE")  # `Chooser` refuses other options
 
     def subscribe(
-        self, start: bytes, end: bytes, listener: Callable[[Change | None], None]
+        self, start: bytes, end: bytes, listener: Callable[[Change | None], None], since: int = 0
     ) -> subscriptions.Subscription | ReplyError:
-        """Return the subscription to a span, which is not started yet."""
+        """Return the subscription to a span, which is not started yet, unless `since` gives its start time."""
         if self.context.links.versions().required < subscription.FORMAT:
             return needs_format(f"watching keys of keyspace {self.name} (ranges)", subscription.FORMAT)
-        return subscription.RangeSubscription(self.shared, self._clients, (start, min(end or END, RESERVED)), listener)
+        span = (start, min(end or END, RESERVED))
+        return subscription.RangeSubscription(self.shared, self._clients, span, listener, since)
 
     def commit_jointly(self, request: JointRequest, caller: Caller) -> None:
         """Begin a joint commit."""
@@ -296,6 +297,8 @@ class RangesPart(KeyspacePart):
         """Delete the expired keys and unused pages of the ranges that this node leads, with ordinary transactions."""
         while True:
             await asyncio.sleep(_EXPIRY_INTERVAL_S)
+            if self.is_moving_in:
+                continue
             self._page_sweeper.look()
             for keys in expired_keys(self.copies.table, self.exchange.clock.now() // 1_000):
                 await self._clients.expire([key for key in keys if self._leads(key)])
@@ -405,6 +408,7 @@ class RangesPart(KeyspacePart):
         """Return metrics by name."""
         return self.gateway.counts | {
             "ranges": len(self.shared.directory.reports),
+            "moving_in": int(self.is_moving_in),
             "ranges_held": len(self.replicas),
             "ranges_led": sum(replica.is_leader for replica in self.replicas.values()),
             "ranges_awake": len(self.shared.awake),

@@ -32,7 +32,9 @@ class _Stretch:
 class RangeSubscription:
     """Passes each change to a listener, or None once if changes may have been missed."""
 
-    def __init__(self, shared: Shared, clients: Clients, span: Span, listener: Callable[[Change | None], None]) -> None:
+    def __init__(
+        self, shared: Shared, clients: Clients, span: Span, listener: Callable[[Change | None], None], since: int = 0
+    ) -> None:
         self._shared = shared
         self._clients = clients
         self._span = span
@@ -42,6 +44,8 @@ class RangeSubscription:
         self._is_ended = span[0] >= span[1]
         # By their starts.
         self._stretches: dict[bytes, _Stretch] = {}
+        if since and not self._is_ended:
+            self._begin(_Stretch(*span, since))
 
     async def start(self) -> None:
         """Wait until every later change will be reported. Raise Unreachable. Idempotent."""

@@ -6,6 +6,9 @@ with the change, each has checked its own data and none accepts writes under the
 with the log, checks the default keyspace once more, and records and serves the new route. Until then nothing is written
 under it, so every node can go back.
 
+A keyspace with `move_in` is *waiting* instead: the default keyspace serves its keys until the log says that they have
+moved (`gate.py`). Only then does the node record its route.
+
 Nodes can also differ without a change, for example from their first start. A route is then *disputed* on the nodes
 that are not in the majority, and they refuse its requests too. A node without keyspaces sends requests straight to its
 groups, so it stops instead; so does a node with another `group_count`.
@@ -31,11 +34,19 @@ from quorate.store import Answer, Command, Reply, ReplyError, leaderless, named_
 
 log = logging.getLogger("quorate.routing")
 
+_KEY_BYTES_MAX: Final = 500
+_WHY_WAITING: Final = (
+    "keyspaces.{0}: its keys are still in the default keyspace; use them with their prefix, or run "
+    "`quorate move keys {0}`"
+)
+
 
 class _Announcement(msgspec.Struct, frozen=True, array_like=True):
     group_count: int
     declared: Routes
     served: Routes
+    # Waiting keyspace → use that ranges refuse → one of the keys; since the start of the node.
+    unfit: dict[str, dict[str, bytes]] = {}
 
 
 _ANNOUNCEMENTS: Final[Codec[_Announcement]] = Codec(_Announcement)
@@ -56,6 +67,9 @@ class RouteAgreement:
         self._replicas = replicas
         self._read = read
         self._declared = routes_of(context.config.keyspaces)
+        self._moving_in = [name for name, one in sorted(context.config.keyspaces.items()) if one.move_in]
+        self.waiting = [name for name in self._moving_in if name not in record.served]
+        self._unfit: dict[str, dict[str, bytes]] = {}
         # Whether requests pass through `refusal`.
         self.has_routes = bool(self._declared or record.served)
         # The last announcement of each peer; and the peers that have ours on their current link.
@@ -86,7 +100,42 @@ class RouteAgreement:
 
     def _pending(self) -> list[str]:
         served = self._record.served
-        return [name for name in sorted({*served, *self._declared}) if served.get(name) != self._declared.get(name)]
+        names = sorted({*served, *self._declared}.difference(self._moving_in))
+        return [name for name in names if served.get(name) != self._declared.get(name)]
+
+    # -- moves --------
+
+    def end_waiting(self, name: str) -> None:
+        """Accept the requests for a keyspace whose keys have moved in. `look` records that."""
+        self.waiting.remove(name)
+        self._refused.pop(name, None)
+
+    def note_unfit(self, name: str, use: str, key: bytes) -> None:
+        """Tell all nodes that a client uses a key of a waiting keyspace in a way that ranges refuse."""
+        if use not in (uses := self._unfit.setdefault(name, {})):
+            uses[use] = key[:_KEY_BYTES_MAX]
+            for peer in list(self._informed):
+                self._announce(peer)
+
+    def unfit_uses(self, name: str) -> list[tuple[bytes, str]]:
+        """Return a key and a sentence for each kind of use that any node has noted."""
+        tables = [self._unfit, *(one.unfit for one in self._peers.values())]
+        uses = {use: key for table in tables for use, key in table.get(name, {}).items()}
+        advice = "which ranges refuse. Change that client, and add --force"
+        return [(key, f"a client has used {use} on it, {advice}") for use, key in sorted(uses.items())]
+
+    def is_given_up(self, name: str, claim: KeyClaim) -> bool:
+        """Return whether no member declares or serves a keyspace with these keys."""
+
+        def has(*tables: Routes) -> bool:
+            return any(name in table and table[name].diverted == claim for table in tables)
+
+        if has(self._declared, self._record.served):
+            return False
+        for node in self._others():
+            if node not in self._informed:
+                self._announce(node)  # it answers, even if it has no keyspaces
+        return all((one := self._peers.get(node)) and not has(one.declared, one.served) for node in self._others())
 
     # -- peers --------
 
@@ -95,7 +144,7 @@ class RouteAgreement:
             self._announce(peer)
 
     def _announce(self, peer: NodeId) -> None:
-        own = _Announcement(self._context.config.group_count, self._declared, self._record.served)
+        own = _Announcement(self._context.config.group_count, self._declared, self._record.served, self._unfit)
         if self._context.links.send(peer, Kind.ROUTES, _ANNOUNCEMENTS.encode(own)):
             self._informed[peer] = None
 
@@ -115,6 +164,7 @@ class RouteAgreement:
         if differing := [node for node, count in counts.items() if count != self._context.config.group_count]:
             self._maybe_stop(differing, f"group_count: is {counts[differing[0]]} on nodes {differing}")
         refused = {name: self._why_pending(name) for name in self._pending()}
+        refused |= {name: _WHY_WAITING.format(name) for name in self.waiting}
         names = {*self._declared, *(name for one in heard.values() for name in one.served)}
         for name in sorted(names.difference(refused)):
             own = self._declared.get(name)
@@ -126,13 +176,14 @@ class RouteAgreement:
                 elif 2 * len(differing) > sum(map(links.is_up, others)):
                     refused[name] = f"{sentence}; use the same declaration on all nodes"
         for name, reason in refused.items():
-            if name not in self._refused or self._refused[name][0] != reason:
+            if name not in self.waiting and (name not in self._refused or self._refused[name][0] != reason):
                 log.warning("node %d refuses requests: %s", self._context.env.node, reason)
         tables = [self._declared, self._record.served, *(one.served for one in heard.values())]
         self._refused = {
             name: (reason, [claim for table in tables if name in table and (claim := table[name].diverted)])
             for name, reason in refused.items()
-        }
+        } | {name: (refused[name], []) for name in self.waiting}
+        self._try_to_serve([name for name in self._moving_in if name not in (*self.waiting, *self._record.served)])
         self._maybe_catch_up()
 
     def _maybe_stop(self, differing: list[NodeId], sentence: str) -> None:
@@ -143,7 +194,8 @@ class RouteAgreement:
 
     # -- pending routes --------
 
-    def _awaited(self, name: str) -> list[NodeId]:
+    def awaited(self, name: str) -> list[NodeId]:
+        """Return the members that have not started with the declaration of this node."""
         own, peers = self._declared.get(name), self._peers
         return [node for node in self._others() if node not in peers or peers[node].declared.get(name) != own]
 
@@ -153,12 +205,12 @@ class RouteAgreement:
                 f"keyspaces.{name}: the change would hide keys such as {repr(self._late_keys[name][:100])[1:]}, which "
                 "were written while the nodes restarted; go back to the earlier configuration on all nodes"
             )
-        if awaited := self._awaited(name):
+        if awaited := self.awaited(name):
             return f"keyspaces.{name}: has changed, and nodes {awaited} have not started with the change yet"
         return f"keyspaces.{name}: has changed, and this node is catching up with the log"
 
     def _maybe_catch_up(self) -> None:
-        ready = [name for name in self._pending() if not self._awaited(name)]
+        ready = [name for name in self._pending() if not self.awaited(name)]
         if ready and not self._is_catching_up:
             self._is_catching_up = True
             answer: Answer = Answer(lambda: self._on_caught_up(ready, answer.reply))
@@ -180,7 +232,14 @@ class RouteAgreement:
                 for claim in claims_to_vacate(self._record.served.get(name), self._declared.get(name))
                 if (key := next(keys_under(states, claim), None)) is not None
             }
-            self._serve([name for name in names if name not in self._late_keys and not self._awaited(name)])
+        except StorageError as cause:
+            self._context.fail(cause)
+        else:
+            self._try_to_serve([name for name in names if name not in self._late_keys and not self.awaited(name)])
+
+    def _try_to_serve(self, names: list[str]) -> None:
+        try:
+            self._serve(names)
         except DiskFull as cause:
             self._context.links.log_rarely(f"cannot record the changed keyspaces: {cause}")
         except StorageError as cause:

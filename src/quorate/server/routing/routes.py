@@ -1,7 +1,7 @@
 """Routes: which keys the declared keyspaces claim, and the file in which a node records that between starts."""
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -11,6 +11,8 @@ from quorate.kernel.errors import Corrupt, ForeignData
 from quorate.server.config import Keyspace, group_of
 
 RECORD_FILE: Final = "routing.json"
+EMBEDDED: Final = "embedded"
+"""The name of the cluster of an embedded store."""
 _RECORD_FORMAT: Final = 1
 
 
@@ -89,6 +91,8 @@ class RoutingRecord(msgspec.Struct, frozen=True):
     hiding: list[str] = []
     # The groups with keys that an earlier release already ran without; each start warns about them.
     undeclared: list[GroupId] = []
+    # Only in an embedded store, whose declarations are in no file: those of its last run, for `quorate move store`.
+    tables: dict[str, Any] | None = None
     format: int = _RECORD_FORMAT
 
 

@@ -27,7 +27,16 @@ from quorate.server.raft_recovery import open_state
 from quorate.server.ranges.copies import Copies
 from quorate.server.routing.routes import KeyClaim
 from quorate.storage import Base
-from quorate.store import Command, FirstRelease, KeyValueStore, decisions, keys_in_order, prefix_end, transaction_parts
+from quorate.store import (
+    Command,
+    FirstRelease,
+    KeyValueStore,
+    decisions,
+    keys_in_order,
+    prefix_end,
+    range_calls,
+    transaction_parts,
+)
 from quorate.store import commands as store_commands
 
 _COUNT_MAX: Final = 1_000_000
@@ -95,6 +104,18 @@ class StoredKeys:
     def in_default(self, claim: KeyClaim) -> Found | None:
         """Count the keys of the default keyspace that a claim covers."""
         return count_keys(keys_under(self._states, claim))
+
+    @property
+    def has_default(self) -> bool:
+        """Whether this node holds the default keyspace. A witness does not."""
+        return not self._replicas[GroupId(1)].is_witness
+
+    def move_into(self, name: str) -> range_calls.moves.Move | None:
+        """Return the latest record of a move into a keyspace."""
+        move = self._replicas[GroupId(1)].state.moves.records.get(name)
+        if (move is not None and move.has_moved) or not self.has_default:
+            return move
+        return self._states[0].moves.records.get(name)
 
     @cached_property
     def _states(self) -> list[KeyValueStore]:

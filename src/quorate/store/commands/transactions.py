@@ -165,6 +165,8 @@ def run_transaction(space: Space, body: TransactionBody) -> Reply:
     for watch in body.watches:
         if not 0 <= watch.db < len(store.spaces):
             raise CommandError("ERR", "DB index is out of range")
+        if store.moves.closed:
+            store.moves.require_here(watch.db, watch.key)
         if not watch.is_unchanged(store.spaces[watch.db]):
             return NIL_ARRAY
     store.admit()

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.store.limits import CAPACITY_CODES
 from quorate.store.lua.calls import Calls, error_of, from_reply, to_reply
 from quorate.store.lua.libraries import ScriptError, library_functions, text
+from quorate.store.moves import is_refusal
 from quorate.store.random_stream import Stream
 from quorate.store.reply import CommandError, Reply, ReplyError, printable
 
@@ -85,6 +86,8 @@ class Host(ABC):
         except ScriptError as problem:
             return ReplyError("ERR", problem.args[0])
         except CommandError as exceeded:
+            if is_refusal(exceeded.reply):
+                raise  # the node runs the script again when its keys are available
             reason = exceeded.reply.text.partition(" (")[0]
             raise CommandError("TOOLARGE", f"script stopped and undone: {reason}; do less in one call") from None
 

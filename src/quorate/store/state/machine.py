@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from quorate.kernel import FORMAT, LogIndex, RequestKey, marks
 from quorate.kernel.errors import ForeignData, QuorateError
-from quorate.store import decisions
+from quorate.store import decisions, moves
 from quorate.store.command import COMMANDS, Command, needs_format
 from quorate.store.limits import ARGUMENT, CREATED_BYTES_PER_ELEMENT, LOOKED_UP, ORDERED, WIDE_ARG_COUNT, Limits
 from quorate.store.random_stream import Stream
@@ -85,6 +85,8 @@ class KeyValueStore:
         self.on_publish: Callable[[bytes, bytes], object] | None = None
         # Called with a keyspace and the time of its latest joint commit.
         self.on_decided: Callable[[str, int], None] = lambda _keyspace, _time: None
+        # Called when `moves` may have changed; the same rule applies.
+        self.on_move: Callable[[], None] = lambda: None
         # Called before a command does work that may take as long as an election timeout; the same rule applies.
         self.on_slow: Callable[[], None] = lambda: None
         # Created for the first script.
@@ -152,11 +154,14 @@ class KeyValueStore:
         self.cursors = Cursors()
         self.plans = Plans(lambda key: self.system_space.value(key, bytes), self.limits.group_count)
         self.eviction = Eviction(self)
+        self.moves = moves.Moves(self)
         # Opaque data of the host, stored with the checkpoint.
         self.host_bytes = b""
         self._draw_count = 0
         read_checkpoint(self)
         self.pages.open()
+        self.moves.open()
+        self.on_move()
         self.on_format(self.format)
 
     def set_initial_format(self, number: int) -> None:
@@ -286,6 +291,8 @@ class KeyValueStore:
             return spec.arity_error()
         if not 0 <= command.db < len(self.spaces):
             return ReplyError("ERR", "DB index is out of range")
+        if self.moves.closed and self.moves.refuses(spec, command):
+            return moves.REFUSAL
         try:
             if arg_count > WIDE_ARG_COUNT:
                 self.spend(ARGUMENT * arg_count)
@@ -320,6 +327,8 @@ class KeyValueStore:
             self.revision += self.is_changed
             self.is_changed = False
             return reply
+        if is_system and command.args[0] in moves.COMMANDS and self.format >= moves.FORMAT:
+            return self.moves.run(command.args)
         if is_system and command.args[0] in EVICTION_COMMANDS:
             return self.eviction.run(command.args)
         if command.db != self.limits.system_database or command.args[:1] != [RAISE_FORMAT]:

@@ -98,6 +98,23 @@ def _skip_deleted(space: Space, start: bytes, end: bytes | None, count: int) -> 
 
 
 def walk(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, int]]:
+    """Like `walk_all`, but without the keys that have moved to ranges and are not deleted yet."""
+    prefixes = space.store.moves.hidden.get(space.db)
+    return _walk_around(space, start, end, prefixes) if prefixes else walk_all(space, start, end)
+
+
+def _walk_around(space: Space, start: bytes, end: bytes | None, prefixes: list[bytes]) -> Iterator[tuple[bytes, int]]:
+    for prefix in prefixes:
+        if start < (stop := prefix if end is None else min(prefix, end)):
+            yield from walk_all(space, start, stop)
+        if (following := prefix_end(prefix)) is None:
+            return
+        start = max(start, following)
+    if end is None or start < end:
+        yield from walk_all(space, start, end)
+
+
+def walk_all(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, int]]:
     """Yield the keys with start <= key < end and their expiry times, in order; also those that have expired.
 
     After each step over many deleted keys it also yields the position that it has reached, with `DELETED`. These

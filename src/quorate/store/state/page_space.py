@@ -14,6 +14,7 @@ its owner row no longer has its head. So checking one that was only renamed, or 
 
 import struct
 import weakref
+from collections.abc import Callable
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -68,6 +69,8 @@ class PageSpace(Space):
         # Heads are in entries, which the garbage collector does not see; it could never free a cycle through them.
         self.for_heads: PageStore = weakref.proxy(self)
         self._state = _State()
+        # Called with the name of each row that is about to change, if set.
+        self.on_write: Callable[[bytes], None] | None = None
 
     def open(self) -> None:
         """Read the state from the last checkpoint."""
@@ -90,6 +93,8 @@ class PageSpace(Space):
             self._write(name, page)
         elif name not in self.dirty:
             self._write(name, page)
+        elif self.on_write is not None:
+            self.on_write(name)
         return page
 
     def create(self, name: bytes, page: Page) -> None:
@@ -111,6 +116,8 @@ class PageSpace(Space):
     def _write(self, name: bytes, value: Page | bytes | None) -> None:
         """Set or remove a row without reading it."""
         store = self.store
+        if self.on_write is not None:
+            self.on_write(name)
         if self.frozen is not None and name in self.frozen:
             self.encode_frozen(name)
         if store.undo is not None and name not in store.undo.pages:

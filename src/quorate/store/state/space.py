@@ -375,7 +375,7 @@ class Space:
         store.is_changed = True
         if self.ledger is not None:
             self.ledger.changed[key] = None
-        if store.on_change is not None:
+        if store.on_change is not None and not (store.moves.hidden and store.moves.hides(self.db, key)):
             store.on_change(Change(store.revision + 1, self.db, key, kind, store.args))
 
     def delete(self, key: bytes) -> bool:

@@ -210,6 +210,13 @@ def _absorb(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"ABSORB", args[1:])
 
 
+@_declare_admin("QUORATE.MOVE", -3, "Starts, cancels or reports a move into ranges, for `quorate move keys`.")
+def _move(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
+    if len(args) > 4 or (len(args) == 4 and _number(args[3], 0) is None):
+        return ReplyError("ERR", "QUORATE.MOVE keyspace START | FORCE | CANCEL | STATUS [first]")
+    return _admin(connection, b"MOVE", args[1:])
+
+
 @_declare_admin("QUORATE.BACKUP", -2, "Streams all data to `quorate backup`.", flags="admin readonly noscript")
 def _backup(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"BACKUP", args[1:])
