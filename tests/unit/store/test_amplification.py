@@ -96,9 +96,9 @@ def test_a_transaction_of_format_2_stops_after_several_refusals(drive) -> None:
 
 
 def test_a_transaction_in_ranges_has_one_budget() -> None:
-    calls = [range_calls.Call([[b"GETRANGE", b"a", b"0", b"0"]] * count, [], []) for count in (251, 250)]
+    calls = [range_calls.Call([[b"GETRANGE", b"a", b"0", b"0"]] * count, [], []) for count in (249, 248)]
     replies, _ = range_calls.run_calls(calls, Rows(1, [(b"a", 1, bytes(1_024_001))]), b"", seed=1, now_ms=1)
-    assert (replies[0].code, codes(replies[1])) == ("TOOLARGE", [""] * 250)
+    assert (replies[0].code, codes(replies[1])) == ("TOOLARGE", [""] * 248)
 
 
 @pytest.mark.parametrize(("store_format", "code"), [(1, ""), (2, "SESSION")])
