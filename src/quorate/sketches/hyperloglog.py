@@ -49,6 +49,23 @@ class HyperLogLog(GrowingSketch):
         """Relative standard error of the estimate."""
         return 1.04 / math.sqrt(len(self._registers))
 
+    @property
+    def registers(self) -> bytes:
+        """The largest rank in each register."""
+        return bytes(self._registers)
+
+    @classmethod
+    def from_registers(cls, registers: bytes | bytearray) -> "HyperLogLog":
+        """Return the counter with these registers; raise `BadContent` if no counter has them."""
+        precision = len(registers).bit_length() - 1
+        if not PRECISION_MIN <= precision <= PRECISION_MAX or len(registers) != 1 << precision:
+            raise BadContent("a HyperLogLog counter has the wrong number of registers for its precision")
+        made = cls(precision=precision)
+        if max(registers) > made._rank_bits + 1:
+            raise BadContent("a HyperLogLog counter has an impossible register value")
+        made._registers[:] = registers
+        return made
+
     def _add_hashes(self, hashes: "NDArray[np.uint64]") -> None:
         import numpy as np
 
@@ -102,11 +119,7 @@ class HyperLogLog(GrowingSketch):
         precision, registers = _ENVELOPE.decode(data)
         if not PRECISION_MIN <= precision <= PRECISION_MAX or len(registers) != 1 << precision:
             raise BadContent("a HyperLogLog counter has the wrong number of registers for its precision")
-        made = cls(precision=precision)
-        if max(registers) > made._rank_bits + 1:
-            raise BadContent("a HyperLogLog counter has an impossible register value")
-        made._registers[:] = registers
-        return made
+        return cls.from_registers(registers)
 
 
 _ENVELOPE: Envelope[tuple[int, bytes]] = Envelope("hyperloglog", 1, tuple[int, bytes])

@@ -1,0 +1,47 @@
+"""Redis' format for files (RDB) and for the payloads of DUMP, and the elements in which values are copied.
+
+Source: `rdb.h` and `listpack.c` of Redis 7.0, and files written by Redis 7.0 and 8.8 and by Valkey 9.1.
+"""
+
+from quorate.store.rdb import hyperloglog
+from quorate.store.rdb.checksum import crc64
+from quorate.store.rdb.elements import (
+    ELEMENT_TYPES,
+    BadFormat,
+    ConsumerRecord,
+    EntryRecord,
+    GroupRecord,
+    IdsRecord,
+    Kind,
+    PendingRecord,
+    Unsupported,
+    decode_elements,
+    element_bytes,
+)
+from quorate.store.rdb.file_reader import FileReader, StoredKey
+from quorate.store.rdb.writer import END, HEADER, TYPES, Encoder, encode_key, encode_length, encode_string
+
+__all__ = [
+    "ELEMENT_TYPES",
+    "END",
+    "HEADER",
+    "TYPES",
+    "BadFormat",
+    "ConsumerRecord",
+    "Encoder",
+    "EntryRecord",
+    "FileReader",
+    "GroupRecord",
+    "IdsRecord",
+    "Kind",
+    "PendingRecord",
+    "StoredKey",
+    "Unsupported",
+    "crc64",
+    "decode_elements",
+    "element_bytes",
+    "encode_key",
+    "encode_length",
+    "encode_string",
+    "hyperloglog",
+]
