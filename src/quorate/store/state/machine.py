@@ -42,6 +42,8 @@ log = logging.getLogger("quorate.store")
 
 DEFECT: Final = "store: a command failed with an unexpected exception"
 """Coverage mark that no test or campaign may reach."""
+UPGRADED: Final = b"format:upgraded"
+"""A key of the system database. It exists if the store had a format before 3."""
 RAISE_FORMAT: Final = b"QUORATE.FORMAT"
 """With a number, in the system database: raises the format. It is not in `COMMANDS`, so clients do not see it."""
 
@@ -337,6 +339,9 @@ class KeyValueStore:
         if number > FORMAT:
             raise ForeignData(f"the cluster has format {number}, but this version supports only {FORMAT}; upgrade it")
         self.on_format(number)
+        if self.format < 3 <= number:
+            self.system_space.put(UPGRADED, b"")
+            self.revision, self.is_changed = self.revision + 1, False
         self.format = max(self.format, number)
         return OK
 
