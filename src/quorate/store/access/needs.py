@@ -47,7 +47,7 @@ _BLIND: Final = _names(
     "append del expire expireat flushall flushdb hdel hmset hset hsetnx linsert lpush lpushx lrem lset ltrim mset "
     "msetnx persist pexpire pexpireat pfadd psetex rpush rpushx sadd set setex setnx setrange srem unlink xack xadd "
     "xdel xgroup xsetid xtrim zadd zrem zremrangebylex zremrangebyrank zremrangebyscore quorate.absorb quorate.append "
-    "quorate.delete quorate.put quorate.qgroupput quorate.qput geoadd"
+    "quorate.delete quorate.put quorate.qgroupput quorate.qput geoadd restore"
 )
 # The modes of the first key and of the others.
 _MODES: Final = {

@@ -48,9 +48,10 @@ class Names(Head):
     def __contains__(self, name: bytes) -> bool:
         return self.names.get(key_of(name)) is not None
 
-    def pairs(self) -> Iterator[tuple[bytes, bytes]]:
-        """Return all names with their values."""
-        return ((key[_SUM_BYTES:], value) for key, value in self.names.items(0, len(self)))
+    def pairs(self, first: int = 0, stop: int | None = None) -> Iterator[tuple[bytes, bytes]]:
+        """Return the names at positions [first, stop) with their values; by default all."""
+        items = self.names.items(first, len(self) if stop is None else stop)
+        return ((key[_SUM_BYTES:], value) for key, value in items)
 
     def name_at(self, position: int) -> bytes:
         """Return the name at a position."""

@@ -1,7 +1,7 @@
 """A stream in pages: one tree of entries by ID, and three trees for each consumer group."""
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import ClassVar, Final, NamedTuple, Self
 
 import msgspec
@@ -124,6 +124,15 @@ class PagedGroup(msgspec.Struct, array_like=True):
         owners = group.owners.items()
         self.deliveries.write([(_ID.pack(*one), _DELIVERY.pack(*group.delivery(one)) + name) for one, name in owners])
         self.assigned.write(sorted((_prefix(name) + _ID.pack(*one), b"") for one, name in owners))
+
+    def seen_from(self, position: int) -> Iterator[tuple[bytes, int]]:
+        """Return the consumers from a position on, each with the time when it was last active."""
+        return ((name, _TIME.unpack(seen)[0]) for name, seen in self.seen.items(position, self.seen.count))
+
+    def deliveries_from(self, position: int) -> Iterator[tuple[EntryId, bytes, Delivery]]:
+        """Yield the pending entries from a position on, each with its consumer and its last delivery."""
+        for key, data in self.deliveries.items(position, self.deliveries.count):
+            yield _ID.unpack(key), data[_DELIVERY.size :], Delivery(*_DELIVERY.unpack_from(data))
 
     def touch(self, name: bytes, now_ms: int) -> None:
         """Record that a consumer was active; create it if it is new."""
@@ -256,21 +265,33 @@ class PagedStream(Head, Counters):
 
     def add(self, entry_id: EntryId, data: bytes) -> None:
         """Append an entry with the result of `encode_fields`."""
+        self.entries.write([self._next_cell(entry_id, data)])
+
+    def extend(self, entries: Iterable[tuple[EntryId, bytes]]) -> None:
+        """Like `add` for several entries, with one change of each page."""
+        self.entries.write([self._next_cell(*entry) for entry in entries])
+
+    def _next_cell(self, entry_id: EntryId, data: bytes) -> tuple[bytes, bytes]:
         assert entry_id > self.last_id, "IDs grow"
         if not self.room_count or self.block_bytes + len(data) > BLOCK_BYTES:
             self.block_number = (self.block_number + 1) % _BLOCK_NUMBER_COUNT
             self.block_bytes, self.room_count = 0, BLOCK_ENTRY_COUNT
-        self.entries.write([(_ID.pack(*entry_id), _BLOCK.pack(self.block_number) + data)])
         self.last_id = entry_id
         self.block_bytes += len(data)
         self.room_count -= 1
         self.added_count += 1
+        return _ID.pack(*entry_id), _BLOCK.pack(self.block_number) + data
 
     def between(
         self, first: EntryId = ID_MIN, last: EntryId = ID_MAX, step: int = 1
     ) -> Iterator[tuple[EntryId, bytes]]:
         """Yield the IDs and encoded fields of a range, including both ends; backwards if `step` is -1."""
         for key, data in self.entries.items(*_positions(self.entries, b"", first, last), step):
+            yield _ID.unpack(key), data[_BLOCK.size :]
+
+    def span(self, first: int, stop: int) -> Iterator[tuple[EntryId, bytes]]:
+        """Yield the IDs and encoded fields at positions [first, stop)."""
+        for key, data in self.entries.items(first, min(stop, len(self))):
             yield _ID.unpack(key), data[_BLOCK.size :]
 
     def _cut(self, first: int, stop: int) -> None:

@@ -1,0 +1,280 @@
+"""Reading and writing a value of any type as elements (`rdb/elements.py`), for `quorate import` and `export`.
+
+A piece is a run of elements that is small enough for one request. A position counts the elements before it.
+"""
+
+from collections.abc import Iterable, Iterator
+from itertools import groupby, islice
+from math import isnan
+from typing import Any, Final, cast
+
+import msgspec
+
+from quorate.store import rdb
+from quorate.store.command import Where, family
+from quorate.store.commands.arguments import ONE, check_elements, check_growth, check_key, check_size
+from quorate.store.commands.numbers import integer, syntax_error
+from quorate.store.commands.stream_arguments import SEARCHED, check_room
+from quorate.store.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED
+from quorate.store.pages.head import Head
+from quorate.store.pages.names import PagedHash, PagedSet
+from quorate.store.pages.sorted_sets import PagedSortedSet
+from quorate.store.pages.streams import PagedGroup, PagedStream
+from quorate.store.reply import CommandError, Reply
+from quorate.store.state.space import Space
+from quorate.store.state.streams import ID_MIN, Delivery, EntryId, Group, Stream, decode_fields, encode_fields
+from quorate.store.state.undo import Undo
+from quorate.store.state.values import KINDS, Hash, List, Set, SortedSet, Value, copy_value, value_bytes
+
+command = family("keyspace", Where.ORDERED)
+
+# A reply of QUORATE.PIECES ends with the element that exceeds one of them.
+_READ_COUNT_MAX, _READ_BYTES_MAX = 4_000, 2 << 20
+_COLLECTIONS: Final[dict[str, Any]] = {"list": List, "set": Set, "hash": Hash, "zset": SortedSet, "stream": Stream}
+
+
+def kind_of(value: Value) -> rdb.Kind:
+    """Return the name of the type of a value."""
+    return cast("rdb.Kind", KINDS[type(value)].name)
+
+
+def element_count(value: Any) -> int:
+    """Return the number of elements of a value."""
+    if isinstance(value, Stream | PagedStream):
+        return len(value) + 1 + value.record_count
+    return 1 if isinstance(value, bytes) else len(value)
+
+
+def elements_of(space: Space, value: Any, first: int, stop: int) -> Iterator[Any]:
+    """Return the elements at positions [first, stop). The order is the same until the value changes."""
+    match kind_of(value):
+        case "string":
+            return islice([value], first, stop)
+        case "list":
+            return iter(value.span(first, stop))
+        case "zset":
+            return ((member, score) for score, member in value.order.islice(first, stop))
+        case "set":
+            return (name for name, _ in value.pairs(first, stop)) if value.is_paged else islice(value, first, stop)
+        case "hash":
+            return iter(value.pairs(first, stop)) if value.is_paged else islice(value.items(), first, stop)
+        case _:
+            return islice(_records(value, first, stop, space.store.log_time.offset_ms), stop - first)
+
+
+def _records(stream: Stream | PagedStream, first: int, stop: int, offset_ms: int) -> Iterator[Any]:
+    if first < len(stream):
+        is_paged = isinstance(stream, PagedStream)
+        entries = cast("PagedStream", stream).span(first, stop) if is_paged else islice(stream.between(), first, stop)
+        yield from (rdb.EntryRecord(entry_id, decode_fields(data)) for entry_id, data in entries)
+    if first <= len(stream):
+        yield rdb.IdsRecord(stream.last_id, stream.deleted_id, stream.added_count)
+    position = len(stream) + 1
+    for name in sorted(stream.groups):
+        group = stream.groups[name]
+        count = 1 + len(group.consumers) + len(group.owners)
+        if first < position + count:
+            yield from _group_records(name, group, max(0, first - position), offset_ms)
+        position += count
+
+
+def _group_records(name: bytes, group: Group | PagedGroup, first: int, offset_ms: int) -> Iterator[Any]:
+    if first == 0:
+        yield rdb.GroupRecord(name, group.last_id, group.read_count)
+    consumer_start, pending_start = max(0, first - 1), max(0, first - 1 - len(group.consumers))
+    if isinstance(group, PagedGroup):
+        consumers, pending = group.seen_from(consumer_start), group.deliveries_from(pending_start)
+    else:
+        consumers = islice(sorted((one, state.seen_ms) for one, state in group.consumers.items()), consumer_start, None)
+        pending = ((one, group.owners[one], group.delivery(one)) for one in group.owners.islice(pending_start))
+    for consumer, seen_ms in consumers:
+        yield rdb.ConsumerRecord(name, consumer, max(0, seen_ms - offset_ms))
+    for entry_id, consumer, (time_ms, attempt_count) in pending:
+        yield rdb.PendingRecord(name, consumer, entry_id, max(0, time_ms - offset_ms), attempt_count)
+
+
+def cost_of(element: Any) -> int:
+    """Return what an element costs in `KeyValueStore.spend` for its strings."""
+    field_count = len(element.fields) if type(element) is rdb.EntryRecord else 0
+    return field_count + rdb.element_bytes(element) // BYTES_PER_ELEMENT
+
+
+@command(
+    "QUORATE.PIECES position key …: returns the time, and a piece of each of the first keys, up to a total size",
+    -3,
+    "readonly",
+    (2, -1, 1),
+    since=3,
+)
+def _pieces(space: Space, args: list[bytes]) -> Reply:
+    """Return null for a missing key, else type, version, expiry, the next position or 0, and the elements."""
+    store, first = space.store, integer(args[1], "position must not be negative", minimum=0)
+    left_count, left_bytes = _READ_COUNT_MAX, _READ_BYTES_MAX
+    found: list[Reply] = [store.log_time.to_date(store.horizon_ms)]
+    for key in args[2:]:
+        store.spend(LOOKED_UP)
+        if (entry := space.find(key)) is None:
+            found.append(None)
+            continue
+        count, elements = element_count(entry.value), []
+        wanted_count = min(max(0, count - first), left_count)
+        store.spend(LOOKED_UP * wanted_count)
+        for element in elements_of(space, entry.value, first, first + wanted_count) if wanted_count else ():
+            elements.append(element)
+            store.spend(cost := cost_of(element))
+            if (left_bytes := left_bytes - 64 * cost - rdb.element_bytes(element)) <= 0:
+                break
+        following = first + len(elements) if first + len(elements) < count else 0
+        if following and len(found) > 1:  # it may fit into the next reply as a whole
+            break
+        expires_ms = entry.expires_ms and store.log_time.to_date(entry.expires_ms)
+        kind = kind_of(entry.value).encode()
+        found.append([kind, entry.version, expires_ms, following, msgspec.msgpack.encode(elements)])
+        if (left_count := left_count - len(elements)) <= 0 or left_bytes <= 0:
+            break
+    return found
+
+
+def _require(is_valid: object, problem: str) -> None:
+    if not is_valid:
+        raise rdb.BadFormat(problem)
+
+
+def _add_entries(space: Space, stream: Stream | PagedStream, records: Iterable[rdb.EntryRecord]) -> None:
+    entries: list[tuple[EntryId, bytes]] = []
+    for record in records:
+        _require(record.id > (entries[-1][0] if entries else stream.last_id), "has stream IDs that do not grow")
+        _require(record.fields and len(record.fields) % 2 == 0, "has a stream entry without fields and values")
+        check_size(space, len(data := encode_fields(record.fields)))
+        entries.append((record.id, data))
+    if isinstance(stream, PagedStream):
+        stream.extend(entries)
+    else:
+        for entry in entries:
+            stream.add(*entry)
+
+
+def _add_record(space: Space, stream: Any, record: Any) -> None:
+    """Add any other record to a whole or paged stream."""
+    store = space.store
+    group: Any = stream.groups.get(getattr(record, "group", None))
+    match record:
+        case rdb.IdsRecord():
+            newest_id = stream.newest_id if len(stream) else ID_MIN
+            _require(record.last_id >= newest_id and record.added_count >= len(stream), "has invalid stream counters")
+            stream.last_id, stream.deleted_id, stream.added_count = msgspec.structs.astuple(record)
+        case rdb.GroupRecord():
+            _require(record.name not in stream.groups, "has a group twice")
+            check_room(space, stream, record.name, 1)
+            stream.create_group(record.name, record.last_id, record.read_count)
+        case rdb.ConsumerRecord():
+            _require(group is not None, "has a consumer without a group")
+            check_room(space, stream, record.name, 1)
+            group.touch(record.name, max(0, min(record.seen_ms + store.log_time.offset_ms, store.time_ms)))
+        case rdb.PendingRecord():
+            _require(group is not None and record.consumer in group.consumers, "has a pending entry without a consumer")
+            store.spend(SEARCHED)
+            time_ms = max(0, min(record.time_ms + store.log_time.offset_ms, store.time_ms))
+            group.assign(record.id, record.consumer, Delivery(time_ms, record.attempt_count))
+
+
+def _extend(space: Space, value: Any, elements: list[Any]) -> None:
+    """Add elements to a collection. If it raises, the collection may have some of them."""
+    kind, count = kind_of(value), len(value) + len(elements)
+    if kind == "stream":
+        for record_type, records in groupby(elements, type):
+            if record_type is rdb.EntryRecord:
+                _add_entries(space, value, records)
+            else:
+                for record in records:
+                    _add_record(space, value, record)
+        return
+    strings = (part for pair in elements for part in pair if type(part) is bytes)
+    check_elements(space, strings if kind in ("hash", "zset") else elements, count)
+    if kind == "list":
+        value.extend(elements)
+    elif isinstance(value, Hash | PagedHash):
+        value.update(dict(elements))
+    elif isinstance(value, PagedSet):
+        value.update(dict.fromkeys(elements))
+    elif isinstance(value, Set):
+        for member in elements:
+            value.add(member)
+    else:
+        scores = dict(elements)
+        _require(not any(map(isnan, scores.values())), "has a score that is not a number")
+        if isinstance(value, PagedSortedSet):
+            value.update(scores, {member: value.scores.get(member) for member in scores})
+        else:
+            value.extend((score, member) for member, score in scores.items())
+    _require(len(value) == count, "has a field or member twice")
+
+
+def _pay_for(space: Space, elements: list[Any]) -> None:
+    space.store.spend(ORDERED * len(elements))
+    space.store.spend(sum(map(cost_of, elements)))
+
+
+def build(space: Space, kind: str, elements: list[Any]) -> Any:
+    """Return a string or whole collection, for `put_built`. Raise BadFormat or CommandError."""
+    _require(elements and (kind != "string" or len(elements) == 1), "has the wrong number of elements")
+    if kind == "string":
+        check_size(space, len(elements[0]))
+        return elements[0]
+    _pay_for(space, elements)
+    _extend(space, value := _COLLECTIONS[kind](), elements)
+    return value
+
+
+def put_built(space: Space, key: bytes, value: Any, expires_ms: int) -> None:
+    """Store the result of `build`."""
+    check_key(space, key)
+    is_string = isinstance(value, bytes)
+    space.put(key, value if is_string else space.store.pages.fitted(value, value_bytes(value)), expires_ms)
+
+
+def _append(space: Space, key: bytes, kind: str, elements: list[Any], expires_ms: int) -> None:
+    _require(kind != "string", "is a string, to which nothing can be added")
+    _pay_for(space, elements)
+    with Undo(space.store):
+        value = space.mutable(key, _COLLECTIONS[kind])
+        check_growth(space, key, sum(map(rdb.element_bytes, elements)))
+        if isinstance(value, Head):
+            _extend(space, value, elements)
+            space.save(key, cast("Any", value))
+            space.set_expiry(key, expires_ms)
+        else:  # a copy, so that there is nothing to undo
+            space.store.spend(LOOKED_UP * element_count(value))
+            _extend(space, copy := copy_value(value), elements)
+            put_built(space, key, copy, expires_ms)
+
+
+@command(
+    "QUORATE.LOAD key NEW | REPLACE | APPEND type expiry-ms elements: returns 1 if it has written a piece",
+    6,
+    "write denyoom",
+    ONE,
+    since=3,
+    classes="keyspace dangerous",
+)
+def _load(space: Space, args: list[bytes]) -> Reply:
+    """Write nothing if the expiry has passed, for NEW if the key exists, and for APPEND if it does not."""
+    store, key, mode, kind = space.store, args[1], args[2].upper(), args[3].decode("latin-1")
+    if mode not in (b"NEW", b"REPLACE", b"APPEND"):
+        raise syntax_error()
+    date_ms = integer(args[4], "invalid expire time in 'quorate.load' command", minimum=0)
+    expires_ms = date_ms and store.log_time.to_expiry(date_ms, store.time_ms)
+    exists = space.find(key) is not None
+    if 0 < expires_ms <= store.horizon_ms or mode == (b"NEW" if exists else b"APPEND"):
+        return 0
+    if args[5][:1] == b"\xdd":  # an array of more than 65,535 elements is refused before it is decoded
+        store.spend(ORDERED * int.from_bytes(args[5][1:5]))
+    try:
+        elements = rdb.decode_elements(kind, args[5])
+        if mode == b"APPEND":
+            _append(space, key, kind, elements, expires_ms)
+        else:
+            put_built(space, key, build(space, kind, elements), expires_ms)
+    except rdb.BadFormat as cause:
+        raise CommandError("ERR", f"the value {cause}") from cause
+    return 1

@@ -1,0 +1,90 @@
+"""DUMP, RESTORE, the commands for pieces, and the two formats of HyperLogLogs."""
+
+import msgspec
+import pytest
+
+from quorate.store import OK, RAISE_FORMAT, Command, Limits, rdb
+from quorate.store.limits import PageLimits
+from tests.fuzz.rdb_samples import REFUSED, STREAM, VALUES
+
+
+def sealed(data, version=14):
+    body = data + version.to_bytes(2, "little")
+    return body + rdb.crc64(body).to_bytes(8, "little")
+
+
+def restore(driven, payload, line="k 0"):
+    key, ttl, *options = line.encode().split()
+    return driven.send(Command(0, [b"RESTORE", key, ttl, payload, *options]))
+
+
+def load(driven, mode, kind, elements):
+    return driven.send(Command(0, [b"QUORATE.LOAD", b"k", mode, kind, b"0", msgspec.msgpack.encode(elements)]))
+
+
+def elements(driven, position=0):
+    kind, *_, data = driven.ask(f"QUORATE.PIECES {position} k")[1]
+    return rdb.decode_elements(kind.decode(), data)
+
+
+@pytest.mark.parametrize("whole_count_max", [0, 512])
+def test_every_encoding_survives_restore_and_dump(drive, whole_count_max):
+    driven = drive(Limits(pages=PageLimits(whole_count_max=whole_count_max)))
+    for data, wanted in VALUES.values():
+        assert restore(driven, sealed(data), "k 0 REPLACE") == OK
+        assert restore(driven, driven.ask("DUMP k"), "k 0 REPLACE") == OK
+        found = elements(driven)
+        assert len(found) == len(wanted) and all(one in found for one in wanted)
+        assert all(elements(driven, position) == found[position:] for position in range(len(found) + 1))
+
+
+def test_restore_sets_the_expiry_and_replaces_only_if_asked(driven):
+    payload = sealed(b"\0\1v")
+    assert [restore(driven, payload, "k 500"), driven.do("PTTL k")] == [OK, 500]
+    assert restore(driven, payload).code == "BUSYKEY"
+    assert [restore(driven, payload, "k 1000700 ABSTTL REPLACE FREQ 3"), driven.do("PTTL k")] == [OK, 700]
+    assert [restore(driven, payload, "k 7 ABSTTL REPLACE"), driven.do("EXISTS k")] == [OK, 0]
+
+
+@pytest.mark.parametrize(
+    ("payload", "words"),
+    [
+        (b"", "checksum"),
+        (sealed(b"\0\1v").replace(b"v", b"w"), "checksum"),
+        (sealed(b"\0\1v", 30), "version"),
+        (sealed(b"\2\2\1a\1a"), "Bad data format"),
+        (sealed(b"\1\0"), "Bad data format"),
+        (sealed(b"\0\1v?"), "Bad data format"),
+        (sealed(b"\1\x80\0\1\0\0" + bytes(1 << 16)), "too expensive"),
+        *((sealed(data), word) for word, data in REFUSED.items()),
+    ],
+    ids=range(13),
+)
+def test_a_refused_payload_changes_nothing(driven, payload, words):
+    driven.do("SET k old")
+    assert words in restore(driven, payload, "k 0 REPLACE").text
+    assert driven.do("GET k") == b"old"
+
+
+@pytest.mark.parametrize("whole_count_max", [0, 512])
+def test_a_piece_that_is_refused_halfway_changes_nothing(drive, whole_count_max):
+    driven = drive(Limits(pages=PageLimits(whole_count_max=whole_count_max)))
+    assert load(driven, b"APPEND", b"stream", STREAM) == 0
+    assert [load(driven, b"NEW", b"stream", STREAM[:1]) for _ in range(2)] == [1, 0]
+    assert "do not grow" in load(driven, b"APPEND", b"stream", [*STREAM[1:], STREAM[0]]).text
+    assert load(driven, b"APPEND", b"list", [b"x"]).code == "WRONGTYPE"
+    assert load(driven, b"APPEND", b"stream", STREAM[1:]) == 1
+    assert elements(driven) == STREAM
+
+
+def test_an_upgraded_store_keeps_one_kind_of_hyperloglog(drive):
+    driven = drive(Limits(database_count=2, system_database=1))
+    driven.store.set_initial_format(2)
+    driven.do("PFADD before a b")
+    assert "needs cluster format 3" in driven.do("DUMP before").text
+    driven.send(Command(1, [RAISE_FORMAT, b"3"]))
+    driven.do("PFADD after b c")
+    assert [driven.do("PFADD before a"), driven.do("PFCOUNT before after")] == [0, 3]
+    restore(driven, sealed(VALUES["counter"][0]))
+    assert [driven.do("PFMERGE copy k"), driven.do("PFCOUNT copy k")] == [OK, 1]
+    assert "cannot be combined" in driven.do("PFCOUNT k before").text
