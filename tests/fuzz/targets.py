@@ -7,6 +7,7 @@
 
 import asyncio
 import contextlib
+import io
 import json
 import struct
 import time
@@ -24,6 +25,7 @@ import h2.exceptions
 import msgspec
 
 from quorate.api.backups.node_files import MAGIC, Header, read_snapshot
+from quorate.api.transfer.importer import open_file
 from quorate.check import BadHistory, History
 from quorate.check.formats import format_edn, parse_edn, read_etcd_log, read_jepsen, read_jepsen_json
 from quorate.doors.dns.messages import UDP_BYTES_MAX, respond, trace_of
@@ -33,12 +35,13 @@ from quorate.doors.etcd.gateway import GatewaySession
 from quorate.doors.etcd.grpc import PREFACE, GRPCSession, frame
 from quorate.doors.http import HttpRequest, RequestReader
 from quorate.doors.resp import RequestParser
-from quorate.kernel import GroupId, NodeId
-from quorate.kernel.errors import Corrupt, ForeignData
+from quorate.kernel import GroupId, LogIndex, NodeId
+from quorate.kernel.errors import Corrupt, ForeignData, UsageError
 from quorate.services import Catalog
 from quorate.storage import MemoryDisk, blocks, chunks, inspect
-from quorate.store import etcd
+from quorate.store import Command, KeyValueStore, MemoryBase, ReplyError, etcd, rdb
 from quorate.store.state.checkpoint_format import Meta, encode_meta
+from tests.fuzz.rdb_samples import JSON_LINES, RDB_FILE, VALUES
 
 m = etcd.messages
 # Separates the parts of an input for the formats with checksums.
@@ -347,6 +350,43 @@ SNAPSHOT = GAP.join(
 )
 STREAM = list(chunks.chunks_of(b"meta", [(b"a", b"1"), (b"b", b"2" * 30)], 16))
 
+
+def import_file(data):
+    with contextlib.suppress(UsageError):
+        return list(open_file(io.BytesIO(data), "file", {}).pieces())
+    return None
+
+
+def restore(data):
+    """A value that RESTORE accepts can be dumped, and its dump is accepted too."""
+    store = KeyValueStore(MemoryBase())
+
+    def run(*args):
+        (reply,) = store.apply(LogIndex(store.applied_index + 1), 1_000, [Command(0, list(args))])
+        assert not (isinstance(reply, ReplyError) and "internal error" in reply.text), reply
+        return reply
+
+    body = data + b"\x0e\0"
+    if isinstance(run(b"RESTORE", b"k", b"0", body + rdb.crc64(body).to_bytes(8, "little")), ReplyError):
+        return False
+    run(b"PFCOUNT", b"k")
+    dumped = run(b"DUMP", b"k")
+    assert isinstance(dumped, ReplyError) or not isinstance(run(b"RESTORE", b"copy", b"0", dumped), ReplyError)
+    return True
+
+
+RDB_WORDS = [
+    b"\x81" + b"\xff" * 8,
+    b"\x80\0\1\0\0",
+    b"\xc3",
+    b"\xff",
+    b"\xf0",
+    b"\xf4",
+    b"\xfe",
+    b"\x13",
+    b"\x1b",
+    b"\x80",
+]
 BLANKS = [b" ", b"\t", b"\r\n", b"\n", b"\0", b"\x0b", b"9" * 20]
 TARGETS = {
     "resp": Target(
@@ -391,6 +431,11 @@ TARGETS = {
             b"INFO jepsen.util - 4\t:invoke\t:cas\t[1 2]\nINFO jepsen.util - 4\t:ok\t:cas\t[1 2]\n",
         ],
         [*BLANKS, b"[", b"]", b'{"a":', b"\\ud83d", b'{"b64":"YQ=="}', b"NaN", b"1e999", b"jepsen.util - 1 :"],
+    ),
+    "rdb": Target(import_file, [RDB_FILE], RDB_WORDS),
+    "restore": Target(restore, [data for data, _ in VALUES.values()], RDB_WORDS),
+    "json-lines": Target(
+        import_file, [JSON_LINES], [*BLANKS, b"[", b"null", b"{}", b"\\ud83d", b"1e999", b"-1", b'"more":true,']
     ),
     "log": Target(log, [GAP.join(map(log_block, (1, 2, 3)))], [GAP, blocks.BLOCK_MAGIC, b"\xff" * 4, bytes(8)]),
     "snapshot": Target(

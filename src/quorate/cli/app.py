@@ -40,6 +40,10 @@ _SECTIONS: Final = {
         "repair": "keyspaces:repair",
         "doctor": "data:doctor",
     },
+    "Move data in and out": {
+        "import": "transfer:import_",
+        "export": "transfer:export",
+    },
     "Secure": {
         "users": "users:app",
         "trail": "users:trail",

@@ -47,6 +47,8 @@ COMMANDS: Final = {
     "backup search": Statuses(),
     "backup verify": Statuses(kept=("UsageError", "Corrupt")),
     "backup test": Statuses(),
+    "import": Statuses(),
+    "export": Statuses(),
     "release start": _RELEASE,
     "release run": _RELEASE,
 }

@@ -23,7 +23,7 @@ from quorate.client.tracing import is_tracing, operation_name, program_span, to_
 from quorate.client.transaction import Transaction
 from quorate.client.values import Key, Value
 from quorate.client.watch import Watch
-from quorate.client.wire import Connection
+from quorate.client.wire import Connection, encode_request
 from quorate.deprecated import keep_old_names
 
 __all__ = [
@@ -67,6 +67,7 @@ __all__ = [
     "add_command",
     "back_off",
     "enclosing_blocks",
+    "encode_request",
     "entry_of",
     "entry_span",
     "fork_count",

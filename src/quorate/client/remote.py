@@ -119,6 +119,7 @@ class RemoteExecutor:
         self._user = user
         self._password = password
         self._tls = tls
+        self._database = 0
         self._is_closed = False
         self._begin()
 
@@ -154,6 +155,12 @@ class RemoteExecutor:
         """Return an executor for the same cluster and user, which shares no state with this one."""
         addresses = list(self._addresses)
         return RemoteExecutor(env, addresses, user=self._user, password=self._password, timeout=timeout, tls=self._tls)
+
+    def in_database(self, number: int) -> "RemoteExecutor":
+        """Return a sibling whose commands run in a numbered database. The caller closes it."""
+        sibling = self.sibling(self.env, self.timeout)
+        sibling._database = number
+        return sibling
 
     # -- commands --------
 
@@ -365,6 +372,11 @@ class RemoteExecutor:
                 connection = await Connection.open(
                     self.env.streams, address, user=self._user, password=self._password, tls=self._tls
                 )
+                if self._database:
+                    with contextlib.ExitStack() as failed:
+                        failed.callback(connection.close)
+                        await connection.request([b"SELECT", b"%d" % self._database])
+                        failed.pop_all()
         except ConnectionLost:
             hint = "a valid client certificate" if self._tls else "TLS (give `authority`)"
             raise Unreachable(f"{address} closed the connection; it may need {hint}; nothing was sent") from None

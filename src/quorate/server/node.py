@@ -36,7 +36,7 @@ from quorate.server.space import DiskSpace
 from quorate.server.status import keyspace_infos
 from quorate.server.timekeeping import Timekeeping
 from quorate.storage import Base, WriteAheadLog
-from quorate.store import Caller, Change, Command, NodeInfo, ReplyError, key_counters, subscriptions
+from quorate.store import ETCD_STATE, Caller, Change, Command, NodeInfo, ReplyError, key_counters, subscriptions
 
 if TYPE_CHECKING:
     from quorate.server.audit.part import AuditPart
@@ -461,6 +461,7 @@ class Node:
         }
         info.version, info.format = self.version, self.formats.current
         info.flushdb_spares_services = self.formats.initial not in (1, 2)
+        info.has_etcd_data = any(one.state.system_space.peek(ETCD_STATE) for one in self.replicas.values())
         info.counters["format_version"] = info.format_max
         if info.role not in ("witness", "edge"):  # they apply no entries
             info.counters["cluster_format_version"] = info.format

@@ -1,0 +1,95 @@
+"""Compares the keys of a source with those of a cluster."""
+
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from typing import Final, NamedTuple
+
+from quorate.api.transfer.cluster import Cluster
+from quorate.api.transfer.keyspaces import Found
+from quorate.api.transfer.pieces import Digest, Name, Piece, Place
+from quorate.api.transfer.report import Report
+from quorate.api.transfer.scratch import Names
+
+_BATCH_COUNT: Final = 500
+# An expiry that a server reports as a remaining time is less exact than a date.
+_EXPIRY_TOLERANCE_MS: Final = 1_000
+DIFFERENT: Final = "the target has other data under this key and keeps it; --replace overwrites it"
+
+
+class _Expected(NamedTuple):
+    digest: Digest
+    expires_ms: int
+
+
+class Comparison:
+    """Names every key of a source that the cluster does not have with the same value and expiry.
+
+    Args:
+        cluster: The target.
+        report: Gets the keys that differ.
+        seen: Gets all keys of the source that have not expired, if `others` is needed.
+        different: The reason that is given for a key with another value.
+    """
+
+    def __init__(self, cluster: Cluster, report: Report, seen: Names | None, different: str = DIFFERENT) -> None:
+        self._cluster, self._report, self._seen, self._different = cluster, report, seen, different
+        self.equal_count = self.expired_count = 0
+
+    async def compare(self, pieces: Iterator[Piece], on_progress: Callable[[], None]) -> None:
+        """Compare all keys."""
+        batch: dict[Name, _Expected] = {}
+        digest = None
+        for piece in pieces:
+            digest = digest or Digest(piece.kind)
+            digest.add(piece.elements)
+            if not piece.is_last:
+                continue
+            if len(batch) == _BATCH_COUNT or piece.name in batch:
+                await self._compare(batch)
+                batch = {}
+                on_progress()
+            if refusal := piece.refusal or self._cluster.refusal(piece.name):
+                self._fail(piece.name, refusal)
+            else:
+                batch[piece.name] = _Expected(digest, piece.expires_ms)
+            digest = None
+        await self._compare(batch)
+
+    def _fail(self, name: Name, reason: str) -> None:
+        self._report.fail(name, reason)
+        if self._seen is not None:
+            self._seen.add(name)
+
+    async def _compare(self, batch: dict[Name, _Expected]) -> None:
+        async for name, found in self._cluster.first_pieces(batch):
+            expected = batch[name]
+            if found is not None and await self._is_equal(found, expected):
+                self.equal_count += 1
+                if self._seen is not None:
+                    self._seen.add(name)
+            elif 0 < expected.expires_ms <= self._now_ms(name) + (_EXPIRY_TOLERANCE_MS if found is None else 0):
+                self.expired_count += 1
+            else:
+                self._fail(
+                    name, "the target does not have it" if found is None else found.piece.refusal or self._different
+                )
+
+    def _now_ms(self, name: Name) -> int:
+        keyspace = self._cluster.route(name).keyspace
+        return keyspace.read_ms if keyspace.is_ordered else keyspace.executor.env.clock.wall_ns() // 1_000_000
+
+    async def _is_equal(self, found: Found, expected: _Expected) -> bool:
+        first = found.piece
+        if first.kind != expected.digest.kind or abs(first.expires_ms - expected.expires_ms) > _EXPIRY_TOLERANCE_MS:
+            return False
+        digest, is_complete = Digest(first.kind), False
+        async for piece in self._cluster.pieces(found):
+            digest.add(piece.elements)
+            is_complete = piece.is_last
+        return is_complete and digest == expected.digest
+
+    async def others(self, places: Iterable[Place]) -> AsyncIterator[list[Name]]:
+        """Yield, in pages, the keys in some places that the source does not have."""
+        assert self._seen is not None, "the keys of the source were collected"
+        for place in places:
+            async for page in self._cluster.names(place):
+                yield [name for name in page if not self._cluster.is_service_key(name) and name not in self._seen]

@@ -1,0 +1,127 @@
+"""The steps of an import from a file or a running Redis: copy, compare, and perhaps follow and compare again."""
+
+import asyncio
+import contextlib
+import tempfile
+import threading
+from collections.abc import Callable
+from typing import BinaryIO
+
+from quorate.api.transfer.cluster import Cluster
+from quorate.api.transfer.comparison import DIFFERENT, Comparison
+from quorate.api.transfer.follower import Follower
+from quorate.api.transfer.json_lines import JsonFile
+from quorate.api.transfer.loader import Loader
+from quorate.api.transfer.pieces import Options, Place
+from quorate.api.transfer.rdb_files import RdbFile
+from quorate.api.transfer.redis_source import Changes, Link, Login, receive_snapshot, scan_into
+from quorate.api.transfer.report import Report
+from quorate.api.transfer.scratch import Names
+from quorate.kernel.errors import Refused
+
+
+def open_file(file: BinaryIO, title: str, databases: dict[int, int]) -> RdbFile | JsonFile:
+    """Check a file of either format. Raise UsageError."""
+    file.seek(0)
+    is_rdb = file.read(6).startswith((b"REDIS", b"VALKEY"))
+    return RdbFile(file, title, databases) if is_rdb else JsonFile(file, title, databases)
+
+
+class Importer:
+    """Imports into one cluster."""
+
+    def __init__(self, cluster: Cluster, report: Report, options: Options) -> None:
+        self._cluster, self._report, self._options = cluster, report, options
+
+    async def import_file(self, file: RdbFile | JsonFile, others: Names | None = None) -> None:
+        """Copy and compare all keys but those of etcd. `others` gets the keys that only the target has."""
+        report, loader = self._report, Loader(self._cluster, self._report, replaces=self._options.replaces)
+        await loader.load(file.pieces(), lambda: report.progress("copying", loader.written_count, file.share))
+        report.say(f"wrote {loader.written_count:,} keys")
+        different = "the target has changed it since" if self._options.replaces else DIFFERENT
+        await self._compare(file, others, different, prunes=self._options.prunes)
+
+    def _places(self) -> list[Place]:
+        return [*self._options.databases.values()] or [one for one in self._cluster.keyspaces if isinstance(one, int)]
+
+    async def _compare(self, file: RdbFile | JsonFile, others: Names | None, different: str, *, prunes: bool) -> None:
+        report = self._report
+        with Names() as seen:
+            lists = others is not None or prunes
+            comparison = Comparison(self._cluster, report, seen if lists else None, different)
+            await comparison.compare(
+                file.pieces(), lambda: report.progress("comparing", comparison.equal_count, file.share)
+            )
+            if isinstance(file, RdbFile):
+                file.report_rest(report)
+            expired = f"; {comparison.expired_count:,} have expired" if comparison.expired_count else ""
+            report.say(f"compared: {comparison.equal_count:,} keys are equal in source and target{expired}")
+            if prunes:
+                deleted_count = 0
+                async for names in comparison.others(self._places()):
+                    await self._cluster.delete(names)
+                    deleted_count += len(names)
+                report.say(f"deleted {deleted_count:,} keys that the source does not have")
+            elif others is not None:
+                async for names in comparison.others(self._places()):
+                    for name in names:
+                        others.add(name)
+
+    async def _snapshot(self, login: Login, file: BinaryIO) -> RdbFile:
+        with contextlib.closing(await Link.open(login)) as link:
+            try:
+                await receive_snapshot(link, file, self._report, follows=False)
+            except Refused as cause:
+                self._report.say(f"note: {cause}; reading key by key, which is not a snapshot")
+                await scan_into(link, file, self._report, self._options.databases)
+        return RdbFile(file, f"the snapshot of {login.address}", self._options.databases)
+
+    async def _note_cluster(self, login: Login) -> None:
+        with contextlib.closing(await Link.open(login)) as link, contextlib.suppress(Refused):
+            if (await link.info(b"cluster")).get(b"cluster_enabled") == b"1":
+                self._report.say("note: the source is one node of a Redis Cluster; import each of its primaries")
+
+    async def import_server(self, login: Login) -> None:
+        """Copy and compare a snapshot of a server."""
+        await self._note_cluster(login)
+        with tempfile.TemporaryFile() as file, Names() as others:
+            await self.import_file(await self._snapshot(login, file), others)
+            self._report.note_others(others)
+
+    async def follow_server(self, login: Login, stop: threading.Event, on_following: Callable[[], None]) -> None:
+        """Copy a snapshot, apply changes until `stop` is set, and compare with a new snapshot."""
+        report, databases = self._report, self._options.databases
+        await self._note_cluster(login)
+        with Names() as kept:
+            async with contextlib.AsyncExitStack() as stack:
+                replica = stack.enter_context(contextlib.closing(await Link.open(login)))
+                with tempfile.TemporaryFile() as file:
+                    changes = Changes(replica, await receive_snapshot(replica, file, report, follows=True))
+                    stack.callback(changes.backlog.close)
+                    receiver = asyncio.create_task(changes.receive())
+                    stack.push_async_callback(_end, receiver)
+                    await self.import_file(
+                        snapshot := RdbFile(file, f"the snapshot of {login.address}", databases), kept
+                    )
+                self._report.note_others(kept)
+                for name in report.failed:
+                    if await self._cluster.has(name):
+                        kept.add(name)
+                link = stack.enter_context(contextlib.closing(await Link.open(login)))
+                follower = Follower(self._cluster, report, changes, link, self._options, kept)
+                follower.db = snapshot.reader.selected_db
+                on_following()
+                await follower.follow(stop, receiver)
+            report.say("all changes are applied; comparing with a new snapshot")
+            report.begin_again()
+            with tempfile.TemporaryFile() as file, Names() as others:
+                different = "source and target differ; was one of them changed after the end?"
+                await self._compare(await self._snapshot(login, file), others, different, prunes=False)
+                for name in others:
+                    if name not in kept:
+                        report.fail(name, "only the target has it; was one of them changed after the end?")
+
+
+async def _end(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)

@@ -1,0 +1,73 @@
+"""Tables in temporary files, for what grows with the data. SQLite removes them, even after a crash."""
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from typing import Self
+
+from quorate.api.transfer.pieces import Name
+
+
+class _Scratch:
+    def __init__(self, table: str) -> None:
+        self._db = sqlite3.connect("", check_same_thread=False)
+        self._db.execute("PRAGMA journal_mode = OFF")
+        self._db.execute(f"CREATE TABLE {table}")
+
+    def close(self) -> None:
+        """Remove the file."""
+        self._db.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_cause: object) -> None:
+        self.close()
+
+
+class Names(_Scratch):
+    """A set of keys."""
+
+    def __init__(self) -> None:
+        super().__init__("names (place, key, PRIMARY KEY (place, key)) WITHOUT ROWID")
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __contains__(self, name: Name) -> bool:
+        query = "SELECT 1 FROM names WHERE place = ? AND key = ?"
+        return self._count > 0 and self._db.execute(query, name).fetchone() is not None
+
+    def __iter__(self) -> Iterator[Name]:
+        return (Name(*row) for row in self._db.execute("SELECT place, key FROM names"))
+
+    def clear(self) -> None:
+        """Remove all keys."""
+        self._db.execute("DELETE FROM names")
+        self._count = 0
+
+    def add(self, name: Name) -> bool:
+        """Add a key; return whether it is new."""
+        is_new = self._db.execute("INSERT OR IGNORE INTO names VALUES (?, ?)", name).rowcount > 0
+        self._count += is_new
+        return is_new
+
+    def discard(self, name: Name) -> None:
+        """Remove a key if it is there."""
+        if self._count:
+            self._count -= self._db.execute("DELETE FROM names WHERE place = ? AND key = ?", name).rowcount
+
+
+class Sorter(_Scratch):
+    """Sorts any number of byte strings."""
+
+    def __init__(self) -> None:
+        super().__init__("rows (rank, data)")
+
+    def extend(self, rows: Iterable[tuple[bytes | int, bytes]]) -> None:
+        """Add byte strings, each after its rank."""
+        self._db.executemany("INSERT INTO rows VALUES (?, ?)", rows)
+
+    def sorted(self) -> Iterator[bytes]:
+        """Return the byte strings by rank. The call itself does most of the work."""
+        return (data for (data,) in self._db.execute("SELECT data FROM rows ORDER BY rank, rowid"))

@@ -1,0 +1,165 @@
+"""Imports and exports while nodes fail, the command is interrupted, and keys change."""
+
+import asyncio
+import contextlib
+import io
+import random
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from quorate.api.transfer import follower, loader, pieces
+from quorate.api.transfer.cluster import Cluster
+from quorate.api.transfer.exporter import Exporter
+from quorate.api.transfer.importer import Importer, open_file
+from quorate.api.transfer.json_lines import JsonWriter
+from quorate.api.transfer.pieces import Name, Options, Piece, pieces_of
+from quorate.api.transfer.rdb_files import RdbWriter
+from quorate.api.transfer.redis_source import Changes, Position
+from quorate.api.transfer.report import Report
+from quorate.api.transfer.scratch import Names
+from quorate.client import encode_request
+from quorate.kernel import seconds
+from quorate.lab.campaigns.cluster import SimCluster
+from quorate.server import Keyspace, Placement, Replication
+from quorate.sim import World, make_env
+from quorate.store.commands import pieces as commands
+from tests.searches import search
+
+pytestmark = pytest.mark.slow
+
+KEYSPACES = {
+    "shop": Keyspace(Placement("range"), database=0, prefix="s:"),
+    "named": Keyspace(Placement("range")),
+    "carts": Keyspace(replication=Replication("leaderless")),
+}
+NUMBERS = [b"%d" % number for number in range(45)]
+DATA = {
+    **{Name(place, key): ("string", [key]) for place in (0, 3, "named", "carts") for key in (b"a", b"b\xff")},
+    **{Name(0, prefix + b"list"): ("list", NUMBERS) for prefix in (b"", b"s:")},
+    **{Name(0, prefix + b"hash"): ("hash", [(one, one) for one in NUMBERS]) for prefix in (b"", b"s:")},
+    Name("carts", b"set"): ("set", NUMBERS),
+}
+
+
+@pytest.fixture(autouse=True)
+def small_pieces(monkeypatch):
+    monkeypatch.setattr(pieces, "PIECE_COUNT_MAX", 10)
+    monkeypatch.setattr(commands, "_READ_COUNT_MAX", 20)
+
+
+def simulate(seed, main):
+    async def run():
+        await asyncio.sleep(3)
+        async with nodes.connect(env) as db, Cluster(db.executor) as cluster:
+            with contextlib.closing(Report(env.clock.now, said.append, said.append)) as report:
+                await main(nodes, db, cluster, report)
+
+    said = []
+    with World(seed) as world:
+        nodes, env = SimCluster(world, node_count=3, keyspaces=KEYSPACES), make_env(world.lab)
+        nodes.start()
+        world.run(run(), timeout=seconds(600))
+    return said
+
+
+def content(file):
+    found = {}
+    for piece in open_file(io.BytesIO(file.getvalue()), "file", {}).pieces():
+        found.setdefault(piece.name, (piece.kind, []))[1].extend(piece.elements)
+    return {name: (kind, one if kind == "list" else sorted(one)) for name, (kind, one) in found.items()}
+
+
+async def exported(cluster, report, kind):
+    writer = kind(file := io.BytesIO())
+    await (exporter := Exporter(cluster, report, writer)).export()
+    writer.finish()
+    exporter.check(open_file(io.BytesIO(file.getvalue()), "file", {}))
+    return content(file)
+
+
+@pytest.mark.parametrize("seed", search(range(20), quick_count=1))
+def test_a_repeated_import_doubles_nothing_and_shows_no_half_key(seed):
+    writer, rng = JsonWriter(file := io.BytesIO()), random.Random(seed)
+    for name, (kind, elements) in DATA.items():
+        for piece in pieces_of(name, kind, 0, elements):
+            writer.add(piece)
+    writer.finish()
+
+    async def main(nodes, db, cluster, report):
+        def start():
+            source = open_file(io.BytesIO(file.getvalue()), "file", {})
+            return asyncio.create_task(Importer(cluster, report, Options()).import_file(source))
+
+        for key in (b"list", b"s:list"):
+            running, staging = start(), Name(0, key)
+            while not await db.execute("EXISTS", loader._staging_key(cluster, staging)):
+                assert not running.done()
+            (host := rng.choice(nodes.hosts)).power_cut()
+            host.restart()
+            await asyncio.sleep(rng.random() * 0.002)
+            running.cancel()
+            await asyncio.gather(running, return_exceptions=True)
+            await asyncio.sleep(3)
+            assert await db.execute("LLEN", key) in (0, len(NUMBERS))
+        running = start()
+        await asyncio.sleep(rng.random() * 0.01)
+        nodes.hosts[nodes.leader() - 1].power_cut()
+        await running
+        assert not [name async for page in cluster.names(0) for name in page if loader.STAGING_MARK in name.key]
+        assert await exported(cluster, report, JsonWriter) == content(file)
+        assert report.problem_count == 0
+
+    simulate(seed, main)
+
+
+@pytest.mark.parametrize("kind", [RdbWriter, JsonWriter])
+def test_an_export_has_no_key_that_mixes_two_moments(kind):
+    async def main(_nodes, db, cluster, report):
+        for key in ("a", "busy", "rotated"):
+            await db.execute("RPUSH", key, *NUMBERS)
+        await db.put("quorate:sql:{shop}:head", "")
+        keyspace, rotations = cluster.route(Name(0, b"a")).keyspace, {b"busy": 99, b"rotated": 2}
+        read = keyspace.read
+
+        async def read_after_a_change(keys, position=0):
+            if position and rotations.get(keys[0]):
+                rotations[keys[0]] -= 1
+                await db.execute("LMOVE", keys[0], keys[0], "LEFT", "RIGHT")
+            return await read(keys, position)
+
+        keyspace.read = read_after_a_change
+        found = await exported(cluster, report, kind)
+        assert found == {Name(0, b"a"): ("list", NUMBERS), Name(0, b"rotated"): ("list", NUMBERS[2:] + NUMBERS[:2])}
+        assert list(report.failed) == [Name(0, b"busy")]
+
+    assert "quorate sql shop --export" in "".join(simulate(1, main))
+
+
+def test_a_key_that_is_copied_again_skips_the_commands_that_its_copy_contains(monkeypatch):
+    def encoded(text):
+        return b"".join(encode_request(line.split()) for line in text.split(b";"))
+
+    # The first command is not repeated. The copy is made after the next two, and the last one follows it.
+    first, contained, later = encoded(b"SETEX n 100 1"), encoded(b"INCR n;INCR n"), encoded(b"INCRBY n 10")
+
+    async def main(_nodes, db, cluster, report):
+        async def info(_section):
+            return {b"master_repl_offset": len(first)}
+
+        async def dump_keys(_link, _db, keys, writer, is_placed):
+            writer.add(Piece(Name(0, keys[0]), "string", 0, [b"3"]))
+            changes.backlog.append(contained + later)
+            return [len(first + contained)]
+
+        monkeypatch.setattr(follower, "dump_keys", dump_keys)
+        link = SimpleNamespace(info=info, login=SimpleNamespace(title="the source"))
+        changes, stop = Changes(link, Position(b"", 0)), threading.Event()
+        with contextlib.closing(changes.backlog), Names() as kept:
+            changes.backlog.append(first)
+            stop.set()
+            await follower.Follower(cluster, report, changes, link, Options(), kept).follow(stop, asyncio.Future())
+        assert await db.get("n") == b"13"
+
+    simulate(1, main)
