@@ -222,6 +222,24 @@ def growth(
         collections(size=[max(1, elements // 100), elements])
 
 
+@app.command("import")
+def import_(
+    size: Annotated[
+        int, typer.Option(min=1, help="Keys or elements in the small case; the large has ten times as many.")
+    ] = 50_000,
+    shape: Annotated[list[str] | None, typer.Option(help="keys, list, hash, zset or stream; none: all.")] = None,
+    *,
+    ranges: Annotated[bool, typer.Option(help="Import into a keyspace in ranges.")] = False,
+) -> None:
+    """Measure how the time and memory of `quorate import` grow with the data."""
+    from benchmarks.imports import SHAPES, measure_imports
+
+    if unknown := [one for one in shape or () if one not in SHAPES]:
+        raise typer.BadParameter(f"unknown shape {unknown[0]!r} (known: {', '.join(SHAPES)})")
+    for line in measure_imports(shape or list(SHAPES), size, in_ranges=ranges):
+        typer.echo(line)
+
+
 @app.command()
 def parts(names: Annotated[list[str] | None, typer.Argument(help=f"{', '.join(PARTS)}; none: all.")] = None) -> None:
     """Benchmark clocks, replicated types, sketches, placements and replicas, compared with installed alternatives."""
