@@ -31,6 +31,7 @@ pytestmark = pytest.mark.slow
 
 KEYSPACES = {
     "shop": Keyspace(Placement("range"), database=0, prefix="s:"),
+    "cold": Keyspace(replication=Replication("leaderless"), prefix="c:"),
     "named": Keyspace(Placement("range")),
     "carts": Keyspace(replication=Replication("leaderless")),
 }
@@ -39,6 +40,7 @@ DATA = {
     **{Name(place, key): ("string", [key]) for place in (0, 3, "named", "carts") for key in (b"a", b"b\xff")},
     **{Name(0, prefix + b"list"): ("list", NUMBERS) for prefix in (b"", b"s:")},
     **{Name(0, prefix + b"hash"): ("hash", [(one, one) for one in NUMBERS]) for prefix in (b"", b"s:")},
+    Name(0, b"c:a"): ("string", [b"1"]),
     Name("carts", b"set"): ("set", NUMBERS),
 }
 
@@ -49,7 +51,7 @@ def small_pieces(monkeypatch):
     monkeypatch.setattr(commands, "_READ_COUNT_MAX", 20)
 
 
-def simulate(seed, main):
+def simulate(seed, main, keyspaces=KEYSPACES, group_count=1):
     async def run():
         await asyncio.sleep(3)
         async with nodes.connect(env) as db, Cluster(db.executor) as cluster:
@@ -58,7 +60,7 @@ def simulate(seed, main):
 
     said = []
     with World(seed) as world:
-        nodes, env = SimCluster(world, node_count=3, keyspaces=KEYSPACES), make_env(world.lab)
+        nodes, env = SimCluster(world, node_count=3, keyspaces=keyspaces, group_count=group_count), make_env(world.lab)
         nodes.start()
         world.run(run(), timeout=seconds(600))
     return said
@@ -163,3 +165,17 @@ def test_a_key_that_is_copied_again_skips_the_commands_that_its_copy_contains(mo
         assert await db.get("n") == b"13"
 
     simulate(1, main)
+
+
+def test_a_prefix_that_has_not_moved_yet_is_imported_and_exported():
+    writer = RdbWriter(file := io.BytesIO())
+    for key in b"abcd":
+        for piece in pieces_of(Name(0, b"s:%c" % key), "list", 0, NUMBERS[:11]):
+            writer.add(piece)
+    writer.finish()
+
+    async def main(_nodes, _db, cluster, report):
+        await Importer(cluster, report, Options()).import_file(open_file(file, "file", {}))
+        assert await exported(cluster, report, RdbWriter) == content(file)
+
+    simulate(1, main, {"shop": Keyspace(Placement("range"), prefix="s:", move_in=True)}, group_count=2)

@@ -87,7 +87,8 @@ class Cluster:
     def route(self, name: Name) -> Route:
         """Return the route of a key whose place exists."""
         keyspace = next(one for one in self.keyspaces[name.place] if name.key.startswith(one.prefix))
-        is_grouped = self._group_count > 1 and not keyspace.name
+        # This includes keyspaces in ranges, whose keys are in the groups until they have moved.
+        is_grouped = self._group_count > 1 and keyspace.is_ordered
         return Route(keyspace, place_of(name.key, self._group_count) if is_grouped else 0)
 
     def by_route(self, names: Iterable[Name]) -> dict[Route, list[bytes]]:
@@ -100,9 +101,11 @@ class Cluster:
     async def names(self, place: Place) -> AsyncIterator[list[Name]]:
         """Yield the keys of a place in pages."""
         for keyspace in self.keyspaces.get(place, ()):
+            if keyspace.is_ordered and keyspace.prefix:
+                continue  # the scan of its database has these keys
             async for page in keyspace.keys():
                 names = (Name(place, key) for key in page)
-                yield [name for name in names if self.route(name).keyspace is keyspace]
+                yield [name for name in names if self.route(name).keyspace.is_ordered == keyspace.is_ordered]
 
     async def first_pieces(self, names: Iterable[Name]) -> AsyncIterator[tuple[Name, Found | None]]:
         """Yield keys, in another order, with their first pieces. One that cannot be read has a refusal."""

@@ -58,24 +58,6 @@ class Keyspace:
         """Delete keys."""
         raise NotImplementedError
 
-    async def _rows(self, start: bytes, end: bytes, count: int) -> tuple[dict[bytes, bytes], bytes]:
-        """Return the first stored rows of a span in ranges, and the key before which they are complete."""
-        ranges, rows, size_bytes = RangeKeyspace(self.executor, self.name), {}, 0
-        found: Any = ranges.stored_rows(None, await ranges.now(), (start, end))
-        async with contextlib.aclosing(found):
-            async for key, _time, stored in found:
-                rows[key] = stored
-                if len(rows) == count or (size_bytes := size_bytes + len(stored)) > PIECE_BYTES_MAX:
-                    return rows, key + b"\0"
-        return rows, end
-
-    async def _keys_in_ranges(self) -> AsyncIterator[list[bytes]]:
-        """Read each page at its own time, because a transfer may take longer than a snapshot is kept."""
-        start = b""
-        while start < RESERVED:
-            rows, start = await self._rows(start, RESERVED, PIECE_COUNT_MAX)
-            yield [self.prefix + key for key in rows]
-
 
 def load_command(key: bytes, mode: bytes, piece: Piece, expires_ms: int) -> list[bytes]:
     """Return the command that writes a piece."""
@@ -88,11 +70,7 @@ class Ordered(Keyspace):
     is_ordered = True
 
     async def keys(self) -> AsyncIterator[list[bytes]]:
-        """Yield the keys in pages."""
-        if self.name:
-            async for page in self._keys_in_ranges():
-                yield page
-            return
+        """Yield the keys of the whole database, with those of its prefixes, wherever a move has left them."""
         cursor = None
         while cursor != b"0":
             args = [b"SCAN", cursor or b"0", b"COUNT", b"%d" % PIECE_COUNT_MAX]
@@ -141,9 +119,23 @@ class Ordered(Keyspace):
 class NamedRanges(Keyspace):
     """In ranges, without a database or prefix. Commands of Redis cannot reach it, so it has only strings."""
 
-    def keys(self) -> AsyncIterator[list[bytes]]:
-        """Yield the keys in pages."""
-        return self._keys_in_ranges()
+    async def _rows(self, start: bytes, end: bytes, count: int) -> tuple[dict[bytes, bytes], bytes]:
+        """Return the first stored rows of a span in ranges, and the key before which they are complete."""
+        ranges, rows, size_bytes = RangeKeyspace(self.executor, self.name), {}, 0
+        found: Any = ranges.stored_rows(None, await ranges.now(), (start, end))
+        async with contextlib.aclosing(found):
+            async for key, _time, stored in found:
+                rows[key] = stored
+                if len(rows) == count or (size_bytes := size_bytes + len(stored)) > PIECE_BYTES_MAX:
+                    return rows, key + b"\0"
+        return rows, end
+
+    async def keys(self) -> AsyncIterator[list[bytes]]:
+        """Yield the keys in pages. Each has its own time, because a transfer may outlast a snapshot."""
+        start = b""
+        while start < RESERVED:
+            rows, start = await self._rows(start, RESERVED, PIECE_COUNT_MAX)
+            yield list(rows)
 
     async def read(self, keys: list[bytes], position: int = 0) -> list[Found | None]:
         """Return the values of the first keys that are in order. Only a scan returns the expiry too."""
