@@ -47,6 +47,7 @@ COMMANDS: Final = {
     "backup search": Statuses(),
     "backup verify": Statuses(kept=("UsageError", "Corrupt")),
     "backup test": Statuses(),
+    "move keys": Statuses(),
     "import": Statuses(),
     "export": Statuses(),
     "release start": _RELEASE,

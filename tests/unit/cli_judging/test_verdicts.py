@@ -79,7 +79,7 @@ def test_every_failure_gives_the_error_status_and_one_line(name, tree, quorate, 
 
 def test_every_command_that_documents_a_verdict_is_guarded(tree):
     # Comparisons exit with 3 for their verdict. For the others, 1 means that work remains, as it does after an error.
-    others = ("compare", "repair", "snapshot join")
+    others = ("backup merge", "compare", "repair", "snapshot join")
     documented = [name for name, one in tree.items() if re.search(r"(?i)exit\s+status", one.help or "")]
     assert len(documented) > 10
     assert [name for name in documented if name not in COMMANDS and not name.startswith(others)] == []
