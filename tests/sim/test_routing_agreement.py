@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from quorate.client import Connection
+from quorate.client import Connection, RemoteExecutor, Rollout
 from quorate.kernel import seconds
 from quorate.kernel.errors import ConfigError, QuorateError
 from quorate.lab.campaigns.cluster import SimCluster
@@ -166,3 +166,30 @@ def test_no_acknowledged_key_is_hidden_while_nodes_lose_power_and_change_back_an
         assert acknowledged
 
     simulate(main, seed=seed)
+
+
+@pytest.mark.parametrize(("move_in", "is_leader_first"), [(True, False), (False, True)])
+def test_a_rollout_adds_a_keyspace_in_ranges(move_in, is_leader_first):
+    """Its ranges cannot catch up on the nodes that do not declare it yet, so the rollout must not wait for them."""
+    keyspaces = {"orders": replace(RANGES["orders"], move_in=move_in)}
+
+    async def main(cluster):
+        async def restart(node, _address=None):
+            await cluster.restart(node, keyspaces)
+
+        if is_leader_first:  # by hand; it may lead again
+            await restart(cluster.leader())
+        admin = RemoteExecutor(make_env(cluster.world.lab), [cluster.address_of(0)], user="admin", password="simulated")
+        ask_node = admin.ask_node
+
+        async def slowly(address, args, *rest):  # the new leader has time to found the ranges
+            reply = await ask_node(address, args, *rest)
+            await asyncio.sleep(2 * (args == [b"QUORATE.DRAIN"]))
+            return reply
+
+        admin.ask_node = slowly
+        await Rollout(admin, print, seconds(15)).restart(restart)
+        await asyncio.sleep(3)
+        assert await cluster.ask(1, "INCR order:1") == 1
+
+    simulate(main)

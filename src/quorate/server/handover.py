@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -19,15 +19,20 @@ _STOP_TIMEOUT_S: Final = 5.0
 
 
 class Handover:
-    """Acts on all groups and ranges of one node."""
+    """Acts on the groups and ranges of one node.
 
-    def __init__(self, context: PartContext, parts: Iterable[Part]) -> None:
+    Args:
+        parts: Returns the parts that are in use.
+    """
+
+    def __init__(self, context: PartContext, parts: Callable[[], Iterable[Part]]) -> None:
         self._context = context
         self._parts = parts
         self._node = context.env.node
 
     def _seats(self) -> Iterator[Seat]:
-        return (seat for part in self._parts for seat in part.seats() if seat.raft.configuration.is_voter(self._node))
+        seats = (seat for part in self._parts() for seat in part.seats())
+        return (seat for seat in seats if seat.raft.configuration.is_voter(self._node))
 
     def _followers(self, raft: Raft) -> list[NodeId]:
         """Return the other voters that hold data, if this node leads them."""

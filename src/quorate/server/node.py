@@ -151,7 +151,7 @@ class Node:
     async def start(self) -> None:
         """Recover the node and join the cluster. The message of a StorageError or OSError says what to do."""
         context = self._context = await self._open_log()
-        self.handover = Handover(context, self.parts.values())
+        self.handover = Handover(context, self._parts_in_use)
         self.actions |= {b"DRAIN": self.handover.drain, b"SETTLE": self.handover.settle}
         logged = dict(context.wal.recovery.groups)  # the parts take their records away
         for number in range(1, self.config.group_count + 1):
@@ -210,6 +210,11 @@ class Node:
         self.moves = Supervisor(self.context, list(self.replicas.values()), self.keyspaces, self.routes, self)
         self._administration.move = self.moves.administer
         self.on_look.append(self.moves.look)
+
+    def _parts_in_use(self) -> list[Part]:
+        """Leave out the keyspaces that are being added: their copies catch up only after all nodes have restarted."""
+        added = [part for name, part in self.keyspaces.items() if self.routes.is_being_added(name)]
+        return [part for part in self.parts.values() if part not in added]
 
     def _on_decided(self, keyspace: str, time: int) -> None:
         if keyspace in self.keyspaces:

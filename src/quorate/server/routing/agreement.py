@@ -183,6 +183,12 @@ class RouteAgreement:
             name: (reason, [claim for table in tables if name in table and (claim := table[name].diverted)])
             for name, reason in refused.items()
         } | {name: (refused[name], []) for name in self.waiting}
+        # Otherwise the reply would be that there is no such keyspace, and clients would not try again.
+        for node in others:
+            for name in self._peers[node].declared if node in self._peers else ():
+                if name not in self._declared:
+                    reason = f"keyspaces.{name}: is declared on node {node}, but this node has not started with it"
+                    self._refused.setdefault(name, (reason, []))
         self._try_to_serve([name for name in self._moving_in if name not in (*self.waiting, *self._record.served)])
         self._maybe_catch_up()
 
@@ -198,6 +204,10 @@ class RouteAgreement:
         """Return the members that have not started with the declaration of this node."""
         own, peers = self._declared.get(name), self._peers
         return [node for node in self._others() if node not in peers or peers[node].declared.get(name) != own]
+
+    def is_being_added(self, name: str) -> bool:
+        """Return whether a keyspace is new, and cannot be used until other members have started with it."""
+        return name not in self._record.served and bool(self.awaited(name))
 
     def _why_pending(self, name: str) -> str:
         if name in self._late_keys:
