@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import functools
 import inspect
+import logging
 import os
 import re
 import threading
@@ -29,10 +30,17 @@ OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
 RETRY_S: Final = 0.5
 
 # The protocol of Redis gives these the same code as refusals that depend on the data, or that end with an upgrade.
+# tests/sim/services/test_refusals.py provokes them.
 _FINAL_TEXT: Final = re.compile(
     r"Keys in request |unknown command|unknown subcommand|wrong number of arguments|syntax error|scripts are disabled"
     r"|is not available|is refused in keyspace|are reserved for indexes|cannot be nested|scripts cannot access"
+    r"|cannot run this call of|can use only its KEYS|apply only to leaderless keyspaces|has reached another group"
 )
+_UPGRADE_TEXT: Final = "`quorate rollout finalize`"
+_CLOSED_TEXT: Final = "this database is closed"
+_UPGRADE_RETRY_S: Final = 2.0
+
+log = logging.getLogger("quorate.services")
 
 # Services limit their own concurrency. In a small pool such as asyncio's, functions that call each other could
 # deadlock, and long ones would block name lookups. A thread starts only if no other is idle.
@@ -45,13 +53,13 @@ _waiting_loop: Final[contextvars.ContextVar[asyncio.AbstractEventLoop | None]] =
 
 def is_final(error: BaseException) -> bool:
     """Return whether an error refuses the request itself, so that running the same handler again cannot help."""
-    return isinstance(error, UsageError | TooLarge) or (
-        isinstance(error, Refused) and _FINAL_TEXT.search(str(error)) is not None
-    )
+    if isinstance(error, UsageError):
+        return _CLOSED_TEXT not in str(error)  # the next attempt may have another client
+    return isinstance(error, TooLarge) or (isinstance(error, Refused) and _FINAL_TEXT.search(str(error)) is not None)
 
 
 class _PatientExecutor:
-    """Repeats reads during an outage, until a tenure is lost."""
+    """Repeats reads during an outage, and all requests that need the end of an upgrade, until a tenure is lost."""
 
     def __init__(self, db: Database, held: Held) -> None:
         self._db = db
@@ -63,11 +71,27 @@ class _PatientExecutor:
     async def read(self, args: list[bytes], consistency: Consistency) -> Any:
         return await self.patiently(self._db.executor.read, args, consistency)
 
+    async def write(self, args: list[bytes]) -> Any:
+        return await self._after_upgrade(self._db.executor.write, args)
+
+    async def _after_upgrade(self, request: Callable[..., Awaitable[Any]], *args: object) -> Any:
+        is_logged = False
+        while True:
+            try:
+                return await request(*args)
+            except Refused as refusal:
+                if _UPGRADE_TEXT not in str(refusal) or self._db.is_closed or not self._held.remaining:
+                    raise
+                if not is_logged:
+                    log.warning("a transaction waits: %s", refusal)
+                is_logged = True
+            await asyncio.sleep(_UPGRADE_RETRY_S)
+
     async def patiently(self, read: Callable[..., Awaitable[Any]], *args: object) -> Any:
         """Make a read of any kind. The parts of the transaction in ranges call it too."""
         while True:
             try:
-                return await read(*args)
+                return await self._after_upgrade(read, *args)
             except OUTAGES:
                 if self._db.is_closed or not self._held.remaining:
                     raise
