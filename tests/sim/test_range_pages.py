@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from quorate.api import range_backup, restore_backup, save_backup
+from quorate.api.backups import founding
 from quorate.kernel import LogIndex
 from quorate.kernel.errors import Refused, WrongType
 from quorate.lab.campaigns.paged_collections import TINY_PAGES
@@ -256,3 +257,28 @@ async def test_no_page_is_removed_during_a_restore(bed: Bed) -> None:
     await bed.shop.delete(range_backup.MARKER)
     await asyncio.sleep(2)
     assert await page_rows(bed) == []
+
+
+@pytest.mark.parametrize("way", ["import", "import with an increment", "new cluster"])
+@simulated()
+async def test_restored_heads_are_committed_after_their_pages(bed: Bed, way: str, tmp_path: Path, monkeypatch) -> None:
+    """A reader gets the pages as of the last commit in the range of the head."""
+    ask, shop, files = await tiny(bed), bed.shop, [tmp_path / "full"]
+    for module in (range_backup, founding):
+        monkeypatch.setattr(module, "BLOCK_ROW_COUNT", 3)
+    await ask(f"RPUSH s:a {words(20)}")
+    await save_backup(shop, files[0])
+    if way != "import":
+        await ask("LSET s:a 19 new")
+        files.append(tmp_path / "later")
+        await save_backup(shop, files[1], after=files[0])
+    expected = await ask("LRANGE s:a 0 -1")
+    pairs = [(key, stored) async for key, _, stored in shop.stored_rows(None, await shop.now())]
+    await range_backup.write_rows(shop, [(key, 0, None) for key, _ in pairs])
+
+    await (founding._fill_ranges(bed.db, "shop", pairs) if way == "new cluster" else restore_backup(shop, files))
+
+    assert await ask("LRANGE s:a 0 -1") == expected
+    times = {key: time async for key, time, _ in shop.stored_rows(None, await shop.now())}
+    assert len(times) > 6
+    assert times[b"a"] == max(times.values())

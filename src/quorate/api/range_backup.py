@@ -12,7 +12,7 @@ import struct
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import islice, pairwise
+from itertools import islice, pairwise, product
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, TypeAlias
 
@@ -44,6 +44,7 @@ MARKER: Final = range_calls.rows.RESTORE_MARKER
 BLOCK_ROW_COUNT: Final = 1_000
 _BLOCK_BYTES: Final = 512 << 10
 _FRAME: Final = struct.Struct("<II")
+_is_page_row: Final = range_calls.rows.is_page_row
 
 
 class Header(NamedTuple):
@@ -193,9 +194,11 @@ async def restore_backup(keyspace: RangeKeyspace, files: Sequence[str | Path], *
     while not await keyspace.run(maybe_begin, isolation="serializable"):
         pass
     try:
-        for _header, file in chain:
-            for payload in islice(_payloads(file), 1, None):
-                await write_rows(keyspace, [row for row in _ROWS.decode(payload) if row[1] <= until], attempt)
+        # A reader gets the pages as of the last commit in the range of their head, so the heads must come later.
+        for are_pages, (_header, file) in product((True, False), chain):
+            for block in map(_ROWS.decode, islice(_payloads(file), 1, None)):
+                if rows := [one for one in block if one[1] <= until and _is_page_row(one[0]) == are_pages]:
+                    await write_rows(keyspace, rows, attempt)
         await write_rows(keyspace, [(MARKER, 0, None)], attempt)
     except (OperationError, Corrupt, OSError) as cause:
         raise Stopped(f"the restore may be incomplete; repeat it with the same arguments ({cause})") from cause

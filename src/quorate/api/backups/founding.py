@@ -243,6 +243,7 @@ async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair]) -> int:
     keyspace, written, found = member.ranges(part.removeprefix("keyspace.")), Digest(), Digest()
     rows, size_bytes, count = list[Row](), 0, 0
     is_marked = needs_unmark = False
+    heads = list[Row]()
     for key, value in pairs:
         is_page_row = range_calls.rows.is_page_row(key)
         if is_page_row and not is_marked:  # so that no page is removed before the digests are compared
@@ -250,13 +251,16 @@ async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair]) -> int:
             needs_unmark = True
         is_marked = is_marked or is_page_row or key == MARKER
         count += not is_page_row
-        rows.append((key, 0, value))
+        (heads if range_calls.rows.is_paged(value) else rows).append((key, 0, value))
         if _is_compared(key, value):
             written.add((key, value))
         if (size_bytes := size_bytes + len(key) + len(value)) > _BATCH_BYTES or len(rows) == BLOCK_ROW_COUNT:
             await write_rows(keyspace, rows)
             rows, size_bytes = [], 0
     await write_rows(keyspace, rows)
+    # A reader gets the pages as of the last commit in the range of their head, so the heads must come later.
+    for start in range(0, len(heads), BLOCK_ROW_COUNT):
+        await write_rows(keyspace, heads[start : start + BLOCK_ROW_COUNT])
     async for key, _time, stored in keyspace.stored_rows(None, await keyspace.now()):
         if stored and _is_compared(key, stored):
             found.add((key, stored))
