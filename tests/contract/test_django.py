@@ -170,6 +170,20 @@ def test_the_checks_pass_in_a_cluster_with_several_groups(make_cluster, tmp_path
     assert "OK" in Project(PROBE, "settings", f"{cluster.url}/app", tmp_path).run("test", "--pattern=check_*.py")
 
 
+def test_tasks_commit_with_the_rows_of_a_database_in_ranges(make_cluster, tmp_path):
+    cluster = make_cluster(1)
+    (node,) = cluster.nodes.values()
+    node.path.write_text(node.path.read_text() + '\n[keyspaces.shop]\nplacement = { by = "range" }\n')
+    cluster.start()
+    project = Project(PROBE, "settings", f"{cluster.url}/app?keyspace=shop", tmp_path)
+
+    output = project.run("test", "probe.check_tasks.Enqueue", "--keepdb")
+
+    assert int(re.search(r"Ran (\d+) tests", output)[1]) >= 2
+    with quorate.sync.connect(cluster.url) as db:
+        assert (quorate.sql.names(db), quorate.sql.names(db.ranges("shop"))) == ([], ["test_app"])
+
+
 @pytest.mark.soak
 def test_keepdb_keeps_the_test_database_and_a_later_run_asks_before_removing_it(probe, data):
     probe.run("test", "probe.check_database.LiveServer", "probe.check_cache", "--keepdb", "--parallel=2")
