@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import functools
 import os
+import re
 import shutil
 import tempfile
 import weakref
@@ -88,6 +89,7 @@ async def open_member(
 
     if not str(directory):
         raise UsageError('a directory is needed, or ":memory:"')
+    _refuse_cluster(str(directory))
     with contextlib.ExitStack() as stack:
         if str(directory) == ":memory:":
             directory = tempfile.mkdtemp(prefix="quorate-")
@@ -107,6 +109,19 @@ async def open_member(
             await member.wait_until_ready()
             await finalize_alone(member.node)
             yield member
+
+
+def _refuse_cluster(directory: str) -> None:
+    """Raise UsageError if a new, empty store would be created where the caller means a cluster."""
+    if Path(directory, "identity.json").exists():
+        return
+    if re.match(r"(quorate|rediss?):/", directory):  # a Path has only one of the slashes
+        raise UsageError(f'an embedded store needs a directory, got a URL; for a cluster, use connect("{SCHEME}…")')
+    if Path(directory, "node-1", "identity.json").exists():
+        raise UsageError(
+            f"{directory} holds the nodes of a cluster, not an embedded store; "
+            f"run `quorate up --dir {directory}`, and use connect() with the URL that it prints"
+        )
 
 
 def _remove_directory(directory: str, process_id: int) -> None:

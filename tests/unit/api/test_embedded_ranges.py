@@ -1,13 +1,14 @@
 """Keyspaces in ranges in an embedded store, through the synchronous API."""
 
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 from rich.console import Console
 
 import quorate.sync
 from quorate.cli.cluster import _show_keyspaces
-from quorate.kernel.errors import ConfigError, Conflict, UsageError
+from quorate.kernel.errors import ConfigError, Conflict, Refused, UsageError
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -81,3 +82,23 @@ def test_status_shows_the_counters_of_ranges(db, capsys):
 def test_wrong_declarations_are_refused(keyspaces, text):
     with pytest.raises(ConfigError, match=text):
         quorate.sync.open(":memory:", keyspaces=keyspaces)
+
+
+@pytest.mark.parametrize("place", ["quorate://:secret@127.0.0.1:1", Path("redis://127.0.0.1:1"), "data"])
+def test_a_cluster_is_not_opened_as_a_new_empty_store(place, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "data/node-1").mkdir(parents=True)
+    (tmp_path / "data/node-1/identity.json").touch()
+    with pytest.raises(UsageError, match="use connect") as refusal:
+        quorate.sync.open(place)
+    assert "secret" not in str(refusal.value)
+    assert sorted(path.name for path in tmp_path.rglob("*")) == ["data", "identity.json", "node-1"]
+
+
+def test_a_move_into_the_wrong_keyspace_names_the_cause():
+    ranges = {"placement": {"by": "range"}}
+    keyspaces = {"users": ranges, "orders": {**ranges, "prefix": "order:", "move_in": True}}
+    with quorate.sync.open(":memory:", keyspaces=keyspaces) as db:
+        for name, text in (("order:", "only orders"), ("users", "already has its keys")):
+            with pytest.raises(Refused, match=text):
+                quorate.sync.move_keys(db, name)

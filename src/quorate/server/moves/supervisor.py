@@ -113,10 +113,7 @@ class Supervisor:
         name, action = args[0].decode(errors="replace"), args[1].upper()
         keyspace = self._context.config.keyspaces.get(name)
         if keyspace is None or not (keyspace.move_in or name in self._records):
-            raise Refused(
-                f"the leader declares no keyspace {name!r} with move_in = true. Add it to the configuration of all "
-                "nodes and restart them one after another; see docs/moving.md"
-            )
+            raise Refused(self._why_no_move(name))
         if action in (b"START", b"FORCE", b"CANCEL"):
             async with self._lock:
                 await self._begin(name, is_cancelled=action == b"CANCEL", is_forced=action == b"FORCE")
@@ -124,6 +121,16 @@ class Supervisor:
         elif action != b"STATUS":
             raise Refused("QUORATE.MOVE keyspace START | FORCE | CANCEL | STATUS [first]")
         return msgspec.msgpack.encode(self._status(name, int(args[2]) if len(args) > 2 else 0))
+
+    def _why_no_move(self, name: str) -> str:
+        keyspaces = self._context.config.keyspaces
+        if name in keyspaces:
+            return f"keyspace {name!r} already has its keys; keys move only into a new keyspace with move_in = true"
+        others = ", ".join(sorted(other for other, one in keyspaces.items() if one.move_in))
+        return (
+            f"the leader declares no keyspace {name!r} with move_in = true{f', only {others}' if others else ''}. "
+            "Add it to the configuration of all nodes and restart them one after another; see docs/moving.md"
+        )
 
     async def _begin(self, name: str, *, is_cancelled: bool, is_forced: bool) -> None:
         if any(replica.state.format < moves.FORMAT for replica in self._replicas):
