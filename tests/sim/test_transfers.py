@@ -179,3 +179,13 @@ def test_a_prefix_that_has_not_moved_yet_is_imported_and_exported():
         assert await exported(cluster, report, RdbWriter) == content(file)
 
     simulate(1, main, {"shop": Keyspace(Placement("range"), prefix="s:", move_in=True)}, group_count=2)
+
+
+def test_an_sql_database_that_moves_into_ranges_is_neither_pruned_nor_exported_as_keys():
+    async def main(_nodes, db, cluster, report):
+        await db.put("quorate:sql:{app}:head", "x")
+        assert await exported(cluster, report, JsonWriter) == {}
+        assert cluster.is_service_key(Name(0, b"quorate:sql:{app}:head"))
+
+    said = simulate(1, main, {"tables": Keyspace(Placement("range"), prefix="quorate:sql:{app}:", move_in=True)})
+    assert any("quorate sql app --export" in line for line in said)

@@ -65,10 +65,13 @@ class Cluster:
 
     def is_service_key(self, name: Name) -> bool:
         """Return whether a key belongs to queues, workflows, locks or another service, or to an SQL database."""
+        # An SQL database that moves into ranges keeps its keys.
+        return bool(self.sql_keyspace(name)) or (name.place == 0 and name.key.startswith(SERVICE_PREFIX))
+
+    def sql_keyspace(self, name: Name) -> str:
+        """Return the keyspace with which the SQL database of a key is opened; empty for other keys."""
         keyspace = self.route(name).keyspace
-        if keyspace.name:
-            return name.key.startswith(SQL_PREFIX, len(keyspace.prefix))
-        return name.place == 0 and name.key.startswith(SERVICE_PREFIX)
+        return keyspace.name if name.key.startswith(SQL_PREFIX, len(keyspace.prefix)) else ""
 
     async def has(self, name: Name) -> bool:
         """Return whether a key exists."""

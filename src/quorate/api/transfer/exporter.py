@@ -50,7 +50,7 @@ class Exporter:
         if self._cluster.is_service_key(name):
             if SQL_PREFIX in name.key and name.key.endswith(b"}:head"):
                 database = name.key.partition(SQL_PREFIX)[2].removesuffix(b"}:head").decode(errors="replace")
-                keyspace = self._cluster.route(name).keyspace.name
+                keyspace = self._cluster.sql_keyspace(name)
                 self._sql_names.append(f"{database} --keyspace {keyspace}" if keyspace else database)
             self._services[name.key.partition(SERVICE_PREFIX)[2].partition(b":")[0].decode(errors="replace")] += 1
             return False
