@@ -35,6 +35,7 @@ _FINAL_TEXT: Final = re.compile(
     r"Keys in request |unknown command|unknown subcommand|wrong number of arguments|syntax error|scripts are disabled"
     r"|is not available|is refused in keyspace|are reserved for indexes|cannot be nested|scripts cannot access"
     r"|cannot run this call of|can use only its KEYS|apply only to leaderless keyspaces|has reached another group"
+    r"|does not access the store"
 )
 _UPGRADE_TEXT: Final = "`quorate rollout finalize`"
 _CLOSED_TEXT: Final = "this database is closed"

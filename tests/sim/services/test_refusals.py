@@ -109,7 +109,7 @@ FINAL = {
     "belong to different keyspaces": ["RENAME", "s:a", "b"],
     "the same slot": [["SET", number, 1] for number in range(9)],
     "not available inside MULTI": [["KEYS", "s:*"]],
-    "QUORATE.ONCE is refused": ["QUORATE.ONCE", 7, 1, "SET", "c:a", 1],
+    "does not access the store": ["QUORATE.ONCE", 7, 1, "SET", "c:a", 1],
     "apply only to leaderless": ["QUORATE.DO", "LEVEL", "ONE", "SET", "a", 1],
     "reserved for indexes": ["SET", b"s:" + b"\xff" * 17, 1],
     "at most 480 bytes": ["SET", "s:" + "x" * 500, 1],
@@ -148,10 +148,14 @@ def test_each_final_refusal_is_recognized():
             if not (isinstance(error, QuorateError) and text in str(error) and is_final(error)):
                 wrong[text] = error
         assert not wrong, "\n".join(map(repr, wrong.items()))
+        with pytest.raises(QuorateError, match="have no sessions") as refusal:
+            await db.executor.ask_node(fleet.cluster.address_of(0), b"QUORATE.ONCE 7 1 SET c:a 1".split())
+        assert is_final(refusal.value)
 
     with World(1) as world:
         carts = Keyspace(prefix="c:", replication=Replication(by="leaderless"))
-        Fleet(world, group_count=2, keyspaces={"a": Keyspace(Placement("range"), prefix="s:"), "c": carts}).run(main)
+        fleet = Fleet(world, group_count=2, keyspaces={"a": Keyspace(Placement("range"), prefix="s:"), "c": carts})
+        fleet.run(main)
 
 
 async def outlast(db, use, end):
