@@ -2,6 +2,8 @@
 
 from quorate.check import Operation, refutes
 from quorate.check.summary import IMPLIED
+from quorate.check.txn import judge_levels
+from quorate.check.txn.levels import names_above
 
 
 def op(process, f, value, call, done, key="x"):
@@ -79,3 +81,15 @@ def test_a_level_is_explained_by_an_anomaly_that_refutes_it():
     assert found["read-committed"].explanation.startswith("g1a")
     assert found["strict-serializable"].verdict == "invalid"
     assert found["read-uncommitted"].verdict == "valid"
+
+
+def test_a_level_that_only_a_search_refutes_is_refuted_in_every_summary() -> None:
+    """The reader sees half of each writer. Inference cannot order the versions, so only the causal check finds it."""
+    steps = [[["w", "x", 1], ["w", "y", 1]], [["w", "x", 2], ["w", "y", 2]], [["r", "x", 1], ["r", "y", 2]]]
+    history = [Operation(process=n, f="txn", value=one, result=one, call=n, done=n + 3) for n, one in enumerate(steps)]
+    above = set(names_above("causal"))
+    for levels, search_all in ((["causal"], False), (["read-committed"], True), (["serializable"], True)):
+        isolation, _ = judge_levels(history, "rw-register", levels, search_all=search_all)
+        assert above <= set(isolation.refuted)
+        assert not set(isolation.refuted) & {*isolation.not_refuted, *isolation.strongest}
+    assert {refutes(history)[name].verdict for name in above} == {"invalid"}

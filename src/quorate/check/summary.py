@@ -72,6 +72,9 @@ def refutes(history: Iterable[Operation], *, budget: int = BUDGET_ALL) -> dict[s
         known = found.get("linearizable")
         if known is None or known.verdict == "unknown":
             found["linearizable"] = _above(found, "linearizable") or known or check(operations, "kv", budget=budget)
+    for model in reversed(list(IMPLIED)):
+        if found[model].verdict != "invalid":
+            found[model] = _above(found, model) or found[model]
     _spread_down(found)
     order = [*IMPLIED, *GUARANTEES]
     return {name: found[name] for name in order}

@@ -9,7 +9,7 @@ import msgspec
 from quorate.check.finding import Finding
 from quorate.check.txn.cycles import SEVERITY, explain, find_cycles
 from quorate.check.txn.graph import ANTI, NAMES, Graph
-from quorate.check.txn.levels import LEVELS, SHAPED, Level, level_named, names_above, shows, strongest_of
+from quorate.check.txn.levels import LEVELS, SHAPED, Level, implies, level_named, names_above, shows, strongest_of
 from quorate.check.txn.shapes import find_shapes
 from quorate.check.txn.transactions import Transaction
 from quorate.kernel import errors
@@ -92,7 +92,8 @@ def judge(inference: Inference, transactions: Sequence[Transaction]) -> Isolatio
             found.note(name, words, *members)
     anomalies = found.anomalies | inference.anomalies
     readers = dict.fromkeys(number for number in knotted if all(f in _READS for f, _, _ in transactions[number].steps))
-    refuted = {level.name: None for level in LEVELS if _is_refuted(level, graph, knotted, anomalies, readers)}
+    direct = [level for level in LEVELS if _is_refuted(level, graph, knotted, anomalies, readers)]
+    refuted = {level.name: None for level in LEVELS if any(implies(level, weaker) for weaker in direct)}
     held = tuple(level.name for level in LEVELS if level.name not in refuted)
     return Isolation(
         anomalies=anomalies,

@@ -8,6 +8,8 @@ committed are exceptions: any version order that agrees with the certain facts s
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+import msgspec
+
 from quorate.check.collector import collector_paused
 from quorate.check.finding import BUDGET_DEFAULT, Finding
 from quorate.check.history import Operation
@@ -15,7 +17,7 @@ from quorate.check.txn.anomalies import Isolation, finding_of
 from quorate.check.txn.exact import ExactLevel, check_exactly
 from quorate.check.txn.exact_snapshots import EXACT_SNAPSHOT_LEVELS
 from quorate.check.txn.key_orders import KeyOrder
-from quorate.check.txn.levels import names_above
+from quorate.check.txn.levels import names_above, strongest_of
 from quorate.check.txn.list_append import infer_lists
 from quorate.check.txn.predicates import check_closed_predicate
 from quorate.check.txn.rw_register import infer_registers
@@ -36,8 +38,11 @@ def judge_levels(
     *,
     budget: int = BUDGET_DEFAULT,
     keys: KeyOrder | None = None,
+    search_all: bool = False,
 ) -> tuple[Isolation, dict[str, Finding]]:
-    """Return the inferred isolation of a history, and a finding for each of the given levels.
+    """Return the isolation of a history, and a finding for each of the given levels.
+
+    Both count a level as refuted if inference or a search has refuted it, or a level that it implies.
 
     Args:
         history: transactions, as for `check_list_append`, `check_rw_register` or `check_closed_predicate`.
@@ -45,13 +50,26 @@ def judge_levels(
         levels: names from `LEVEL_NAMES`.
         budget: steps of each exact search, the last resort for small histories. A step counts once per transaction.
         keys: what the system is known to guarantee for each register by itself; it orders more versions.
+        search_all: also search the levels that were not given, so that the isolation does not depend on `levels`.
 
     Complexity: that of the inference and of `find_schedule`, then exponential within the budget.
     """
     operations = tuple(history)
     with collector_paused():
         prover = _Prover(operations, kind, budget, keys)
-        return prover.isolation, {level: prover.judge(level) for level in levels}
+        findings = {level: prover.judge(level) for level in levels}
+        if search_all:
+            for level in (*_EXACT, "causal"):
+                prover.judge(level)
+        refutations = prover.refutations()
+    held = tuple(level for level in prover.isolation.not_refuted if level not in refutations)
+    isolation = msgspec.structs.replace(
+        prover.isolation,
+        refuted=(*prover.isolation.refuted, *refutations),
+        not_refuted=held,
+        strongest=strongest_of(held),
+    )
+    return isolation, {level: refutations.get(level, finding) for level, finding in findings.items()}
 
 
 class _Prover:
@@ -85,9 +103,19 @@ class _Prover:
         for stronger, is_proved in self._attempts([a for a in names_above(name) if a not in self.isolation.refuted]):
             if is_proved:
                 return self._valid(name, f"an order that is {stronger} explains all reads")
-        if name in self.searched and self.searched[name].verdict == "invalid":
-            return self.searched[name]
         return finding_of(self.isolation, name)
+
+    def refutations(self) -> dict[str, Finding]:
+        """Return a finding for each level that only a search has refuted, directly or through a weaker level."""
+        searched = {name: finding for name, finding in self.searched.items() if finding.verdict == "invalid"}
+        found = dict(searched)
+        for weaker, finding in searched.items():
+            sentence = f"{weaker}, which it implies, is refuted: {finding.explanation}"
+            for name in names_above(weaker):
+                found.setdefault(
+                    name, msgspec.structs.replace(finding, model=name, explanation=sentence, budget_spent=0)
+                )
+        return {name: found[name] for name in self.isolation.not_refuted if name in found}
 
     def _valid(self, name: str, words: str) -> Finding:
         return Finding(verdict="valid", model=name, explanation=words, operation_count=len(self.operations))
@@ -101,7 +129,7 @@ class _Prover:
         if self.kind == "rw-register":
             for weak in WEAK_LEVELS:
                 if weak in levels:
-                    finding = check_weak(self.operations, weak)
+                    finding = self.searched.get(weak) or check_weak(self.operations, weak)
                     if weak == "causal":
                         # The other checks also require process order, which the levels of the same names do not.
                         self.searched[weak] = finding

@@ -175,7 +175,8 @@ def judge(operations: Sequence[Operation]) -> Judgement:
     if whole.verdict == "valid":
         return Judgement(verdicts=dict.fromkeys(MODELS, "valid"), strongest=MODELS[0], weakest="")
     found = refutes(operations, budget=BUDGET)
-    found["linearizable"] = whole
+    if whole.verdict == "invalid":
+        found["linearizable"] = whole
     verdicts = {name: found[name].verdict for name in MODELS}
     refuted = [name for name in MODELS if verdicts[name] == "invalid"]
     weakest = refuted[-1] if refuted else ""

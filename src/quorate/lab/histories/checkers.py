@@ -103,7 +103,9 @@ def _isolation(history: History, options: JudgeOptions, kind: txn.IsolationKind)
     if level is None:
         raise errors.UsageError(f"unknown level {options.level!r}; choose from {', '.join(txn.LEVEL_NAMES)}")
     levels = [] if options.anomalies else [level.name]
-    isolation, findings = txn.judge_levels(history, kind, levels, budget=options.budget, keys=options.keys)
+    isolation, findings = txn.judge_levels(
+        history, kind, levels, budget=options.budget, keys=options.keys, search_all=True
+    )
     finding = findings[level.name] if levels else txn.find_anomalies(isolation, options.anomalies)
     strongest = " and ".join(isolation.strongest) or "none"
     sentence = finding.explanation
