@@ -4,7 +4,6 @@ A test that needs a program which is not installed is left out, and the last lin
 integration installs everything, so there it fails.
 """
 
-import contextlib
 import gc
 import os
 import sys
@@ -16,10 +15,9 @@ import hypothesis
 import pytest
 
 from quorate.lab.processes.programs import NotInstalled
-from quorate.sim import patched
 from tests import forks, searches
 
-pytest_plugins = ["tests.timing"]
+pytest_plugins = ["tests.patches", "tests.timing"]
 
 # Tests with real processes mostly wait, so they get a worker in addition to one per core. They come first in the order,
 # and xdist hands out consecutive tests, so one worker runs them while the others compute at a lower priority. A worker
@@ -41,7 +39,6 @@ RANKS = {
     "tests/sim/": 4,
 }
 _HAS_BEGUN = pytest.StashKey[bool]()
-_patches = contextlib.ExitStack()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -55,21 +52,6 @@ def pytest_configure(config: pytest.Config) -> None:
     searches.is_soaking = "soak" in (config.getoption("-m") or "")
     hypothesis.settings.load_profile("ci")  # the same examples in every run, and no limits on real time
     os.environ["PATH"] = os.pathsep.join([os.environ.get("PATH", os.defpath), str(Path(sys.executable).parent)])
-
-
-@pytest.fixture
-def patched_once() -> None:
-    """Keep the simulator's patches until a test comes that does not use this. To install them visits every object."""
-    _patches.enter_context(patched())
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(nextitem: pytest.Item | None) -> Generator[None, object, object]:
-    try:
-        return (yield)
-    finally:
-        if "patched_once" not in getattr(nextitem, "fixturenames", ()):
-            _patches.close()
 
 
 def _leave_out_if_missing() -> Generator[None, object, object]:

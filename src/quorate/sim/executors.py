@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.sim.futures import settle
-from quorate.sim.running import current
+from quorate.sim.running import between_tasks, current
 
 if TYPE_CHECKING:
     from quorate.sim.loop import SimLoop
@@ -24,7 +24,8 @@ class Executors:
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         """Call a function outside the event loop."""
         if self._loop.incarnation.host.world.has_inline_executors:
-            return self._run_inline(func, args)
+            with between_tasks():
+                return self._run_inline(func, args)
         if executor is None:
             executor = self._default = self._default or concurrent.futures.ThreadPoolExecutor(None, "asyncio")
         return asyncio.wrap_future(executor.submit(func, *args), loop=self._loop)

@@ -67,6 +67,7 @@ class Incarnation:
         self.chance: random.Random | None = None
         self.cipher_chance: random.Random | None = None
         self.last_uuid_time = 0
+        self.uuid_state: dict[str, int | None] = {}
         # Sockets, and open files below the mount, by descriptor.
         self.descriptors: dict[int, Any] = {}
         self.last_descriptor = DESCRIPTOR_MIN

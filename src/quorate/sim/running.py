@@ -34,6 +34,21 @@ def outside() -> Iterator[None]:
         current.incarnation = incarnation
 
 
+@contextlib.contextmanager
+def between_tasks() -> Iterator[None]:
+    """Allow other tasks to run inside a step of the current one. From Python 3.14 a thread has one current task."""
+    loop = asyncio._get_running_loop()
+    task = None if loop is None else asyncio.current_task(loop)
+    if loop is None or task is None:
+        yield
+        return
+    asyncio._leave_task(loop, task)
+    try:
+        yield
+    finally:
+        asyncio._enter_task(loop, task)
+
+
 def running_incarnation() -> "Incarnation | None":
     """Return the process whose program runs at this moment; None outside every host."""
     loop = asyncio._get_running_loop()

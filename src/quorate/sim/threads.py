@@ -22,7 +22,7 @@ from quorate.sim.choices import Stream
 from quorate.sim.failures import Deadlock, ScriptFailed
 from quorate.sim.futures import settle
 from quorate.sim.order import is_own_code
-from quorate.sim.running import current, outside
+from quorate.sim.running import between_tasks, current, outside
 from quorate.sim.scheduler import STALLED, Gate, Killed
 from quorate.sim.time import BILLION
 
@@ -224,7 +224,7 @@ class Threads:
             self._when(condition, deadline, lambda: woken.append(None))
             incarnation.is_blocked, incarnation.gate.state = True, STALLED
             limit = (deadline or scheduler.now) + LOOP_BLOCK_NS_MAX
-            with outside():
+            with between_tasks(), outside():
                 if not scheduler.run_inside(lambda: woken or not incarnation.is_alive, limit):
                     blocked = f"a blocking call on the event loop of {incarnation.host.name} does not return"
                     scheduler.errors.append(Deadlock("; ".join([blocked, *self.describe()])))

@@ -29,6 +29,7 @@ _METHODS: Final = tuple(
     and name not in {"getstate", "setstate"}
 )
 _UUID_EPOCH_100NS: Final = 0x01B21DD213814000
+_UUID_STATE: Final = {"_last_timestamp_v6": None, "_last_timestamp_v7": None, "_last_counter_v7": 0}
 _real_seed: Final = random.Random.seed
 
 
@@ -127,6 +128,22 @@ def _uuid1(incarnation: "Incarnation", node: int | None = None, clock_seq: int |
     return uuid.UUID(fields=fields, version=1)
 
 
+def _ordered_uuid_of(real: Any) -> Callable[..., Any]:
+    """Give each process its own last timestamp, which `uuid6` and `uuid7` of Python 3.14 keep in globals."""
+
+    def make(incarnation: "Incarnation", *args: Any, **keywords: Any) -> Any:
+        space = vars(uuid)
+        outer = {name: space[name] for name in _UUID_STATE}
+        space.update(incarnation.uuid_state or _UUID_STATE)
+        try:
+            return real(*args, **keywords)
+        finally:
+            incarnation.uuid_state = {name: space[name] for name in _UUID_STATE}
+            space.update(outer)
+
+    return on_host(make)(real)
+
+
 def _of_host(answer: Callable[..., Any]) -> Make:
     return on_host(lambda incarnation, *args, **keywords: answer(incarnation.host, *args, **keywords))
 
@@ -140,6 +157,8 @@ def replacements() -> Replacements:
     yield os, "getpid", after_import(lambda incarnation: 1_000 * (incarnation.host.number + 1) + incarnation.boot_count)
     yield os, "getppid", on_host(lambda _: 1)
     yield uuid, "uuid1", on_host(_uuid1)
+    yield uuid, "uuid6", _ordered_uuid_of
+    yield uuid, "uuid7", _ordered_uuid_of
     yield uuid, "getnode", on_host(_node)
     yield socket, "gethostname", _of_host(lambda host: host.name)
     yield socket, "getfqdn", _of_host(lambda host, name="": name or host.name)

@@ -157,8 +157,9 @@ def install(undo: list[Callable[[], None]], objects: list[Any]) -> None:
     """Replace the blocking methods of locks and queues, including those that existing conditions have stored."""
     recursive = type(threading.RLock())
     for kind in (_thread.LockType, recursive):
+        acquire = _acquire_of(vars(kind)["acquire"])
         for name in ("acquire", "__enter__"):
-            replace_method(kind, name, _acquire_of(vars(kind)[name]), undo)
+            replace_method(kind, name, acquire, undo)
     replace_method(recursive, "_acquire_restore", _restore_of(vars(recursive)["_acquire_restore"]), undo)
     replace_method(queue.SimpleQueue, "get", on_host(_get)(queue.SimpleQueue.get), undo)
     replace_method(queue.SimpleQueue, "put_nowait", _put_of(queue.SimpleQueue.put_nowait), undo)

@@ -8,6 +8,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from quorate.sim.failures import Unsimulated
@@ -236,6 +237,8 @@ class Entry:
         """Return False: there are no links."""
         return False
 
+    is_junction = is_symlink
+
     def stat(self, *, follow_symlinks: bool = True) -> os.stat_result:
         """Return kind and size."""
         return self._place.state()
@@ -319,10 +322,12 @@ def _temporary_of(real: Any) -> Callable[..., Any]:
 
 def install(undo: list[Callable[[], None]]) -> None:
     """Make `shutil.rmtree` use paths, since directory descriptors are not fully supported here."""
-    module: Any = shutil
-    before = module._use_fd_functions
-    module._use_fd_functions = False
-    undo.append(lambda: setattr(module, "_use_fd_functions", before))
+    space = vars(shutil)
+    # From Python 3.14, shutil chooses the function at import.
+    for name, value in (("_use_fd_functions", False), ("_rmtree_impl", space["_rmtree_unsafe"])):
+        if name in space:
+            undo.append(partial(space.__setitem__, name, space[name]))
+            space[name] = value
 
 
 def replacements() -> Replacements:

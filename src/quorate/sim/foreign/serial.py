@@ -86,20 +86,23 @@ def _replace(kind: Any) -> None:
         _slot(kind).value = _BY_BIRTH
 
 
-def _restore(kept: Collection[type] = ()) -> None:
+def _restore(kept: Collection[int] = ()) -> None:
+    """Make all classes hash by address again, except those with the given `id`."""
     for kind in _all_classes():
-        if _slot(kind).value == _BY_BIRTH and kind not in kept:
+        if _slot(kind).value == _BY_BIRTH and id(kind) not in kept:
             _slot(kind).value = _BY_ADDRESS
 
 
-def _all_classes() -> set[Any]:
-    found: set[Any] = {object}
+def _all_classes() -> list[Any]:
+    # By `id`, because a metaclass may define equality, and one in `typing` warns when it is used.
+    found: dict[int, Any] = {id(object): object}
     rest: list[Any] = [object]
     while rest:
-        below = [kind for kind in type.__subclasses__(rest.pop()) if kind not in found]
-        found.update(below)
-        rest += below
-    return found
+        for kind in type.__subclasses__(rest.pop()):
+            if id(kind) not in found:
+                found[id(kind)] = kind
+                rest.append(kind)
+    return list(found.values())
 
 
 def install(undo: list[Callable[[], None]]) -> list[Any]:
@@ -110,11 +113,11 @@ def install(undo: list[Callable[[], None]]) -> list[Any]:
     kinds = _all_classes()
     for kind in kinds:
         _replace(kind)
-    numbered = {kind for kind in kinds if _slot(kind).value == _BY_BIRTH}
+    numbered = {id(kind) for kind in kinds if _slot(kind).value == _BY_BIRTH}
     # Frozen objects would not be listed, and their hash would change.
     gc.unfreeze()
     objects = gc.get_objects()
-    objects = list(compress(objects, map(numbered.__contains__, map(type, objects))))
+    objects = list(compress(objects, map(numbered.__contains__, map(id, map(type, objects)))))
     ids = set(map(id, objects))
     ids -= _existing
     _existing.update(ids)
@@ -135,7 +138,7 @@ def install(undo: list[Callable[[], None]]) -> list[Any]:
             one = birth()
             if one is None or birth.number == object.__hash__(one):
                 _forget(birth)
-        _restore({type(birth()) for birth in _births.values()})
+        _restore({id(type(birth())) for birth in _births.values()})
 
     builtins.__build_class__ = build_class
     undo.append(restore)

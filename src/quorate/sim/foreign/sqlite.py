@@ -110,19 +110,24 @@ def _real_path(place: Place) -> str:
     return os.path.join(_directories[place.inode], "database")
 
 
+_OPTIONS = ("detect_types", "isolation_level", "check_same_thread", "factory", "cached_statements", "uri")
+
+
 def _connect_of(real: Any) -> Callable[..., Any]:
     def connect(incarnation: "Incarnation", database: Any, timeout: float = 5.0, *args: Any, **options: Any) -> Any:
         name, place = os.fsdecode(database), Place.of(database)
         is_private = not name or any(word in name for word in (":memory:", "mode=memory", "mode=ro"))
+        # Python 3.13 deprecates positional arguments here, and 3.15 refuses them.
+        options |= dict(zip(_OPTIONS, args, strict=False))
         if place is None and (is_private or incarnation.host.number == 0):
-            return real(database, timeout, *args, **options)
+            return real(database, timeout=timeout, **options)
         if place is None or "factory" in options or (place.inode is not None and place.inode.cache):
             mount = incarnation.host.world.mount
             rule = f"use :memory:, or a path below {mount} that only SQLite writes, without a connection factory"
             raise refusal(Unsimulated(f"the SQLite database {name!r} cannot be simulated: {rule}"))
         # A crash closes the connection from the scheduler's thread.
         options |= {"factory": _Connection, "check_same_thread": False}
-        connection = real(_real_path(place), 0, *args, **options)
+        connection = real(_real_path(place), timeout=0, **options)
         connection.incarnation, connection.timeout_s, connection.cursors = incarnation, timeout, weakref.WeakSet()
         incarnation.on_end.append(partial(_close, weakref.ref(connection)))
         connection.execute("PRAGMA synchronous = OFF")
