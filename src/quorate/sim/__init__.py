@@ -44,6 +44,7 @@ from quorate.sim.nemesis import Aim, Atlas, Nemesis, Target
 from quorate.sim.observer import Observer, Sight
 from quorate.sim.partitions import SHAPES, Partitions, shape
 from quorate.sim.phases import NoProgress, choose_quorum, demand_progress
+from quorate.sim.repeats import NotRepeatable
 from quorate.sim.scheduler import Scheduler
 from quorate.sim.shrink import RunPlan, minimal, shrink
 from quorate.sim.simulated_test import FailedElsewhere, campaign, settings, simulate
@@ -74,6 +75,7 @@ __all__ = [
     "Mix",
     "Nemesis",
     "NoProgress",
+    "NotRepeatable",
     "Observer",
     "Outcome",
     "Overdue",

@@ -46,6 +46,8 @@ class Dial:
         self._enter = enter
         self._incarnation = incarnation
         self._host = incarnation.host
+        if target is self._host and port not in target.listeners:
+            target = target.world.forwarded.get(port, target)
         self._target = target
         self._port = port
         self._done = done
@@ -127,7 +129,7 @@ class SimServer(asyncio.AbstractServer):
         self._addresses = addresses
         self._is_serving = False
         self._is_closed = False
-        self._active_count = 0
+        self._clients: dict[SimTransport, None] = {}
         self._waiters: list[asyncio.Future[None]] = []
         self._forever: asyncio.Future[None] | None = None
         for address in addresses:
@@ -185,9 +187,19 @@ class SimServer(asyncio.AbstractServer):
             self._forever.cancel()
         self._wake_waiters()
 
+    def close_clients(self) -> None:
+        """Close all connections after their buffered data is sent."""
+        for transport in self._clients:
+            transport.close()
+
+    def abort_clients(self) -> None:
+        """Close all connections at once."""
+        for transport in self._clients:
+            transport.abort()
+
     async def wait_closed(self) -> None:
         """Wait for the end of all connections (before Python 3.12: return at once when closed)."""
-        if self._is_closed and (sys.version_info < (3, 12) or not self._active_count):
+        if self._is_closed and (sys.version_info < (3, 12) or not self._clients):
             return
         waiter = self._loop.create_future()
         self._waiters.append(waiter)
@@ -202,21 +214,21 @@ class SimServer(asyncio.AbstractServer):
             sock.close()
             return
         protocol = self._factory()
-        self._active_count += 1
         if self._tls is None:
             transport = SimTransport(self._loop, sock, protocol)
         else:
             shell = make_shell(self._loop, protocol, self._tls, None, server_side=True, **self._handshake)
             transport = SimTransport(self._loop, sock, shell)
-        transport.on_lost = self._lost
+        self._clients[transport] = None
+        transport.on_lost = lambda: self._lost(transport)
         transport.begin()
 
-    def _lost(self) -> None:
-        self._active_count -= 1
+    def _lost(self, transport: SimTransport) -> None:
+        del self._clients[transport]
         self._wake_waiters()
 
     def _wake_waiters(self) -> None:
-        if self._is_closed and not self._active_count:
+        if self._is_closed and not self._clients:
             waiters, self._waiters = self._waiters, []
             for waiter in waiters:
                 settle(waiter)

@@ -2,11 +2,30 @@
 
 import errno
 import os
+import re
 import socket
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from quorate.sim.host import Host
+    from quorate.sim.world import World
+
+_LOCAL_NAMES: Final = frozenset({"", "0", "localhost", "localhost.localdomain", "ip6-localhost"})
+_LOCAL_ADDRESS: Final = re.compile(r"127(\.\d+){1,3}|0\.0\.0\.0|[0:]*:0*1?(%\w+)?")
+
+
+def is_local(name: str) -> bool:
+    """Return whether a name or address means the host that uses it: a loopback address, or the wildcard."""
+    name = name.lower().removesuffix(".").removeprefix("::ffff:")
+    return name in _LOCAL_NAMES or name.endswith(".localhost") or _LOCAL_ADDRESS.fullmatch(name) is not None
+
+
+def server_host(world: "World", name: str, port: int) -> "Host":
+    """Return the host for a ready-made server. One on `localhost` has its own, to which all hosts forward that port."""
+    if not is_local(name):
+        return world.host(name)
+    host = world.forwarded[port] = world.host(f"localhost:{port}")
+    return host
 
 
 def resolve(asker: "Host", name: Any) -> "Host":

@@ -60,6 +60,8 @@ class Observer:
         self.count = 0
         # Name given to `World.sometimes` → whether its condition was ever true.
         self.reached: dict[str, bool] = {}
+        # Each statement that a real server has answered, with a checksum of the answer.
+        self.answers: list[tuple[str, int]] = []
         # Called with (source, target, payload) for every packet; used by audits.
         self.on_payload: Callable[[str, str, bytes], object] | None = None
         self._content_bytes = 0

@@ -26,9 +26,9 @@ _FRAMES: Final = {3: "RST_STREAM", 4: "SETTINGS", 6: "PING", 7: "GOAWAY", 8: "WI
 class Decoder:
     """Describes the packets of one direction of a connection, which must be given in order."""
 
-    def __init__(self) -> None:
+    def __init__(self, read: Callable[[BytesIO], str] | None = None) -> None:
         # Reads one message; raises EOFError, without a change of state, if the message is incomplete.
-        self._read: Callable[[BytesIO], str] = self._read_any
+        self._read: Callable[[BytesIO], str] = read or self._read_any
         self._pending = b""
         self._inflater: Any = None
         self._header_table: Any = None
@@ -52,7 +52,7 @@ class Decoder:
                     self._read = _read_rest
                 texts.append(printable(data[max(start, len(data) - len(payload)) :]))
                 break
-        return "; ".join(texts)[:TEXT_BYTES_MAX]
+        return "; ".join(filter(None, texts))[:TEXT_BYTES_MAX]
 
     def _read_any(self, reader: BytesIO) -> str:
         data, start = reader.getvalue(), reader.tell()

@@ -2,7 +2,6 @@
 
 import traceback
 from bisect import bisect_left, bisect_right
-from collections import defaultdict
 from collections.abc import Hashable, Sequence
 from html import escape
 from typing import Final
@@ -10,6 +9,7 @@ from typing import Final
 from quorate.kernel import spacetime
 from quorate.sim.observer import Observer, Sight
 from quorate.sim.payloads import Decoder
+from quorate.sim.postgres_payloads import decoder_for
 
 PAGE_ROW_COUNT_MAX: Final = 600
 
@@ -48,14 +48,16 @@ def _row_at(times: Sequence[int], at: int) -> float:
 
 def _texts(sights: Sequence[Sight]) -> list[str]:
     """Describe all events, since a packet that is shown may depend on earlier ones that are not."""
-    decoders: defaultdict[Hashable, Decoder] = defaultdict(Decoder)
+    decoders: dict[Hashable, Decoder] = {}
     texts = []
     for sight in sights:
         if isinstance(sight.content, str):
             texts.append(sight.content)
         else:
-            decoder = Decoder() if sight.stream is None else decoders[sight.source, sight.stream]
-            texts.append(decoder.describe(sight.content))
+            key = sight.source, sight.stream
+            if sight.stream is None or key not in decoders:
+                decoders[key] = decoder_for(sight.stream)
+            texts.append(decoders[key].describe(sight.content))
     return texts
 
 

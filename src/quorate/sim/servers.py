@@ -3,13 +3,14 @@
 import asyncio
 import contextlib
 import pkgutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
 
 import msgspec
 
 from quorate.kernel.errors import UsageError
 from quorate.sim.failures import Unsimulated
+from quorate.sim.fake_tls import TLS_HANDSHAKE, decrypted
 from quorate.sim.running import outside, refusal
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ class Cluster:
         self._nodes = kind(world, node_count=len(names), host_names=names)
         self._nodes.start()
         self.hosts: list[Host] = self._nodes.hosts
-        self.url = f"{scheme}://" + ",".join(f"{name}:6379" for name in names)
+        self.url = f"{scheme}://" + ",".join(f"{name.removesuffix(':6379')}:6379" for name in names)
 
     async def ready(self) -> Self:
         """Wait until a node leads."""
@@ -66,7 +67,9 @@ Respond = Callable[[Request], tuple[int, bytes]]
 class Fake(Generic[T]):
     """The service of another party. It records each request before it answers, and the record survives crashes."""
 
-    def __init__(self, host: "Host", port: int, talk: Callable[..., Awaitable[None]]) -> None:
+    def __init__(
+        self, host: "Host", port: int, talk: Callable[..., Awaitable[None]], *, more_ports: Sequence[int] = ()
+    ) -> None:
         self.host = host
         self.received: list[T] = []
 
@@ -75,6 +78,8 @@ class Fake(Generic[T]):
                 await talk(reader, writer, self.received)
 
         async def serve() -> None:
+            for other in more_ports:
+                await asyncio.start_server(handle, port=other)
             await (await asyncio.start_server(handle, port=port)).serve_forever()
 
         host.launch(serve)
@@ -83,17 +88,33 @@ class Fake(Generic[T]):
 async def talk_http(
     respond: Respond, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, received: list[Request]
 ) -> None:
-    """Answer the HTTP/1.1 requests of one connection."""
+    """Answer the HTTP/1.1 requests of one connection, with TLS if the client begins a handshake."""
+    begun = await reader.readexactly(1)
+    if begun != TLS_HANDSHAKE:
+        await _answer_requests(respond, reader, writer.write, received, begun)
+        return
+    async with decrypted(reader, writer, begun) as (plain, write):
+        await _answer_requests(respond, plain, write, received, b"")
+
+
+async def _answer_requests(
+    respond: Respond,
+    reader: asyncio.StreamReader,
+    write: Callable[[bytes], None],
+    received: list[Request],
+    begun: bytes,
+) -> None:
     headers: dict[str, str] = {}
     while headers.get("connection") != "close":
-        first, *lines = (await reader.readuntil(b"\r\n\r\n"))[:-4].decode("latin-1").split("\r\n")
+        head, begun = begun + await reader.readuntil(b"\r\n\r\n"), b""
+        first, *lines = head[:-4].decode("latin-1").split("\r\n")
         headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
         if "transfer-encoding" in headers or "expect" in headers:
             raise refusal(Unsimulated("world.http() supports neither chunked requests nor Expect: run a real server"))
         method, path, _ = first.split()
         received.append(Request(method, path, headers, await reader.readexactly(int(headers.get("content-length", 0)))))
         status, body = respond(received[-1])
-        writer.write(b"HTTP/1.1 %d \r\nContent-Length: %d\r\n\r\n%b" % (status, len(body), body * (method != "HEAD")))
+        write(b"HTTP/1.1 %d \r\nContent-Length: %d\r\n\r\n%b" % (status, len(body), body * (method != "HEAD")))
 
 
 async def talk_smtp(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, received: list[Mail]) -> None:

@@ -22,6 +22,8 @@ from quorate.sim.links import LinkPolicy, TCPPolicy
 from quorate.sim.nemesis import Atlas
 from quorate.sim.observer import observing_logs
 from quorate.sim.order import Order
+from quorate.sim.repeats import Repeats, different_answer
+from quorate.sim.shared_state import shared_globals
 from quorate.sim.simulated_trial import (
     SHRINK_RUN_COUNT_MAX,
     Outcome,
@@ -173,6 +175,7 @@ def campaign(program: Program, setup: Setup, seeds: Iterable[int]) -> None:
             _replay(program, setup, settings.recipe, f"seed {settings.recipe.seed}")
             return
         coverage = Coverage(setup.faults)
+        repeats = Repeats(program, setup)
         for path in _saved_runs() if number == 0 else ():
             coverage.add(_replay(program, setup, _read_recipe(path), f"the saved run {path}"))
         for place, seed in enumerate(share):
@@ -187,6 +190,7 @@ def campaign(program: Program, setup: Setup, seeds: Iterable[int]) -> None:
                 headline = f"seed {seed} fails ({place + 1} of {len(share)} seeds{part} run)"
                 _fail(program, setup, Recipe(seed=seed), outcome, headline, passed=share[:place])
             coverage.add(outcome)
+            repeats.check(Recipe(seed=seed), outcome)
     if settings.on_pass is not None:
         settings.on_pass(str(coverage))
 
@@ -231,7 +235,7 @@ def _replay(program: Program, setup: Setup, recipe: Recipe, name: str) -> Outcom
     outcome = run_trial(program, setup, recipe)
     if outcome.error is not None:
         headline = f"{name} fails at {outcome.now / 1e9:.6f} s, trace {outcome.trace_hash & 0xFFFF_FFFF:08x}"
-        _raise(recipe, outcome, [headline])
+        _raise(recipe, outcome, [headline, *shared_globals(outcome.error)])
     return outcome
 
 
@@ -239,10 +243,19 @@ def _fail(
     program: Program, setup: Setup, recipe: Recipe, outcome: Outcome, headline: str, *, passed: list[int]
 ) -> None:
     lines = [headline, f"replay: {_command(recipe)}"]
-    if passed and run_trial(program, setup, Recipe(seed=passed[-1])).error is not None:
+    shared = shared_globals(outcome.error)
+    fails_now = bool(passed) and run_trial(program, setup, Recipe(seed=passed[-1])).error is not None
+    # A client that has failed may have dropped its connections; after a run that passes it has them again.
+    shared = shared or shared_globals(outcome.error)
+    lines += shared
+    if fails_now:
         lines.append(f"seed {passed[-1]} passed before and fails now: {SHARED_STATE}")
+    elif shared and any(run_trial(program, setup, recipe).mark != outcome.mark for _ in range(2)):
+        lines.append(f"the failure does not repeat: {SHARED_STATE}")
     elif "is bound to a different event loop" in str(outcome.error):
         lines.append(f"two event loops use one object; if it is a global, {SHARED_STATE}")
+    elif difference := different_answer(program, setup, recipe, outcome):
+        lines.append(difference)
     elif settings.is_shrinking:
         # Half of the search, because runs that record their draws and fail are slower than the others.
         run_count_max = settings.shrink_run_count or min(len(passed) // 2, SHRINK_RUN_COUNT_MAX)
@@ -255,7 +268,7 @@ def _fail(
             lines.append(_shrunk_line(shrunk, outcome))
             recipe, outcome = shrunk.recipe, shrunk.outcome
         in_order = msgspec.structs.replace(setup, order="fifo")
-        if shrunk is not None and setup.order != "fifo" and run_trial(program, in_order, recipe).error is None:
+        if shrunk and not shared and setup.order != "fifo" and run_trial(program, in_order, recipe).error is None:
             lines.append(NEEDS_ORDER)
     _raise(recipe, outcome, lines)
 

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
-from typing import Any, Self, TextIO, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TextIO, TypeVar
 
 from quorate.kernel import Duration, NodeId
 from quorate.kernel.errors import UsageError
@@ -20,11 +20,16 @@ from quorate.sim.graveyard import as_dead, maybe_free
 from quorate.sim.host import Host, Incarnation
 from quorate.sim.links import LinkPolicy, Links, TCPPolicy
 from quorate.sim.loop import finalize_generator
+from quorate.sim.names import is_local, server_host
 from quorate.sim.observer import Observer
 from quorate.sim.order import ORDERS, Order, draw_order
 from quorate.sim.partitions import Partitions
+from quorate.sim.running import outside
 from quorate.sim.scheduler import Scheduler
 from quorate.sim.servers import NODE_COUNT_MAX, Cluster, Fake, Mail, Request, Respond, talk_http, talk_smtp
+
+if TYPE_CHECKING:
+    from quorate.sim.postgres import Postgres, Schema
 
 T = TypeVar("T")
 
@@ -89,6 +94,12 @@ class World:
         self.disk_policy = disk or DiskPolicy()
         self.trace_lines: list[str] = []
         self.buggified: dict[str, int] = {}
+        # Port of `localhost` → the host of the ready-made server that answers there.
+        self.forwarded: dict[int, Host] = {}
+        # Hosts of HTTP fakes, which every TLS client trusts.
+        self.trusted: list[Host] = []
+        # Release what the world holds outside this process.
+        self.on_close: list[Callable[[], None]] = []
         self._names: dict[str, Host] = {}
         self._trace: TextIO | None = sys.stderr if trace is True else trace or None
         self._is_buggy = buggify
@@ -156,13 +167,10 @@ class World:
 
     def find(self, name: Any, asker: Host) -> Host | None:
         """Return the host with this name or address, as resolved on the asking host."""
-        if name in {None, "", "localhost", "::1", "0.0.0.0", "::"} or (
-            isinstance(name, str) and name.startswith("127.")
-        ):
+        text = name.decode() if isinstance(name, bytes) else str(name or "")
+        if is_local(text):
             return asker
-        if isinstance(name, bytes):
-            name = name.decode()
-        return self._names.get(name)
+        return self._names.get(text) or self._names.get(text.lower().removesuffix("."))
 
     def buggify(self, host: Host, site: str) -> bool:
         """Return whether a site fires: it is live in a quarter of the runs, then on a quarter of the visits."""
@@ -186,15 +194,36 @@ class World:
 
     def redis(self, name: str = "redis") -> Cluster:
         """Start a server for Redis clients: one Quorate node, as durable as Redis with `appendfsync always`."""
-        return Cluster(self, "redis", [name])
+        return Cluster(self, "redis", [server_host(self, name, 6379).name if is_local(name) else name])
 
     def http(self, name: str, respond: Respond = lambda _: (200, b""), *, port: int = 80) -> Fake[Request]:
-        """Start an HTTP server that records requests; `respond` returns the status and the body of each response."""
-        return Fake(self.host(name), port, partial(talk_http, respond))
+        """Start an HTTP server that records requests; `respond` returns the status and the body of each response.
+
+        It answers `http://` and `https://` on its port. With the default port it also listens on 443.
+        """
+        host, ports = server_host(self, name, port), [port, 443] if port == 80 else [port]
+        if is_local(name):
+            self.forwarded.update(dict.fromkeys(ports, host))
+        self.trusted.append(host)
+        return Fake(host, port, partial(talk_http, respond), more_ports=ports[1:])
 
     def smtp(self, name: str, *, port: int = 25) -> Fake[Mail]:
         """Start a mail server that records messages."""
-        return Fake(self.host(name), port, talk_smtp)
+        return Fake(server_host(self, name, port), port, talk_smtp)
+
+    def postgres(self, name: str = "postgres", *, schema: "Schema" = "", port: int = 5432) -> "Postgres":
+        """Put a real PostgreSQL server behind a host. Every world begins with the database that `schema` creates.
+
+        Args:
+            name: the name of the host.
+            schema: SQL, the path of a file with SQL, or a function that gets the URL of the real database. It runs
+                once for all seeds, outside the simulation.
+            port: the port on that host.
+        """
+        with outside():
+            from quorate.sim.postgres import Postgres
+
+        return Postgres(server_host(self, name, port), port, schema)
 
     # -- running ----------------------------------------------------------------------------------------------------
 
@@ -303,6 +332,8 @@ class World:
             with self.patches(), as_dead(self):
                 for thread in threads:
                     thread.resume()
+        while self.on_close:
+            self.on_close.pop()()
 
 
 def _name(main: object) -> str:

@@ -272,7 +272,7 @@ def refused_nested_run() -> None:
     [
         (refused_process, "subprocesses are not simulated"),
         (lambda: sqlite3.connect("shop.db"), "'shop.db' cannot be simulated"),
-        (lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(socket.socket()), "TLS on blocking sockets"),
+        (lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(socket.socket()), "only for connected ones"),
         (lambda: socket.socketpair(), "socket pairs are not simulated"),
         (refused_nested_run, "the event loop of a host runs already"),
     ],

@@ -42,10 +42,21 @@ def patched(*, with_objects: bool = True) -> Iterator[None]:
 
 def _install(*, with_objects: bool) -> None:
     # Here, because they import every module that they patch.
-    from quorate.sim.foreign import chance, ciphers, clocks, concurrency, file_calls, polling, refusals, serial, sqlite
+    from quorate.sim.foreign import (
+        chance,
+        ciphers,
+        clocks,
+        concurrency,
+        file_calls,
+        polling,
+        refusals,
+        serial,
+        sqlite,
+        tls_sockets,
+    )
 
     replacements: dict[int, tuple[Any, Any]] = {}
-    for room in (clocks, chance, file_calls, refusals, concurrency, polling, sqlite):
+    for room in (clocks, chance, file_calls, refusals, concurrency, polling, sqlite, tls_sockets):
         for holder, name, make in room.replacements():
             # Some functions exist only on some systems.
             original = getattr(holder, name, None)

@@ -7,7 +7,6 @@ import errno
 import os
 import signal
 import socket
-import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,7 +22,6 @@ if TYPE_CHECKING:
     from quorate.sim.host import Incarnation
 
 THREADS: Final = "threads of the module _thread are not simulated: use threading.Thread"
-BLOCKING_TLS: Final = "TLS on blocking sockets is not simulated: use asyncio, or connect without TLS"
 SOCKET_PAIRS: Final = "socket pairs are not simulated: use an asyncio.Queue, or a connection to localhost"
 
 _REFUSED: Final = (
@@ -34,7 +32,6 @@ _REFUSED: Final = (
     (os, "posix_spawn", PROCESSES),
     (os, "posix_spawnp", PROCESSES),
     (os, "system", PROCESSES),
-    (ssl.SSLContext, "wrap_socket", BLOCKING_TLS),
     (socket, "socketpair", SOCKET_PAIRS),
 )
 
