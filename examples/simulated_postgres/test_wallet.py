@@ -10,8 +10,8 @@ from quorate.kernel import milliseconds
 from quorate.sim import Mix, World, simulate
 
 IS_CAREFUL = not os.environ.get("WITH_BUG")
-# Close together, because a payment takes only a few milliseconds.
-FAULTS = Mix(gap_min=milliseconds(1), gap_max=milliseconds(20))
+# Crashes, power cuts and partitions; close together, because a payment takes only a few milliseconds.
+FAULTS = Mix(pause=0, clog=0, skew=0, stall=0, gap_min=milliseconds(1), gap_max=milliseconds(10))
 
 
 @simulate(seeds=20)

@@ -234,7 +234,10 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
         error = context.get("exception") or RuntimeError(context.get("message", "error without a message"))
         if self._gate.state != DEAD:
             log.error("%s: %s: %r", self._host.name, context.get("message"), error)
-            self._scheduler.errors.append(error)
+            # asyncpg leaves such a future behind when an attempt to connect is cancelled; a real loop only logs it.
+            is_abandoned = type(context.get("future")) is SimFuture and isinstance(error, ConnectionError)
+            if not (is_abandoned and self._host.world.is_patched):
+                self._scheduler.errors.append(error)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Report an uncaught error."""

@@ -24,6 +24,8 @@ _OPAQUE: Final = (
     ModuleType, FrameType, TracebackType, CodeType, BuiltinFunctionType, BaseException, logging.Logger, logging.Handler,
     World, Host,
 )  # fmt: skip
+# Their objects lead to the errors and fixtures of other tests.
+_OPAQUE_MODULES: Final = ("_pytest.", "quorate.sim.simulated_test")
 
 
 def shared_globals(error: BaseException | None) -> list[str]:
@@ -89,7 +91,7 @@ def _ended_process(root: Any, barriers: set[int]) -> Incarnation | None:
 def _referents(one: Any) -> list[Any]:
     # By `type`, because `isinstance` would run the code of a lazy proxy.
     kind = type(one)
-    if issubclass(kind, _OPAQUE):
+    if issubclass(kind, _OPAQUE) or str(vars(kind).get("__module__")).startswith(_OPAQUE_MODULES):
         return []
     if kind is FunctionType:
         return [one.__closure__, one.__defaults__, one.__kwdefaults__]
@@ -101,7 +103,7 @@ def _referents(one: Any) -> list[Any]:
 
 def _lines(path: str, name: str) -> Iterator[tuple[int, int]]:
     """Yield (rank, line) for the statements that bind a name. The one that most likely made the value ranks lowest."""
-    yield 3, 1
+    yield 4, 1
     try:
         tree = ast.parse(Path(path).read_bytes())
     except (OSError, SyntaxError):
@@ -116,6 +118,8 @@ def _lines(path: str, name: str) -> Iterator[tuple[int, int]]:
                 scopes.append(node)
             elif is_global:
                 for inner in ast.walk(node):
-                    if isinstance(inner, ast.Name) and inner.id == name and isinstance(inner.ctx, ast.Store):
+                    if isinstance(inner, ast.alias) and (inner.asname or inner.name) == name:
+                        yield 3, inner.lineno
+                    elif isinstance(inner, ast.Name) and inner.id == name and isinstance(inner.ctx, ast.Store):
                         is_made = any(isinstance(part, ast.Call) for part in ast.walk(node))
                         yield 0 if is_made else 2, inner.lineno

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import datetime as dt
+import gc
 import random
 import re
 import runpy
@@ -197,6 +198,19 @@ def test_an_answer_that_differs_in_a_second_run_is_reported():
 
     with pytest.warns(NotRepeatable, match=r"seed 0 .*`SELECT txid_current\(\)`"):
         campaign(test, Setup(), range(1))
+
+
+def test_an_attempt_to_connect_can_be_cancelled():
+    async def test(world, server):
+        server.host.pause()
+        with contextlib.suppress(TimeoutError):
+            await asyncpg.connect(server.url, timeout=1)
+        await asyncio.sleep(1)
+        gc.collect(1)
+        server.host.resume()
+        return await (await asyncpg.connect(server.url)).fetchval("SELECT 1")
+
+    assert run(test, count=0)[0] == 1
 
 
 def test_a_timeout_that_would_run_in_real_time_is_refused():
