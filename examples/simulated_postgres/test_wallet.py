@@ -26,7 +26,7 @@ async def test_no_deposit_is_lost(world: World) -> None:
     await db.close()
 
 
-@simulate(seeds=60, faults=FAULTS, hosts=["postgres"], span=milliseconds(50))
+@simulate(seeds=100, faults=FAULTS, hosts=["postgres"], span=milliseconds(50))
 async def test_a_payment_counts_once(world: World) -> None:
     """The server crashes or is cut off while a shop pays."""
     url = world.postgres(schema=wallet.SCHEMA).url

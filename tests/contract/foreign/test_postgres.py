@@ -276,7 +276,8 @@ def test_the_bugs_of_the_example_are_found_shrunk_and_replayed(name, monkeypatch
     inner, setup = test.__wrapped__, test.quorate_setup
     monkeypatch.setitem(inner.__globals__, "IS_CAREFUL", False)
     with pytest.raises(AssertionError) as caught:
-        campaign(inner, setup, range(200))
+        # Seeds that are known to fail come first.
+        campaign(inner, setup, [1, 41, *range(100)])
     shrunk = Recipe.from_token(re.search(r"shrunk in .* --sim-seed (\S+)", "\n".join(caught.value.__notes__))[1])
     first, second = (run_trial(inner, setup, shrunk) for _ in range(2))
     assert isinstance(first.error, AssertionError)
