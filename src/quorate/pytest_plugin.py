@@ -202,8 +202,9 @@ def _keep(report: str) -> None:
 
 def _write_log(_: str, program: Any, setup: Any, seed: int) -> None:
     """Run once and log every step; the test's result does not matter here."""
-    from quorate.sim import Recipe, StepLog, run_trial, settings
+    from quorate.sim import Recipe, StepLog, measured, run_trial, settings
 
+    setup = measured(program, setup)
     recipe = settings.recipe or Recipe(seed=seed)
     if "QUORATE_SECOND_RUN" in os.environ:
         run_trial(program, setup, Recipe(seed=recipe.seed + 1))
@@ -242,6 +243,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, Any]:
         settings = _settings(item.config)
         settings.regressions = item.path.parent / "sim-regressions"
         settings.on_pass = lambda line: item.user_properties.append(("simulation", line))
+        settings.on_notice = lambda line: item.user_properties.append(("simulation notice", line))
     try:
         return (yield)
     finally:
@@ -258,26 +260,28 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """Print what each passing simulated test has covered, unless pytest is quiet."""
+    """Print what each passing simulated test has covered, unless pytest is quiet; and always its notices."""
     for warning in config.stash.get(_WARNINGS, []):
         terminalreporter.line(warning)
+    shown = ("simulation", "simulation notice") if config.getoption("verbose") >= 0 else ("simulation notice",)
     lines = [
-        f"{report.nodeid}: {line}"
+        (f"{report.nodeid}: {line}", name != "simulation")
         for report in terminalreporter.getreports("passed")
         for name, line in report.user_properties
-        if name == "simulation"
+        if name in shown
     ]
-    if lines and config.getoption("verbose") >= 0:
+    if lines:
         terminalreporter.section("simulation")
-        terminalreporter.line("\n".join(lines))
+    for line, is_notice in lines:
+        terminalreporter.line(line, yellow=is_notice, bold=is_notice)
 
 
 @pytest.fixture
 def world() -> Iterator["World"]:
     """Provide a patched world whose seed is 0, or that of `--sim-seed`."""
-    from quorate.sim import World, settings
+    from quorate.sim import LAG, World, settings
 
-    with World(settings.recipe.seed if settings.recipe is not None else 0, patch=True) as made:
+    with World(settings.recipe.seed if settings.recipe is not None else 0, patch=True, lag=LAG) as made:
         yield made
 
 

@@ -48,10 +48,13 @@ from quorate.sim.repeats import NotRepeatable
 from quorate.sim.scheduler import Scheduler
 from quorate.sim.shrink import RunPlan, minimal, shrink
 from quorate.sim.simulated_test import FailedElsewhere, campaign, settings, simulate
-from quorate.sim.simulated_trial import Outcome, Recipe, Setup, run_trial, shrink_trial
+from quorate.sim.simulated_trial import Outcome, Recipe, Setup, measured, run_trial, shrink_trial
+from quorate.sim.turns import BUSY_NS_MAX, LAG
 from quorate.sim.world import World
 
 __all__ = [
+    "BUSY_NS_MAX",
+    "LAG",
     "SHAPES",
     "Aim",
     "Atlas",
@@ -114,6 +117,7 @@ __all__ = [
     "demand_progress",
     "kind_of",
     "make_env",
+    "measured",
     "minimal",
     "patched",
     "run_trial",

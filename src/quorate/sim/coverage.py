@@ -25,6 +25,11 @@ class Coverage:
         self._calm_count += not kinds
         self._simulated_ns += outcome.now
 
+    @property
+    def has_missed_faults(self) -> bool:
+        """Whether faults were requested, and none struck in any run."""
+        return bool(self._struck) and self._run_count > 0 and not self._struck.total()
+
     def __str__(self) -> str:
         parts = [f"{self._run_count:,} runs, {self._simulated_ns / 1e9:,.1f} simulated seconds"]
         if self._struck:

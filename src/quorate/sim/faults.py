@@ -151,6 +151,14 @@ class Mix(msgspec.Struct, frozen=True, kw_only=True):
     drift_ppb_max: int = 200_000
     jump_max: Duration = Duration(60 * SECOND)
 
+    def fitted(self, span: Duration, *, is_brief: bool) -> "Mix":
+        """Return a mix of which at least three faults begin within a span; if `is_brief`, they are as much shorter."""
+        ratio = 0.3 * span / max(1, self.gap_max)
+        if ratio >= 1:
+            return self
+        names = ("gap_min", "gap_max", *(("span_min", "span_max") if is_brief else ()))
+        return msgspec.structs.replace(self, **{name: max(1, int(getattr(self, name) * ratio)) for name in names})
+
 
 class FaultSchedule(msgspec.Struct, frozen=True):
     """Planned faults in order of time."""

@@ -7,6 +7,7 @@ module has the loop itself: time, callbacks, tasks and errors. The rest of async
 import asyncio
 import logging
 import math
+import sys
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextvars import Context
@@ -21,6 +22,7 @@ from quorate.sim.refused import Refused
 from quorate.sim.running import current, refusal, running_incarnation
 from quorate.sim.scheduler import DEAD, OPEN, SimHandle
 from quorate.sim.signals import Signals
+from quorate.sim.turns import sleeps_to_cancel
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation
@@ -28,10 +30,12 @@ if TYPE_CHECKING:
 log = logging.getLogger("quorate.sim")
 
 BILLION = 1_000_000_000
+MILLION = 1_000_000
 NEVER_NS = 1 << 63
 LOOPS = "the event loop of a host runs already: await the coroutine, or start the program with Host.launch_sync"
 UNSAFE = "asyncio objects are not thread-safe: from another thread, use loop.call_soon_threadsafe"
 
+_WAKE_SLEEPER: Any = vars(asyncio.futures)["_set_result_unless_cancelled"]
 _PARTS: tuple[Any, ...] = (Network, SocketCalls, Executors, Signals)
 # The methods that every event loop has.
 _INTERFACE = frozenset(name for name in vars(asyncio.AbstractEventLoop) if not name.startswith("_"))
@@ -50,6 +54,8 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
         self._host = incarnation.host
         self._scheduler = self._host.world.scheduler
         self._ready = self._scheduler.ready
+        self._turns = turns = self._scheduler.turns
+        self.is_uvloop = turns is not None and turns.is_uvloop
         self._is_closed = False
         self._is_running = False
         self._is_debug = False
@@ -112,11 +118,14 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
 
     def can_enter(self) -> bool:
         """Return whether an event of the host's kernel may call the program directly."""
-        return self._gate.state == OPEN
+        return self._gate.state == OPEN and (self._turns is None or not self._turns.is_polling)
 
     def enter(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> None:
         """Run a callback from an event of the world, as soon as this loop can."""
-        self.incarnation.enter(callback, *args, context=context)
+        if self._turns is not None and self._turns.is_polling:
+            self.call_soon_threadsafe(callback, *args, context=context or Context())
+        else:
+            self.incarnation.enter(callback, *args, context=context)
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> SimHandle:  # type: ignore[override]
         """Call back in this iteration, after all callbacks that were scheduled before."""
@@ -152,7 +161,18 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
         if delay == math.inf:
             return SimHandle(self._gate, callback, args, context, NEVER_NS)
         span = -int(-delay * BILLION // 1)
-        return self.call_at_ns(self.time_ns() + max(0, span), callback, *args, context=context)
+        if self._turns is None:
+            return self.call_at_ns(self.time_ns() + max(0, span), callback, *args, context=context)
+        when_ns = self.time_ns() + span
+        if self.is_uvloop:
+            # Its clock and its timers have whole milliseconds, so a timer can be early.
+            if round(delay * 1_000) <= 0:
+                return self.call_soon(callback, *args, context=context)
+            when_ns = ((when_ns - span) // MILLION + round(delay * 1_000)) * MILLION
+        handle = self.call_at_ns(when_ns, callback, *args, context=context)
+        if callback is _WAKE_SLEEPER and sleeps_to_cancel(sys._getframe(1).f_back):
+            self._turns.add_deadline(self._host.time.true(when_ns), handle)
+        return handle
 
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
@@ -160,6 +180,8 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
         """Call back at the first nanosecond at which `time()` is at least `when` (seconds); never if it is infinite."""
         if when == math.inf:
             return SimHandle(self._gate, callback, args, context, NEVER_NS)
+        if self.is_uvloop:
+            return self.call_later(when - self.time_ns() // MILLION / 1_000, callback, *args, context=context)
         when_ns = round(when * BILLION)
         # A callback that runs too early would schedule itself again at the same time, forever.
         while when_ns / BILLION < when:
@@ -173,7 +195,10 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
         if self._threads:
             self._check_thread()
         handle = SimHandle(self._gate, callback, args, context, when_ns)
-        self._scheduler.push(self._host.time.true(when_ns), handle)
+        if self._turns is None:
+            self._scheduler.push(self._host.time.true(when_ns), handle)
+        else:
+            self._turns.add_timer(self._host.time.true(when_ns), handle, keeps_ties=self.is_uvloop)
         return handle
 
     def time_ns(self) -> int:

@@ -36,6 +36,11 @@ def resolve(asker: "Host", name: Any) -> "Host":
     return found
 
 
+def is_address(name: Any) -> bool:
+    """Return whether a name is a numeric address, which needs no lookup."""
+    return isinstance(name, str) and (":" in name or name.replace(".", "").isdigit())
+
+
 def port_of(service: Any) -> int:
     """Return the port that a number or the name of a service stands for; raise gaierror when the name is unknown."""
     try:

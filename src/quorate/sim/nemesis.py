@@ -3,6 +3,7 @@
 import itertools
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Protocol, assert_never
 
 import msgspec
@@ -134,11 +135,12 @@ class Nemesis:
         """Apply a schedule, starting now."""
         began_at = self.world.now
         for item in items:
-            self.world.at(began_at + item.at, lambda fault=item.fault: self._planned(fault))  # type: ignore[misc]
+            self.world.at(began_at + item.at, partial(self._planned, item.fault, began_at + item.at))
 
-    def _planned(self, fault: Fault) -> None:
-        if not self.is_stopped:
-            self.apply(fault)
+    def _planned(self, fault: Fault, when: int | None = None) -> None:
+        if not self.is_stopped and self.apply(fault) and when is not None:
+            # A long turn delays a fault. The record keeps the planned time, by which shrinking finds it in the plan.
+            self.applied[-1] = Planned(when - self._began_at, fault)
 
     def aim(self, aim: Aim, *, period: Duration | None = None) -> None:
         """Check for an aim's condition on every `consider`, and also periodically if a period is given."""

@@ -4,13 +4,13 @@ import asyncio
 import errno
 import ssl as tls
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from quorate.sim.datagrams import SimDatagramTransport
 from quorate.sim.failures import Unsimulated
 from quorate.sim.futures import settle
 from quorate.sim.listeners import SimServer, connect
-from quorate.sim.names import address_info, addresses_of, port_of, resolve
+from quorate.sim.names import address_info, addresses_of, is_address, port_of, resolve
 from quorate.sim.program_sockets import own_socket
 from quorate.sim.running import refusal
 from quorate.sim.tls import make_shell
@@ -20,6 +20,11 @@ if TYPE_CHECKING:
     from quorate.sim.loop import SimLoop
 
 Factory = Callable[[], asyncio.BaseProtocol]
+
+# The longest lookup of a name; a share of them is not answered from a cache.
+LOOKUP_NS: Final = 500_000
+SLOW_LOOKUP_NS: Final = 20_000_000
+SLOW_LOOKUP_SHARE: Final = 0.1
 
 
 class Network:
@@ -31,12 +36,25 @@ class Network:
 
     async def getaddrinfo(self, host: Any, port: Any, **hints: int) -> list[Any]:
         """Return the address of a host of this world."""
+        await self._wait_for_resolver()
         return address_info(self._host, host, port, **hints)
 
     async def getnameinfo(self, sockaddr: Any, flags: int = 0) -> tuple[str, str]:
         """Return the name of an address."""
         del flags
+        await self._wait_for_resolver()
         return (resolve(self._host, sockaddr[0]).name, str(sockaddr[1]))
+
+    async def _wait_for_resolver(self) -> None:
+        """Take the time of a lookup, which a real loop leaves to a thread. A later lookup can end first."""
+        world = self._host.world
+        if world.scheduler.turns is not None:
+            dice = world.choices.stream("names", self._host.name)
+            longest = SLOW_LOOKUP_NS if dice.chance(SLOW_LOOKUP_SHARE) else LOOKUP_NS
+            done = self._loop.create_future()
+            when = self._host.departs_at() + 1 + dice.below(min(longest, world.scheduler.turns.lag))
+            world.scheduler.at(when, self._host.kernel_gate, self._loop.enter, settle, done)
+            await done
 
     async def create_connection(
         self,
@@ -55,6 +73,8 @@ class Network:
         if server_hostname is not None and not ssl:
             raise ValueError("server_hostname is only meaningful with ssl")
         if sock is None:
+            if not is_address(host):
+                await self._wait_for_resolver()
             connected = await connect(self._loop, host, port_of(port))
         else:
             connected = own_socket(sock).hand_over()

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from quorate.sim.failures import Deadlock, Livelock, ProgramFailed
 from quorate.sim.order import RandomOrder
+from quorate.sim.turns import Turns
 
 OPEN: Final = 0
 STALLED: Final = 1
@@ -152,6 +153,8 @@ class Scheduler:
         self.before_step: Callable[[Happening | SimHandle], None] | None = None
         # Chooses among ready tasks; None: first in, first out.
         self.order: RandomOrder | None = None
+        # Divides callbacks into turns that take time; None: all ready callbacks run before the next event.
+        self.turns: Turns | None = None
         # Callback → (gate, condition). After each step, those whose condition holds are called, and remove themselves.
         self.watches: dict[Callable[[], None], tuple[Gate, Callable[[], object]]] = {}
         self._heap: list[tuple[int, int, Happening | SimHandle]] = []
@@ -195,6 +198,13 @@ class Scheduler:
         """Queue a handle for a true time. Complexity: O(log n)."""
         self._sequence += 1
         heapq.heappush(self._heap, (max(when, self.now), self._sequence, handle))
+        if len(self._heap) > self._sweep_at:
+            self._sweep()
+
+    def push_ranked(self, when: int, rank: int, handle: SimHandle) -> None:
+        """Queue a timer, which may be overdue. Among those of the same time, lower ranks run first."""
+        self._sequence += 1
+        heapq.heappush(self._heap, (when, (rank << 48) + self._sequence, handle))
         if len(self._heap) > self._sweep_at:
             self._sweep()
 
@@ -246,6 +256,10 @@ class Scheduler:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else None
 
+    def has_due_event(self) -> bool:
+        """Return whether the time of a queued event has come."""
+        return bool(self._heap) and self._heap[0][0] <= self.now
+
     def run(self, deadline: int | None = None) -> bool:
         """Run until `stop`, until nothing is left, or until a true time.
 
@@ -294,12 +308,23 @@ class Scheduler:
 
     def _run(self, deadline: int | None, until: Callable[[], object] | None = None) -> bool:
         # One long loop, because a call per event costs a fifth of the speed.
-        ready, order, watches = self.ready, self.order, self.watches
+        ready, order, watches, turns = self.ready, self.order, self.watches, self.turns
         current: asyncio.AbstractEventLoop | None = None
-        spin_count, spin_count_max = 0, min(BUSY_COUNT, self.livelock_limit)
+        left_count, spin_count, spin_count_max = 0, 0, min(BUSY_COUNT, self.livelock_limit)
         while not self._is_stopping and (until is None or not until()):
             if watches:
                 self._check_watches()
+            if turns is not None and ((left_count := left_count - 1) <= 0 or not ready):
+                if not (ready or turns.is_polling or (order is not None and order.held)):
+                    due_at = self.next_time()
+                    if due_at is None or (deadline is not None and due_at > deadline):
+                        return self._wait_until(deadline)
+                    if due_at > self.now:
+                        turns.wake(due_at, self._heap[0][2].gate.number)
+                        spin_count = 0
+                left_count = turns.begin(deadline)
+                if not left_count and not (order is not None and order.held):
+                    continue
             if order is not None and (len(ready) > 1 or order.held):
                 handle = order.pick(ready)
             elif ready:
@@ -307,17 +332,13 @@ class Scheduler:
             else:
                 heap = self._heap
                 if not heap or (deadline is not None and heap[0][0] > deadline):
-                    if deadline is not None:
-                        self.now = max(self.now, deadline)
-                    return False
+                    return self._wait_until(deadline)
                 when, _, handle = heapq.heappop(heap)
                 if when > self.now:
                     self.now = when
                     spin_count = 0
                 if order is not None:
-                    # As in asyncio, timers of the same time run before the tasks that they wake.
-                    while heap and heap[0][0] == when and type(heap[0][2]) is SimHandle:
-                        ready.append(heapq.heappop(heap)[2])
+                    self._add_ties(when)
             callback = handle._callback
             if callback is None:
                 continue
@@ -356,6 +377,18 @@ class Scheduler:
                 return False
         return True
 
+    def _wait_until(self, deadline: int | None) -> bool:
+        """Advance to the deadline of a run that has nothing to do before it; return False."""
+        if deadline is not None:
+            self.now = max(self.now, deadline)
+        return False
+
+    def _add_ties(self, when: int) -> None:
+        """Queue the other timers of a time. As in asyncio, they run before the tasks that they wake."""
+        heap = self._heap
+        while heap and heap[0][0] == when and type(heap[0][2]) is SimHandle:
+            self.ready.append(heapq.heappop(heap)[2])
+
     def _spin(self, count: int, last: Happening | SimHandle, deadline: int | None) -> bool:
         """Advance time although callbacks are ready, since they may poll for an event; return False at the deadline."""
         if count > self.livelock_limit:
@@ -365,8 +398,7 @@ class Scheduler:
             if heap:
                 when = min(when, heap[0][0])
             if deadline is not None and when > deadline:
-                self.now = max(self.now, deadline)
-                return False
+                return self._wait_until(deadline)
             self.now = max(self.now, when)
             while heap and heap[0][0] <= when:
                 self.ready.append(heapq.heappop(heap)[2])

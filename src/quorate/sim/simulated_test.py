@@ -4,6 +4,7 @@ import functools
 import inspect
 import os
 import re
+import warnings
 import zlib
 from collections.abc import Callable, Coroutine, Iterable
 from pathlib import Path
@@ -31,9 +32,11 @@ from quorate.sim.simulated_trial import (
     Recipe,
     Setup,
     Shrunk,
+    measured,
     run_trial,
     shrink_trial,
 )
+from quorate.sim.turns import LAG, LoopKind
 from quorate.sim.world import World
 
 Test = Callable[..., Coroutine[Any, Any, Any]]
@@ -50,6 +53,11 @@ NEEDS_ORDER: Final = (
     'this run passes with order="fifo": the failure probably needs a thread switch, or a ready task that continues '
     'late. asyncio itself keeps ready tasks in order; if your code relies on that on purpose, set order="fifo"'
 )
+NEEDS_LAG: Final = (
+    "this run passes with lag=0: the failure probably needs a timer or a packet between two steps of a task, or a loop "
+    "that is busy for a while. Both happen on a real loop; if the test asserts exact times, set a smaller lag"
+)
+NO_FAULT: Final = "NO FAULT STRUCK, so this test shows nothing about faults: it ends at once, or its atlas refuses them"
 
 
 class Settings(msgspec.Struct):
@@ -80,6 +88,8 @@ class Settings(msgspec.Struct):
     regressions: Path | None = None
     # Receives what a passing test has covered.
     on_pass: Callable[[str], object] | None = None
+    # Receives the notice that no requested fault struck; None: it is a warning.
+    on_notice: Callable[[str], object] | None = None
 
 
 settings: Final = Settings()
@@ -100,6 +110,8 @@ def simulate(
     mount: str = "/disk",
     buggify: bool = False,
     order: Order = "mixed",
+    lag: Duration = LAG,
+    loop: LoopKind = "asyncio",
 ) -> Any:
     """Run an async test in many simulated worlds, one for each seed.
 
@@ -113,7 +125,7 @@ def simulate(
         faults: faults drawn from each seed; True for the default mix, None for no faults.
         hosts: names of hosts that exist from the beginning and that faults may hit. If empty, faults may hit every host
             that the test creates before its first `await`.
-        span: simulated time within which faults begin.
+        span: simulated time within which faults begin; at most the length of the test, which one more run measures.
         timeout: simulated time after which a run fails with `Overdue`.
         atlas: limits on faults; by default at most one node is down at a time.
         link: how links behave.
@@ -122,12 +134,15 @@ def simulate(
         mount: the directory that holds the simulated disk.
         buggify: whether `buggify` sites in the code may fire.
         order: how ready tasks are ordered, see `World`; "fifo" keeps the order of asyncio.
+        lag: the longest turn of an event loop, see `World`; 0 makes all times exact.
+        loop: the loop whose rules apply: "asyncio" or "uvloop".
     """
     if isinstance(hosts, str):
         raise TypeError(f"hosts must be a list of names, got {hosts!r}")
     setup = Setup(
         faults=Mix() if faults is True else faults or None, hosts=tuple(hosts), span=span, timeout=timeout,
         atlas=atlas or Atlas(down_max=1), link=link, tcp=tcp, disk=disk, mount=mount, buggify=buggify, order=order,
+        lag=lag, loop=loop,
     )  # fmt: skip
     chosen = range(seeds) if isinstance(seeds, int) else list(seeds)
 
@@ -171,6 +186,7 @@ def campaign(program: Program, setup: Setup, seeds: Iterable[int]) -> None:
     share = seeds[number::part_count]
     maybe_free()
     with patched(), burying(), observing_logs():
+        setup = measured(program, setup)
         if settings.recipe is not None:
             _replay(program, setup, settings.recipe, f"seed {settings.recipe.seed}")
             return
@@ -193,6 +209,8 @@ def campaign(program: Program, setup: Setup, seeds: Iterable[int]) -> None:
             repeats.check(Recipe(seed=seed), outcome)
     if settings.on_pass is not None:
         settings.on_pass(str(coverage))
+    if coverage.has_missed_faults:
+        (settings.on_notice or warnings.warn)(NO_FAULT)
 
 
 class FailedElsewhere(Exception):
@@ -267,10 +285,22 @@ def _fail(
         elif shrunk.recipe != recipe:
             lines.append(_shrunk_line(shrunk, outcome))
             recipe, outcome = shrunk.recipe, shrunk.outcome
-        in_order = msgspec.structs.replace(setup, order="fifo")
-        if shrunk and not shared and setup.order != "fifo" and run_trial(program, in_order, recipe).error is None:
-            lines.append(NEEDS_ORDER)
+        if shrunk is not None and not shared:
+            lines += _needed_schedule(program, setup, recipe)
     _raise(recipe, outcome, lines)
+
+
+def _needed_schedule(program: Program, setup: Setup, recipe: Recipe) -> list[str]:
+    """Return a line that names the freedom of the schedule without which a failing run passes, if there is one."""
+
+    def passes(**changes: object) -> bool:
+        other = msgspec.structs.replace(setup, **changes)
+        return other != setup and run_trial(program, other, recipe).error is None
+
+    # Another order also moves the aimed turns, so a failure that needs them would seem to need the order.
+    if passes(lag=0, loop="asyncio"):
+        return [NEEDS_LAG]
+    return [NEEDS_ORDER] if passes(order="fifo") else []
 
 
 def _shrunk_line(shrunk: Shrunk, first: Outcome) -> str:

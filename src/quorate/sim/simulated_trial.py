@@ -15,7 +15,7 @@ from quorate.sim.audit_log import StepLog
 from quorate.sim.choices import Choices
 from quorate.sim.diagnosis import unseen_errors
 from quorate.sim.disk import DiskPolicy
-from quorate.sim.failures import ProgramFailed
+from quorate.sim.failures import Deadlock, Overdue, ProgramFailed
 from quorate.sim.faults import KINDS, FaultSchedule, Mix, Planned, kind_of
 from quorate.sim.graveyard import bury
 from quorate.sim.host import Host
@@ -24,6 +24,7 @@ from quorate.sim.nemesis import Atlas, Nemesis
 from quorate.sim.observer import Observer
 from quorate.sim.order import Order
 from quorate.sim.shrink import minimal
+from quorate.sim.turns import LAG, LoopKind
 from quorate.sim.world import World
 
 Program = Callable[[World], Coroutine[Any, Any, Any]]
@@ -85,6 +86,10 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     mount: str = "/disk"
     buggify: bool = False
     order: Order = "mixed"
+    lag: Duration = LAG
+    loop: LoopKind = "asyncio"
+    # The length of a run without faults, if it is shorter than `span`; see `measured`.
+    length: Duration | None = None
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -159,7 +164,7 @@ def run_trial(
     choices = recipe.to_choices(record=record)
     world = World(
         choices=choices, link=setup.link, tcp=setup.tcp, disk=setup.disk, buggify=setup.buggify, patch=True,
-        mount=setup.mount, order=setup.order,
+        mount=setup.mount, order=setup.order, lag=setup.lag, loop=setup.loop,
     )  # fmt: skip
     observer = world.observe()
     applied: list[Planned] = []
@@ -189,6 +194,20 @@ def run_trial(
     return Outcome(error, faults, choices.drawn, observer, world.trace_hash, world.now, schedule)
 
 
+def measured(program: Program, setup: Setup) -> Setup:
+    """Return the setup with the length of the test, so that faults begin before it ends. Costs one run.
+
+    That run is the same for all seeds, so one seed can be replayed alone. If it fails, the seeds report why.
+    """
+    if setup.faults is None or setup.length is not None:
+        return setup
+    calm = msgspec.structs.replace(setup, faults=None, timeout=min(setup.timeout, setup.span))
+    outcome = run_trial(program, calm, Recipe(seed=0, draws={}))
+    if isinstance(outcome.error, Overdue | Deadlock) or not 0 < outcome.now < setup.span:
+        return setup
+    return msgspec.structs.replace(setup, length=Duration(outcome.now))
+
+
 def _check_hosts_ran(world: World, names: Sequence[str]) -> None:
     """Raise UsageError when faults were meant for a host on which no program ran: they had no effect there."""
     ran = [host.name for host in world.hosts if host.boot_count]
@@ -215,7 +234,10 @@ def _begin_faults(world: World, setup: Setup, recipe: Recipe, applied: list[Plan
     if schedule is None:
         numbers = [host.number for host in hosts]
         dice = world.choices.stream("faults")
-        schedule = FaultSchedule.drawn(dice, numbers, setup.span, setup.faults, cuts_others=is_alone)
+        span, mix = setup.length or setup.span, setup.faults or Mix()
+        # Brief faults end while the test runs; long ones outlast the program's timeouts.
+        mix = mix.fitted(span, is_brief=world.choices.stream("fault lengths").chance(0.5))
+        schedule = FaultSchedule.drawn(dice, numbers, span, mix, cuts_others=is_alone)
     nemesis.follow(schedule)
     return schedule
 

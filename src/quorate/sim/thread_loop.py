@@ -8,10 +8,11 @@ from contextvars import Context
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.sim.executors import Executors
-from quorate.sim.loop import SimLoop, finalize_generator
+from quorate.sim.loop import BILLION, SimLoop, finalize_generator
 from quorate.sim.order import draw_order
 from quorate.sim.scheduler import Killed, SimHandle
 from quorate.sim.threads import never
+from quorate.sim.turns import Turns
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation
@@ -24,8 +25,9 @@ SLICE_S: Final = 0.01
 class ThreadLoop(SimLoop):
     """An event loop with its own queue of ready callbacks."""
 
-    def __init__(self, incarnation: "Incarnation") -> None:
+    def __init__(self, incarnation: "Incarnation", *, is_uvloop: bool = False) -> None:
         super().__init__(incarnation)
+        self.is_uvloop |= is_uvloop and self._turns is not None
         self._gate = incarnation.threads.gate
         self._ready = deque()
         self._order = draw_order(self._host.world.order, self._host.world.choices.stream("order", self._host.name))
@@ -54,7 +56,8 @@ class ThreadLoop(SimLoop):
             handle._callback, handle._args, handle._context = callback, args, own_context
             self._ready.append(handle)
 
-        handle = super().call_at_ns(when_ns, due, context=context)
+        handle = super().call_at_ns(when_ns, callback, context=context)
+        handle._callback = due
         # The thread may be suspended inside that context, and a context cannot be entered twice.
         own_context, handle._context = handle._context, Context()
         return handle
@@ -82,14 +85,16 @@ class ThreadLoop(SimLoop):
 
     def _run_slice(self) -> bool:
         """Run until the loop is stopped (False), or has been busy for a whole slice (True)."""
-        ready, order, busy_count = self._ready, self._order, 0
+        ready, order, busy_count, left_count = self._ready, self._order, 0, 0
         while busy_count < SLICE_COUNT:
             if not self.incarnation.is_alive:
                 raise Killed
             if not ready and not (order and order.held):
                 self.incarnation.threads.block(ready.__len__)
-                busy_count = 0
-            busy_count += 1
+                busy_count = left_count = 0
+            if left_count <= 0 and self._turns is not None:
+                left_count = self._begin_turn(self._turns)
+            busy_count, left_count = busy_count + 1, left_count - 1
             handle = ready.popleft() if order is None or self._last is not None else order.pick(ready)
             if handle is self._last:
                 return False
@@ -98,6 +103,16 @@ class ThreadLoop(SimLoop):
             except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  as asyncio does
                 self.call_exception_handler({"message": f"Exception in callback {handle!r}", "exception": error})
         return True
+
+    def _begin_turn(self, turns: Turns) -> int:
+        """Take the time of a turn, and queue what has become due; return the number of callbacks in the turn."""
+        ready_count = len(self._ready)
+        turns.take_time(self._host.number)
+        if self._scheduler.has_due_event():
+            self.incarnation.threads.block(never, 1 / BILLION)
+            if self.is_uvloop:
+                self._ready.rotate(len(self._ready) - ready_count)
+        return len(self._ready)
 
     def run_until_complete(self, future: Any) -> Any:
         """Run callbacks until an awaitable is done; return its result."""

@@ -100,7 +100,7 @@ class SimTransport(asyncio.Transport):
             self._is_reading = True
             sock = self._sock
             if sock.inbox or sock.is_fin_received or sock.error is not None:
-                self._ask_read()
+                self._read_again()
 
     # -- protocol ---------------------------------------------------------------------------------------------------
 
@@ -127,7 +127,7 @@ class SimTransport(asyncio.Transport):
         """Pass received data to the protocol again."""
         if self._is_paused and not self._is_closing:
             self._is_paused = False
-            self._ask_read()
+            self._read_again()
 
     def wake_reader(self) -> None:
         """Read now if the program can run, otherwise when it continues."""
@@ -137,6 +137,14 @@ class SimTransport(asyncio.Transport):
             self._context.run(self._read)
         else:
             self._ask_read()
+
+    def _read_again(self) -> None:
+        """Read what is left in the kernel; in a loop with turns, when the next one looks at its sockets."""
+        scheduler = self._sock.scheduler
+        if scheduler.turns is None:
+            self._ask_read()
+        else:
+            scheduler.at(scheduler.now, self._sock.host.kernel_gate, self.wake_reader)
 
     def _ask_read(self) -> None:
         if not self._is_read_asked and self._incarnation.gate.state != DEAD:
@@ -155,7 +163,7 @@ class SimTransport(asyncio.Transport):
             if sock.inbox:
                 self._hand_on(sock)
                 if sock.inbox or sock.is_fin_received or sock.error is not None:
-                    self._ask_read()
+                    self._read_again()
             elif sock.error is not None:
                 self._break(sock.error)
             elif sock.is_fin_received:

@@ -27,6 +27,7 @@ from quorate.sim.partitions import Partitions
 from quorate.sim.running import outside
 from quorate.sim.scheduler import Scheduler
 from quorate.sim.servers import NODE_COUNT_MAX, Cluster, Fake, Mail, Request, Respond, talk_http, talk_smtp
+from quorate.sim.turns import LOOP_KINDS, LoopKind, Turns
 
 if TYPE_CHECKING:
     from quorate.sim.postgres import Postgres, Schema
@@ -53,6 +54,9 @@ class World:
             which draws one of these. Except with "fifo", threads are also preempted.
         inline_executors: executors call their function at once, without a thread. They always do so without `patch`.
             Busy waits then take no virtual time, and calls from other threads are not checked.
+        lag: the longest turn of an event loop. With 0, turns take no time and all ready callbacks run before the next
+            timer or packet. Otherwise they interleave as on a real loop, and lookups of names take time.
+        loop: with `lag`, the loop whose rules apply: "asyncio" or "uvloop".
 
     Example:
         >>> world = World(7)
@@ -76,15 +80,25 @@ class World:
         mount: str = "/disk",
         order: Order = "fifo",
         inline_executors: bool = False,
+        lag: Duration = Duration(0),  # noqa: B008  an integer
+        loop: LoopKind = "asyncio",
     ) -> None:
         if order not in ORDERS:
             raise UsageError(f"order must be one of {', '.join(ORDERS)}, got {order!r}")
+        if loop not in LOOP_KINDS:
+            raise UsageError(f"loop must be one of {', '.join(LOOP_KINDS)}, got {loop!r}")
+        if not isinstance(lag, int) or lag < 0:
+            raise UsageError(f"lag must be 0 or a duration in nanoseconds, such as milliseconds(5), got {lag!r}")
+        if loop == "uvloop" and not lag:
+            raise UsageError('loop="uvloop" needs a lag above 0, because its rules concern the turns of the loop')
         maybe_free()
         self.choices = choices or Choices(seed)
         self.scheduler = Scheduler(livelock_limit=livelock_limit)
         self.order = order
         if order != "fifo":
             self.scheduler.order = draw_order(order, self.choices.stream("order"))
+        if lag:
+            self.scheduler.turns = Turns(self.scheduler, self.choices.stream("turns"), lag, loop, self._trace_stall)
         self.has_inline_executors = inline_executors or not patch
         self.scheduler.has_busy_time = not self.has_inline_executors
         self._excepthook = threading.__excepthook__
@@ -140,6 +154,10 @@ class World:
             line = f"{self.now / 1e9:14.6f}  {host:<10} {event}"
             self.trace_lines.append(line)
             print(line, file=self._trace)
+
+    def _trace_stall(self, number: int, span: int) -> None:
+        name = self.hosts[number - 1].name if number else "lab"
+        self.trace(name, f"the event loop was busy for {span / 1e6:.3f} ms, until a timeout")
 
     def observe(self) -> Observer:
         """Start to record packets and events for a space-time diagram. Does not change the run."""

@@ -135,6 +135,11 @@ def _become_simulated(incarnation: "Incarnation", loop: Any, selector: object = 
     loop.__init__(incarnation)
 
 
+def _run_uvloop(incarnation: "Incarnation", main: Any, **_: Any) -> Any:
+    with asyncio.Runner(loop_factory=partial(ThreadLoop, incarnation, is_uvloop=True)) as runner:
+        return runner.run(main)
+
+
 def replacements() -> Replacements:
     """Yield the functions that start threads and event loops."""
     yield threading.Thread, "start", on_host(_start)
@@ -149,8 +154,8 @@ def replacements() -> Replacements:
     yield asyncio, "set_event_loop_policy", on_host(lambda *_: None)
     with contextlib.suppress(ImportError):
         uvloop = importlib.import_module("uvloop")
-        yield uvloop, "new_event_loop", on_host(ThreadLoop)
-        yield uvloop, "run", on_host(lambda _, main, **__: asyncio.run(main))
+        yield uvloop, "new_event_loop", on_host(partial(ThreadLoop, is_uvloop=True))
+        yield uvloop, "run", on_host(_run_uvloop)
 
 
 def install(undo: list[Callable[[], None]], objects: list[Any]) -> None:

@@ -1,0 +1,219 @@
+"""The turns of a real event loop, and the time that they take.
+
+A turn of asyncio runs the callbacks that were ready when it began, then those of sockets, then the timers that are due.
+Whatever they schedule waits for the next turn. So a timeout that is due in the turn that wakes a task cancels it before
+its next step. uvloop has the same cycle, but looks at sockets and timers after the callbacks have run.
+
+No timer is moved and no callback overtakes another. The only choice is how long a turn takes, and any such choice is a
+schedule of a real loop on a busy machine. The time passes for all hosts together, so that none seems dead to another.
+"""
+
+import dis
+import functools
+import heapq
+from collections.abc import Callable
+from types import CodeType, FrameType
+from typing import TYPE_CHECKING, Any, Final, Literal, get_args
+
+from quorate.kernel import MILLISECOND, SECOND, Duration
+from quorate.sim.choices import Stream
+
+if TYPE_CHECKING:
+    from quorate.sim.scheduler import Scheduler, SimHandle
+
+LoopKind = Literal["asyncio", "uvloop"]
+LOOP_KINDS: Final = get_args(LoopKind)
+
+# The default for the longest turn.
+LAG: Final = Duration(SECOND)
+# After a wait, all turns together take at most this time, unless one is aimed at a deadline.
+BUSY_NS_MAX: Final = Duration(5 * MILLISECOND)
+# Only this last share of a deadline's delay is skipped, so that work with a generous timeout never times out.
+SKIPPED_SHARE_MAX: Final = 0.4
+# Each run draws one of each: the longest ordinary turn, and the share of turns that are aimed. The last ones are calm.
+_TURN_NS: Final = (200_000, 50_000, 5_000, 0)
+_AIM_SHARES: Final = (0.5, 0.25, 0.25, 0.1, 0.03, 0.01, 0.0)
+# Parts of the names of callbacks that end a wait. A wrong guess only makes a race harder to find.
+_DEADLINE_WORDS: Final = ("timeout", "cancel", "deadline", "_release_waiter", "set_exception")
+_SLEEP: Final = "_set_result_unless_cancelled"
+
+
+@functools.cache
+def _is_deadline(name: str) -> bool:
+    return name != _SLEEP and any(word in name.lower() for word in _DEADLINE_WORDS)
+
+
+@functools.lru_cache(maxsize=1_024)
+def _cancels_next(code: CodeType, offset: int) -> bool:
+    """Return whether code calls `cancel` between the await at an offset and the next one."""
+    for instruction in dis.get_instructions(code):
+        if instruction.offset > offset:
+            if instruction.opname == "GET_AWAITABLE":
+                return False
+            if instruction.argval == "cancel":
+                return True
+    return False
+
+
+def sleeps_to_cancel(frame: FrameType | None) -> bool:
+    """Return whether a frame awaits the sleep of `await asyncio.sleep(…); task.cancel()`."""
+    return frame is not None and "cancel" in frame.f_code.co_names and _cancels_next(frame.f_code, frame.f_lasti)
+
+
+class Turns:
+    """Begins the turns of a scheduler, and draws how long they take.
+
+    Args:
+        scheduler: the scheduler whose time and queues it changes.
+        dice: the source of every choice.
+        lag: the longest turn.
+        kind: the loop whose order the hosts' own loops have.
+        on_stall: called with the number of a host and the length of a turn that is aimed at one of its deadlines.
+    """
+
+    def __init__(
+        self, scheduler: "Scheduler", dice: Stream, lag: Duration, kind: LoopKind, on_stall: Callable[[int, int], None]
+    ) -> None:
+        self.lag = lag
+        self.is_uvloop = kind == "uvloop"
+        # Whether the kernel's events of this turn run now. They then queue the program's callbacks.
+        self.is_polling = False
+        self._turn_ns = _TURN_NS[dice.below(len(_TURN_NS))]
+        self._aim_share = _AIM_SHARES[dice.below(len(_AIM_SHARES))]
+        self._takes_time = bool(self._turn_ns or self._aim_share)
+        self._scheduler = scheduler
+        self._draw = dice.draw
+        self._on_stall = on_stall
+        self._busy_ns = min(lag, BUSY_NS_MAX)
+        self._busy_until: int = self._busy_ns
+        # The time at which the current call of `Scheduler.run` must end.
+        self._end: int | None = None
+        # While polling: the timers of this turn, and the number of callbacks that were ready before it.
+        self._timers: list[Any] = []
+        self._ready_count = 0
+        # A heap of (time, serial number, earliest time from which it may be aimed at, timer).
+        self._deadlines: list[tuple[int, int, int, SimHandle]] = []
+        self._deadline_count = 0
+        # By host: when its last wait ended, and the time to which an aimed turn may last.
+        self._woke_at: dict[int, int] = {}
+        self._reach: dict[int, int] = {}
+
+    # -- timers -----------------------------------------------------------------------------------------------------
+
+    def add_timer(self, when: int, handle: "SimHandle", *, keeps_ties: bool) -> None:
+        """Queue a timer for a true time. That takes time, so timers with different delays can fire in either order."""
+        scheduler, rank = self._scheduler, 0
+        if self._takes_time:
+            if self._aim_share and _is_deadline(getattr(handle._callback, "__qualname__", "")):
+                self.add_deadline(when, handle)
+            draw = self._draw()
+            span = self._busy_ns * self._draw() if draw < self._aim_share / 4 else self._turn_ns * (1 - draw) / 4
+            # Never zero: timers of equal delays keep their order. That of `call_at` with equal times is undefined.
+            scheduler.now = max(scheduler.now + 10, min(scheduler.now + int(span), self._busy_until))
+            rank = 0 if keeps_ties else -int((1 - draw) * 1_024)
+        scheduler.push_ranked(when, rank, handle)
+
+    def add_deadline(self, when: int, handle: "SimHandle") -> None:
+        """Note a timer that cancels something, as a target for aimed turns."""
+        if not self._aim_share:
+            return
+        deadlines, now = self._deadlines, self._scheduler.now
+        self._deadline_count += 1
+        heapq.heappush(deadlines, (when, self._deadline_count, when - int((when - now) * SKIPPED_SHARE_MAX), handle))
+        if len(deadlines) > 2 * len(self._scheduler._heap) + 64:
+            self._deadlines = sorted(item for item in deadlines if item[0] > now and not item[3].is_cancelled)
+
+    # -- turns ------------------------------------------------------------------------------------------------------
+
+    def wake(self, when: int, number: int) -> None:
+        """Advance the time of an idle world to its next event, which belongs to the host with a number."""
+        self._scheduler.now = when
+        self._busy_until = when + self._busy_ns
+        if self._aim_share:
+            # An event is at most as late as it was awaited, so periodic work loses at most one period to an aim.
+            reach = 2 * when - self._woke_at.get(number, 0)
+            self._woke_at[number] = when
+            if reach > self._reach.get(number, 0):
+                self._reach[number] = reach
+
+    def begin(self, end: int | None) -> int:
+        """Queue what has become due; return the number of callbacks to run before the next call."""
+        scheduler = self._scheduler
+        ready, heap = scheduler.ready, scheduler._heap
+        if self.is_polling:
+            self.is_polling = False
+            return self._add_timers(self._timers)
+        self._end = end
+        if end is not None and end < self._busy_until:
+            self._busy_until = end
+        if self._takes_time:
+            self.take_time(None)
+        now = scheduler.now
+        if not heap or heap[0][0] > now:
+            return len(ready)
+        due = [heapq.heappop(heap)[2]]
+        while heap and heap[0][0] <= now:
+            due.append(heapq.heappop(heap)[2])
+        self._ready_count = len(ready)
+        events = [handle for handle in due if handle._context is None] if len(due) > 1 else None
+        if not events:
+            return self._add_timers(due)
+        # The kernel first takes all that has arrived, so that a socket is read once in a turn.
+        self.is_polling, self._timers = True, [handle for handle in due if handle._context is not None]
+        ready.extendleft(reversed(events))
+        return len(events)
+
+    def _add_timers(self, timers: list[Any]) -> int:
+        ready = self._scheduler.ready
+        ready.extend(timers)
+        if self.is_uvloop:
+            ready.rotate(max(0, len(ready) - self._ready_count))
+        return len(ready)
+
+    def take_time(self, number: int | None) -> None:
+        """Advance the time by one turn of the host with a number; None: of the hosts that have work."""
+        if not self._takes_time:
+            return
+        scheduler, draw = self._scheduler, self._draw()
+        if draw >= self._aim_share:
+            now = scheduler.now + int((1 - draw) * self._turn_ns)
+            if now <= self._busy_until:
+                scheduler.now = now
+        elif not (self._deadlines and self._aim_at_deadline(number)) and scheduler.now < self._busy_until:
+            self._aim_at_event()
+
+    def _aim_at_event(self) -> None:
+        """Last until one of the next events, if it is near."""
+        scheduler = self._scheduler
+        # The first items of a heap contain its earliest ones.
+        near = [item[0] for item in scheduler._heap[:7] if scheduler.now < item[0] <= self._busy_until]
+        if near:
+            scheduler.now = sorted(near)[int(self._draw() ** 2 * len(near))]
+
+    def _aim_at_deadline(self, number: int | None) -> bool:
+        """Last until a deadline of a host that has work; return False if none is in reach."""
+        scheduler, deadlines = self._scheduler, self._deadlines
+        now, last = scheduler.now, None
+        latest = now + self.lag if self._end is None else min(now + self.lag, self._end)
+        while deadlines:
+            when, _, opens_at, handle = deadlines[0]
+            if when > now and not handle.is_cancelled:
+                owner = handle.gate.number
+                if when > latest or opens_at > now or when > self._reach.get(owner, 0):
+                    break
+                # The earliest deadline is often that of a task that is about to finish, so later ones are tried too.
+                if (last is not None and self._draw() >= 0.6) or not (owner == number or self._has_work(owner)):
+                    break
+                last = when, owner
+            heapq.heappop(deadlines)
+        if last is None:
+            return False
+        scheduler.now = last[0]
+        self._on_stall(last[1], last[0] - now)
+        return True
+
+    def _has_work(self, number: int) -> bool:
+        ready, heap = self._scheduler.ready, self._scheduler._heap
+        if heap and heap[0][0] <= self._scheduler.now and heap[0][2].gate.number == number:
+            return True
+        return any(handle.gate.number == number for handle in ready)
