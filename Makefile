@@ -86,7 +86,7 @@ sim: $(STAMP)
 HOURS ?= 1
 soak: $(STAMP)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris==3.0.0
-	@$(BIN)/quorate sim --seeds 0 --hours $(HOURS) --level all --first $$(date +%s)
+	@$(BIN)/quorate sim --seeds 0 --hours $(HOURS) --level all --turns --first $$(date +%s)
 	@$(BIN)/python -m pytest -q -m "soak or not soak" -o faulthandler_timeout=0 tests/broken tests/checkers tests/fuzz tests/property \
 	  tests/releases tests/sim tests/unit tests/contract/foreign tests/contract/test_etcd_against_etcd.py \
 	  tests/contract/test_django.py tests/contract/test_gateway.py tests/contract/test_hostile_load.py tests/contract/test_worker_command.py

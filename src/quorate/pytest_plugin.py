@@ -279,9 +279,9 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
 @pytest.fixture
 def world() -> Iterator["World"]:
     """Provide a patched world whose seed is 0, or that of `--sim-seed`."""
-    from quorate.sim import LAG, World, settings
+    from quorate.sim import World, settings
 
-    with World(settings.recipe.seed if settings.recipe is not None else 0, patch=True, lag=LAG) as made:
+    with World(settings.recipe.seed if settings.recipe is not None else 0, patch=True) as made:
         yield made
 
 

@@ -67,6 +67,7 @@ def sim(
     schedule: Annotated[Path | None, typer.Option(help="With --seed: replay the faults in this JSON file.")] = None,
     save: Annotated[Path | None, typer.Option(help="With --seed: write the applied faults to this file.")] = None,
     shrunk: Annotated[int, typer.Option(help="Number of failures whose schedule is shrunk.", min=0)] = 5,
+    turns: Annotated[bool, typer.Option("--turns", help="Give event loops turns that take time.")] = False,
 ) -> None:
     """Run the production node in the simulator with many seeds, and check every run.
 
@@ -86,6 +87,7 @@ def sim(
             liar_count=liars,
             span=seconds(span),
             bug=bug,
+            has_turns=turns,
             faults=None,
         )
         raise typer.Exit(_replay(options, trace=trace, schedule=schedule, save=save, shrunk=shrunk))
@@ -98,6 +100,7 @@ def sim(
         liar_count=liars,
         span=seconds(span),
         bug=bug,
+        has_turns=turns,
         on=f"local:{jobs}" if on == "local" and jobs else on,
         results=results,
         seeds_per_job=seeds_per_job,

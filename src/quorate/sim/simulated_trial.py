@@ -2,8 +2,10 @@
 
 import base64
 import binascii
+import inspect
 import zlib
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Final
 
@@ -174,11 +176,14 @@ def run_trial(
     if log is not None:
         world.scheduler.before_step = log.step
         observer.on_payload = log.payload
-    if setup.faults is not None or recipe.faults is not None:
-        world.at(1, lambda: planned.extend(_begin_faults(world, setup, recipe, applied)))
     error: BaseException | None = None
     try:
-        world.run(program(world), timeout=setup.timeout)
+        main = program(world)
+        if setup.faults is not None or recipe.faults is not None:
+            _after_first_step(
+                world, main, lambda hosts: planned.extend(_begin_faults(world, setup, recipe, hosts, applied))
+            )
+        world.run(main, timeout=setup.timeout)
         if unseen := next(unseen_errors(world), None):
             raise ProgramFailed(unseen[0]) from unseen[1]
         if setup.faults is not None:
@@ -219,8 +224,27 @@ def _check_hosts_ran(world: World, names: Sequence[str]) -> None:
         )
 
 
-def _begin_faults(world: World, setup: Setup, recipe: Recipe, applied: list[Planned]) -> FaultSchedule:
-    hosts = [world.host(name) for name in setup.hosts] or world.hosts
+def _after_first_step(world: World, main: Coroutine[Any, Any, Any], callback: Callable[[list[Host]], None]) -> None:
+    """Call back with the hosts that the test creates before its first await."""
+    if world.scheduler.turns is None:
+        world.at(1, lambda: callback(world.hosts))
+        return
+
+    def has_begun() -> bool:
+        return not inspect.iscoroutine(main) or inspect.getcoroutinestate(main) != inspect.CORO_CREATED
+
+    def begin() -> None:
+        del world.scheduler.watches[begin]
+        world.at(1, partial(callback, list(world.hosts)))
+
+    # Not at a fixed time, because the number of steps before it would depend on the seed.
+    world.scheduler.watches[begin] = (world.scheduler.world_gate, has_begun)
+
+
+def _begin_faults(
+    world: World, setup: Setup, recipe: Recipe, created: list[Host], applied: list[Planned]
+) -> FaultSchedule:
+    hosts = [world.host(name) for name in setup.hosts] or created
     if not hosts:
         raise UsageError(
             "faults need a host, but the test had created none before its first await: name it in hosts=[…]"

@@ -1,11 +1,13 @@
 """Load tests of libraries, as their maintainers could have had them before a bug was reported.
 
-All use one load with the same round numbers, and the defaults of `simulate`. None knows the moment of its bug.
-`python cases.py NAME [LAG_NS]` prints the first of 200 seeds that fails, with the release that is on the path.
+All use one load with the same round numbers, and the defaults of `simulate`. They were written before their first
+run, except for the two that end in `_changed`.
+`python cases.py NAME [LAG_NS]` prints the errors of 200 seeds, with the release that is on the path.
 """
 
 import asyncio
 import contextlib
+import importlib
 import itertools
 import json
 import logging
@@ -40,17 +42,20 @@ async def anyio_timeout(delay):
         yield
 
 
-async def load(operation, timeout=asyncio_timeout):
+async def load(operation, timeout=asyncio_timeout, *, call_count=1, pause_s=0):
     """Run ten bursts of eight calls. Half of the calls have a timeout; the others must finish."""
 
     async def call():
         await asyncio.sleep(random.uniform(0, 0.02))
-        async with timeout(random.choice([TIMEOUT_S, None])):
-            await operation()
+        for _ in range(call_count):
+            async with timeout(random.choice([TIMEOUT_S, None])):
+                await operation()
 
     for _ in range(10):
         async with asyncio.timeout(120):
             await asyncio.gather(*(call() for _ in range(8)))
+        if pause_s:
+            await asyncio.sleep(pause_s)
 
 
 def capacity():
@@ -102,11 +107,16 @@ async def anyio_limiter(world):
 
 
 @simulate
-async def anyio_lock(world):
+async def anyio_lock(world, **changes):
     import anyio
 
     lock = random.choice([anyio.Lock(), anyio.Semaphore(capacity())])
-    await load(lambda: hold(lock), anyio_timeout)
+    await load(lambda: hold(lock), anyio_timeout, **changes)
+
+
+@simulate
+async def anyio_lock_changed(world):
+    await anyio_lock.__wrapped__(world, call_count=2)
 
 
 @simulate
@@ -198,10 +208,15 @@ async def redis_pool(world):
 
 
 @simulate
-async def asynciolimiter_bucket(world):
+async def asynciolimiter_bucket(world, **changes):
     from asynciolimiter import LeakyBucketLimiter
 
-    await load(LeakyBucketLimiter(30, capacity=capacity()).wait)
+    await load(LeakyBucketLimiter(30, capacity=capacity()).wait, **changes)
+
+
+@simulate
+async def asynciolimiter_bucket_changed(world):
+    await asynciolimiter_bucket.__wrapped__(world, pause_s=1)
 
 
 @simulate
@@ -222,17 +237,20 @@ async def async_lru_cache(world):
     await load(use)
 
 
-def first_failure(test, **changes):
-    """Return the first seed that fails, and its error."""
+def failures(test, **changes):
+    """Return the error of each seed that fails."""
+    found = {}
     with patched(), burying():
         setup = measured(test.__wrapped__, msgspec.structs.replace(test.quorate_setup, **changes))
         for seed in range(SEED_COUNT):
             error = run_trial(test.__wrapped__, setup, Recipe(seed=seed)).error
             if error is not None:
-                return {"seed": seed, "error": f"{type(error).__name__}: {error}"}
-    return {"seed": None, "error": ""}
+                found[seed] = f"{type(error).__name__}: {error}"
+    return found
 
 
 if __name__ == "__main__":
     logging.disable()
-    print(json.dumps(first_failure(globals()[sys.argv[1]], **({"lag": int(sys.argv[2])} if sys.argv[2:] else {}))))
+    if "psycopg" in sys.argv[1]:
+        importlib.import_module("psycopg")  # it starts a process to find libpq, which a host may not do
+    print(json.dumps(failures(globals()[sys.argv[1]], **({"lag": int(sys.argv[2])} if sys.argv[2:] else {}))))

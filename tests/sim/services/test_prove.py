@@ -152,6 +152,43 @@ def test_a_typical_mistake_is_refuted_with_the_fewest_faults(mistake: str, mode:
     assert card.refuted[claim].schedule == schedule, str(card)
 
 
+HIDDEN_MISTAKES = {
+    "exhaust": (
+        "order",
+        {"await bank.refund(": "if current_step().undoes.has_succeeded: await bank.refund("},
+        kinds.UNDONE,
+        "exhaust@shop.py:38#1",
+    ),
+    "stop": (
+        "bill",
+        {
+            "import secrets": "import asyncio, contextlib",
+            CHARGE: f"with contextlib.suppress(BaseException): await asyncio.sleep(0.5); {CHARGE}",
+        },
+        kinds.NOT_LOST,
+        "stop@shop.py:26#1",
+    ),
+    "conflict": (
+        "voucher",
+        {
+            'db.once_transaction().execute("INCR", "vouchers")': 'tx = db.once_transaction(); await tx.get("n"); '
+            'tx.put("n", 1); await db.increment("mails")',
+        },
+        kinds.NOT_REPEATED,
+        "conflict@shop.py:60#1",
+    ),
+}
+
+
+@pytest.mark.parametrize("fault", HIDDEN_MISTAKES)
+def test_a_mistake_that_needs_its_own_fault_is_refuted(fault: str) -> None:
+    name, changes, claim, schedule = HIDDEN_MISTAKES[fault]
+    edit(changes | ONE_JOB)
+    card = prove(f"shop.py:{name}", schedule=schedule)
+    assert claim in card.refuted, str(card)
+    assert card.refuted[claim].schedule == schedule, str(card)
+
+
 CORRECT = {
     "resource with token": (
         "book",

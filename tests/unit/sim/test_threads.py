@@ -147,10 +147,11 @@ async def thread_race(world: World) -> None:
 
 @pytest.mark.parametrize(("race", "stream"), [(task_race, "order"), (thread_race, "threads/lab")])
 def test_a_race_is_found_shrunk_and_replayed(race: Any, stream: str) -> None:
-    recipe = next(Recipe(seed=seed) for seed in range(20) if run_trial(race, Setup(), Recipe(seed=seed)).error)
-    shrunk = shrink_trial(race, Setup(), recipe)
+    setup = Setup(lag=0)  # otherwise the race can also depend on the lengths of turns
+    recipe = next(Recipe(seed=seed) for seed in range(20) if run_trial(race, setup, Recipe(seed=seed)).error)
+    shrunk = shrink_trial(race, setup, recipe)
     assert list(shrunk.recipe.draws) == [stream]
-    again = run_trial(race, Setup(), Recipe.from_token(shrunk.recipe.to_token()))
+    again = run_trial(race, setup, Recipe.from_token(shrunk.recipe.to_token()))
     assert (type(again.error), again.trace_hash) == (AssertionError, shrunk.outcome.trace_hash)
 
 

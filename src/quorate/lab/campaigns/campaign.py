@@ -33,6 +33,7 @@ class CampaignOptions(msgspec.Struct, frozen=True, kw_only=True):
     liar_count: int = 0
     span: Duration = Duration(0)
     bug: str | None = None
+    has_turns: bool = False
     # The engine, and the file of results: see `quorate.lab.jobs`.
     on: str = "local:1"
     results: Path | None = None

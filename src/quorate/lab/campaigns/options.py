@@ -57,6 +57,7 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
         liar_count: Byzantine nodes, at core level.
         span: time under faults, before the second phase; 0: the default of the level.
         bug: a planted bug of the museum, by name.
+        has_turns: at the levels with whole servers, event loops have turns that take time, as real ones do.
         faults: replaces drawn and aimed faults; what an earlier run applied replays it.
     """
 
@@ -67,6 +68,7 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
     liar_count: int = 0
     span: Duration = Duration(0)
     bug: str | None = None
+    has_turns: bool = False
     faults: FaultSchedule | None = None
 
     @property
@@ -88,6 +90,8 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
             parts.append(f"--span {self.span / 1e9:g}")
         if self.bug:
             parts.append(f"--bug {self.bug}")
+        if self.has_turns:
+            parts.append("--turns")
         return " ".join(parts)
 
 

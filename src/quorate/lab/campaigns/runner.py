@@ -44,6 +44,7 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True):
     bug: str | None
     design: str = "raft"
     liar_count: int = 0
+    has_turns: bool = False
 
 
 def run_seeds(conditions: Conditions, first_seed: int, seed_count: int) -> Shard:
@@ -59,6 +60,7 @@ def run_seeds(conditions: Conditions, first_seed: int, seed_count: int) -> Shard
                 liar_count=conditions.liar_count,
                 span=conditions.span,
                 bug=conditions.bug,
+                has_turns=conditions.has_turns,
             )
             found.add(shard_of(run_one(options)))
     return found
@@ -142,6 +144,7 @@ class _Driving:
             liar_count=options.liar_count,
             span=options.span,
             bug=options.bug,
+            has_turns=options.has_turns,
         )
         seed, end = options.first_seed, options.first_seed + options.seed_count
         while seed < end:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, TypeVar
 
 from quorate.env import Address
-from quorate.kernel import MILLISECOND, SECOND, GroupId, NodeId, marks, seconds
+from quorate.kernel import MILLISECOND, SECOND, Duration, GroupId, NodeId, marks, milliseconds, seconds
 from quorate.kernel.errors import Corrupt, SyncFailed
 from quorate.lab.campaigns.aims import AIM_NAMES, Aimer
 from quorate.lab.campaigns.clients import ShippedClient, do_chores, operate
@@ -49,6 +49,8 @@ T = TypeVar("T")
 PROGRESS_BOUND = seconds(20)
 # Maximum number of callbacks on a node's loop per group in an idle second; heartbeats and timers take up to 120.
 QUIET_CALLBACKS_MAX = 400
+# A longer turn would act as a pause of all nodes, also while they must make progress.
+TURN_NS_MAX = milliseconds(50)
 KEY_COUNT = 5
 OPERATIONS_PER_KEY_MAX = 70
 
@@ -302,7 +304,8 @@ def run_loop(
     """
     began = time.process_time()
     marks.reset()
-    world = World(options.seed, tcp=TCPPolicy(retransmit_max=SECOND), trace=trace, buggify=True)
+    lag = TURN_NS_MAX if options.has_turns else Duration(0)
+    world = World(options.seed, tcp=TCPPolicy(retransmit_max=SECOND), trace=trace, buggify=True, lag=lag)
     # A run with fixed conditions looks for one thing, and another client would only slow it down.
     fixed = {} if fixed is None else {"has_tiny_pages": False, **fixed}
     conditions = draw_conditions(world.choices, AIM_NAMES, fixed, options.node_count, options.design)

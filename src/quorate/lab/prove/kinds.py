@@ -25,6 +25,8 @@ ONE_OWNER: Final = "one owner applies each call once"
 RECOVERS: Final = "calls succeed again after an overload"
 
 _LEASE_S: Final = 3
+# A step that may have more attempts gets its reply in the next one.
+_LOST_REPLY_COUNT_MAX: Final = 20
 _NO_EFFECT: Final = "the code changed no key and no stand-in; name its outside systems in `outside`"
 
 
@@ -36,7 +38,7 @@ def _judge_effects(trial: Trial, *, finished: list[str]) -> None:
     """
     now, calm = ([effect for effect in run.outside.effects if effect.cells] for run in (trial, trial.calm))
     # After an error the code may take another path on purpose.
-    saw_error = any(fault.name in {"drop", "refuse", "fail"} for fault in trial.injected)
+    saw_error = any(fault.name in {"drop", "refuse", "fail", "exhaust", "conflict"} for fault in trial.injected)
     for name, action, place in dict.fromkeys((effect.unit, effect.action, effect.place) for effect in now + calm):
         # Over all lines, because the code may do the work elsewhere when it finds that it was interrupted.
         total, calm_total = ([one for one in run if one.action == action] for run in (now, calm))
@@ -137,6 +139,12 @@ class _Workflow(_Workers):
             attempt = workflows.current_step()
             return _step_name(attempt.run_id, attempt.key.partition("-")[2])
         return "the transaction of a step"
+
+    def may_exhaust(self) -> bool:
+        with contextlib.suppress(UsageError):
+            attempt = workflows.current_step()
+            return attempt.undoes is None and attempt.number <= _LOST_REPLY_COUNT_MAX
+        return False
 
     def on_progress(self, process: Process) -> None:
         try:

@@ -22,6 +22,7 @@ from quorate.kernel import SECOND
 from quorate.kernel.errors import TimedOut, Unreachable
 from quorate.services import Client
 from quorate.store import Command, named_keys
+from quorate.store.commands import transaction_body
 
 if TYPE_CHECKING:
     from quorate.lab.prove.trial import Process, Trial
@@ -62,6 +63,8 @@ class Outside:
         self.systems = {name: make() for name, make in trial.scenario.outside.items()}
         self.turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.effects: list[Effect] = []
+        # The units and places whose requests get no reply in any attempt.
+        self._unanswered: set[tuple[str, str]] = set()
         # The last value of every cell that was changed.
         self.state: State = {}
         # Requests whose senders got the reply, and requests whose senders stopped waiting.
@@ -71,7 +74,13 @@ class Outside:
         self._trial.on_progress(process)
         locks = {name: epoch for (name, _), epoch in process.tap.epochs.items()}
         effect = Effect(process.host.name, process.place(), self._trial.current_unit(), action, locks)
-        return effect, process.reach("crash", "drop", "refuse", *faults)
+        may_exhaust, key = self._trial.may_exhaust(), (effect.unit, effect.place)
+        if may_exhaust and key in self._unanswered:
+            return effect, "drop"
+        fault = process.reach("crash", "drop", "refuse", *faults, *(["exhaust"] if may_exhaust else []))
+        if fault == "exhaust":
+            self._unanswered.add(key)
+        return effect, "drop" if fault == "exhaust" else fault
 
     def _record(self, effect: Effect, before: State, after: State, outcome: object) -> None:
         if not self._trial.is_recording:
@@ -105,12 +114,12 @@ class Outside:
         return state
 
     async def send(
-        self, process: "Process", action: str, apply: Callable[[], Awaitable[Any]], keys: list[bytes]
+        self, process: "Process", action: str, apply: Callable[[], Awaitable[Any]], keys: list[bytes], *faults: str
     ) -> Any:
         """Send a request to the store if it has keys, otherwise to the stand-in that `action` begins with."""
         if not process.incarnation.is_alive:
             await asyncio.Future()
-        effect, fault = self._begin(process, action, "pause")
+        effect, fault = self._begin(process, action, "pause", *faults)
         if fault == "refuse":
             raise (Unreachable if keys else ConnectionRefusedError)("the request was refused")
         name, delay_ns = action.partition(".")[0], process.host.departs_at() - self._trial.world.now
@@ -125,7 +134,7 @@ class Outside:
                 await asyncio.sleep(0 if keys else SERVICE_S)
                 before = await read()
                 try:
-                    outcome = _copy(await apply())
+                    outcome = None if fault == "conflict" else _copy(await apply())  # as the store answers one
                 except Exception as error:  # noqa: BLE001  (raised in the sender)
                     outcome = error
                 self._record(effect, before, await read(), outcome)
@@ -237,4 +246,6 @@ class Tap(RemoteExecutor):
         keys = [key for key in dict.fromkeys(named_keys(Command(0, args))) if not key.startswith(b"quorate:")]
         if not keys or args[0] == b"QUORATE.ATEND":
             return await super().write(args)
-        return await trial.outside.send(self._process, "write", lambda: trial.db.executor.write(args), keys)
+        body = transaction_body(args) if args[0] == b"QUORATE.EXEC" else None
+        faults = ["conflict"] if body is not None and any(watch.key in keys for watch in body.watches) else []
+        return await trial.outside.send(self._process, "write", lambda: trial.db.executor.write(args), keys, *faults)

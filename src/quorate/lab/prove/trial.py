@@ -17,15 +17,18 @@ from quorate.lab.prove.outside import Effect, Outside, StandIn, Tap
 from quorate.lab.prove.source import Scenario, Source, call_with
 from quorate.server import Timing
 from quorate.services import Client
-from quorate.sim import World, make_env
+from quorate.sim import BUSY_NS_MAX, World, make_env
 
 T = TypeVar("T")
 
 FAULTS: Final = {
     "crash": "the process is killed",
+    "stop": "the process stops gracefully, and cancels the work that still runs",
     "pause": "the process is paused until its leases have ended",
     "drop": "the request is applied, but its reply is lost",
     "refuse": "the request is refused",
+    "exhaust": "the request is applied, but its reply is lost in every attempt of the step",
+    "conflict": "another client has changed a key that the transaction read",
     "repeat": "the job is delivered again",
     "fail": "the step fails permanently",
     "failover": "the leader of the cluster is killed",
@@ -35,6 +38,8 @@ INVARIANT: Final = "your invariant and assertions"
 # Idle heartbeats are most of the cost of a run.
 _TIMING: Final = Timing(election_timeout_ms=900, heartbeat_interval_ms=300, request_timeout_ms=1_500)
 _TAKEOVER_S: Final = 6.0
+# A process that has not stopped after this time is killed, as a service manager does.
+_STOP_S: Final = 30.0
 
 # The job, call or step for which the current task works.
 unit: Final = ContextVar("unit", default="")
@@ -74,7 +79,9 @@ class Process:
         self.blocks = contextlib.AsyncExitStack()
         self._line = trial.source.line
         self._calls: list[asyncio.Future[Any]] = []
-        self._is_loaded = False
+        # The tasks that a graceful stop cancels.
+        self._tasks: list[asyncio.Future[Any]] = []
+        self._is_loaded = self._is_stopping = False
 
     @property
     def target(self) -> Any:
@@ -97,6 +104,7 @@ class Process:
                 raise UsageError(f"{source.setup} defines {source.name}, so its first parameter must be `db`")
             if inspect.isawaitable(started := names[source.setup](self.db)):
                 self._setup = asyncio.ensure_future(started)
+                self._tasks.append(self._setup)
                 while source.name not in self.names and not self._setup.done():  # it may go on to serve forever
                     await asyncio.wait([self._setup], timeout=0.001)
                 if self._setup.done():
@@ -118,7 +126,7 @@ class Process:
             if not future.done():
                 future.set_result(result)
 
-        self.incarnation.loop.create_task(main(), context=Context())
+        self._tasks.append(self.incarnation.loop.create_task(main(), context=Context()))
         return future
 
     def crash(self) -> None:
@@ -128,6 +136,26 @@ class Process:
             if not future.done():
                 future.set_result(ConnectionLost("the process crashed"))
         self.trial.spawn(self.trial.on_crash())
+
+    async def stop(self) -> None:
+        """End the process as a deployment does when its grace time is over: cancel all work, and wait for it."""
+        if self._is_stopping or not self.incarnation.is_alive:
+            return
+        self._is_stopping, tasks = True, list(self._tasks)
+
+        async def leave() -> None:
+            for task in tasks:
+                task.cancel()
+            try:
+                async with asyncio.timeout(_STOP_S):
+                    await self.db.stop_workers(0)
+                    await asyncio.wait(tasks)
+                    await self.blocks.aclose()
+            finally:
+                if self.incarnation.is_alive:
+                    self.crash()
+
+        await self.run(leave)
 
     def place(self) -> str:
         """Return the line of the file that is running, or that ran last."""
@@ -158,8 +186,11 @@ class Process:
     def before_await(self, line: int, awaitable: T) -> T:
         """Report an await."""
         self.trial.awaited_lines.add(line)
-        if self.reach("crash", line=line):
+        fault = self.reach("crash", "stop", line=line)
+        if fault == "crash":
             self.crash()
+        elif fault == "stop":
+            self.trial.spawn(self.stop())
         return awaitable
 
     @contextlib.contextmanager
@@ -194,7 +225,7 @@ class Trial:
         # The run without faults.
         self.calm = calm or self
         self.inputs = [item if isinstance(item, tuple) else (item,) for item in scenario.inputs]
-        self.world = World(1, patch=True, inline_executors=True)
+        self.world = World(1, patch=True, inline_executors=True, lag=BUSY_NS_MAX)
         self.fleet = Fleet(self.world, timing=_TIMING)
         self.processes: list[Process] = []
         self.results: list[Any] = []
@@ -293,6 +324,10 @@ class Trial:
     def current_unit(self) -> str:
         """Return the job, call or step to which the calling code belongs."""
         return unit.get()
+
+    def may_exhaust(self) -> bool:
+        """Return whether the calling code has a limited number of attempts, all of which may fail."""
+        return False
 
     async def drive(self) -> None:
         """Start processes, give them the inputs, and wait for the outcomes."""
