@@ -201,10 +201,10 @@ class Scheduler:
         if len(self._heap) > self._sweep_at:
             self._sweep()
 
-    def push_ranked(self, when: int, rank: int, handle: SimHandle) -> None:
-        """Queue a timer, which may be overdue. Among those of the same time, lower ranks run first."""
-        self._sequence += 1
-        heapq.heappush(self._heap, (when, (rank << 48) + self._sequence, handle))
+    def push_shuffled(self, when: int, shuffle: int, handle: SimHandle) -> None:
+        """Queue a timer, which may be overdue. Unless `shuffle` is 0, it changes the order among those of one time."""
+        self._sequence = sequence = self._sequence + 1
+        heapq.heappush(self._heap, (when, (sequence * sequence * shuffle % 1_021 << 48) + sequence, handle))
         if len(self._heap) > self._sweep_at:
             self._sweep()
 
@@ -289,7 +289,7 @@ class Scheduler:
 
         A request to stop, and a failure, take effect when that callback has returned.
         """
-        is_stopping = self._is_stopping
+        is_stopping, outer_end = self._is_stopping, self.turns.end if self.turns is not None else None
         try:
             while not condition():
                 self._is_stopping = False
@@ -300,6 +300,8 @@ class Scheduler:
             self.errors.append(error)
         finally:
             self._is_stopping = is_stopping
+            if self.turns is not None:
+                self.turns.end_at(outer_end)
         return True
 
     def _check_watches(self) -> None:
@@ -310,21 +312,24 @@ class Scheduler:
         # One long loop, because a call per event costs a fifth of the speed.
         ready, order, watches, turns = self.ready, self.order, self.watches, self.turns
         current: asyncio.AbstractEventLoop | None = None
+        if turns is not None:
+            turns.end_at(deadline)
         left_count, spin_count, spin_count_max = 0, 0, min(BUSY_COUNT, self.livelock_limit)
         while not self._is_stopping and (until is None or not until()):
             if watches:
                 self._check_watches()
             if turns is not None and ((left_count := left_count - 1) <= 0 or not ready):
-                if not (ready or turns.is_polling or (order is not None and order.held)):
-                    due_at = self.next_time()
-                    if due_at is None or (deadline is not None and due_at > deadline):
+                heap, now = self._heap, self.now
+                if ready and turns.turn_count > 1 and not turns.is_polling and not (heap and heap[0][0] <= now):
+                    # What `begin` does in most turns.
+                    turns.turn_count -= 1
+                    left_count = len(ready)
+                else:
+                    is_idle = not ready
+                    if not (left_count := turns.begin()):
                         return self._wait_until(deadline)
-                    if due_at > self.now:
-                        turns.wake(due_at, self._heap[0][2].gate.number)
+                    if is_idle and self.now > now:
                         spin_count = 0
-                left_count = turns.begin(deadline)
-                if not left_count and not (order is not None and order.held):
-                    continue
             if order is not None and (len(ready) > 1 or order.held):
                 handle = order.pick(ready)
             elif ready:

@@ -107,7 +107,9 @@ class ThreadLoop(SimLoop):
     def _begin_turn(self, turns: Turns) -> int:
         """Take the time of a turn, and queue what has become due; return the number of callbacks in the turn."""
         ready_count = len(self._ready)
-        turns.take_time(self._host.number)
+        turns.turn_count -= 1
+        if turns.turn_count <= 0:
+            turns.take_long(self._host.number)
         if self._scheduler.has_due_event():
             self.incarnation.threads.block(never, 1 / BILLION)
             if self.is_uvloop:

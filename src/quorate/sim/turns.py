@@ -30,9 +30,11 @@ LAG: Final = Duration(SECOND)
 BUSY_NS_MAX: Final = Duration(5 * MILLISECOND)
 # Only this last share of a deadline's delay is skipped, so that work with a generous timeout never times out.
 SKIPPED_SHARE_MAX: Final = 0.4
-# Each run draws one of each: the longest ordinary turn, and the share of turns that are aimed. The last ones are calm.
-_TURN_NS: Final = (200_000, 50_000, 5_000, 0)
-_AIM_SHARES: Final = (0.5, 0.25, 0.25, 0.1, 0.03, 0.01, 0.0)
+# Each run draws the mean number of turns from one long turn to the next; 0, the calm draw, makes no turn long.
+_SPACINGS: Final = (2, 3, 5, 8, 12, 20, 40, 100, 0)
+_NEVER: Final = 1 << 62
+# Setting a timer takes at least this time, so that timers of equal delays keep their order.
+_TIMER_NS: Final = 10
 # Parts of the names of callbacks that end a wait. A wrong guess only makes a race harder to find.
 _DEADLINE_WORDS: Final = ("timeout", "cancel", "deadline", "_release_waiter", "set_exception")
 _SLEEP: Final = "_set_result_unless_cancelled"
@@ -78,16 +80,19 @@ class Turns:
         self.is_uvloop = kind == "uvloop"
         # Whether the kernel's events of this turn run now. They then queue the program's callbacks.
         self.is_polling = False
-        self._turn_ns = _TURN_NS[dice.below(len(_TURN_NS))]
-        self._aim_share = _AIM_SHARES[dice.below(len(_AIM_SHARES))]
-        self._takes_time = bool(self._turn_ns or self._aim_share)
         self._scheduler = scheduler
         self._draw = dice.draw
+        self._spacing = _SPACINGS[dice.below(len(_SPACINGS))]
+        # The number of turns until the next long one, and of timers until the next that takes long to set.
+        self.turn_count = self._draw_count()
+        self._timer_count = self._draw_count()
+        # Shuffles timers of `call_at` with equal times, whose order asyncio leaves undefined.
+        self._shuffle = int((1 - dice.draw()) * 1_021) if self._spacing and not self.is_uvloop else 0
         self._on_stall = on_stall
         self._busy_ns = min(lag, BUSY_NS_MAX)
         self._busy_until: int = self._busy_ns
         # The time at which the current call of `Scheduler.run` must end.
-        self._end: int | None = None
+        self.end: int | None = None
         # While polling: the timers of this turn, and the number of callbacks that were ready before it.
         self._timers: list[Any] = []
         self._ready_count = 0
@@ -98,26 +103,34 @@ class Turns:
         self._woke_at: dict[int, int] = {}
         self._reach: dict[int, int] = {}
 
+    def _draw_count(self) -> int:
+        """Return a count that is about the spacing on average, and often small. A calm draw ends all long turns."""
+        draw = self._draw()
+        return 1 + int(draw * draw * 3 * self._spacing) if self._spacing and draw < 1 - 1e-9 else _NEVER
+
     # -- timers -----------------------------------------------------------------------------------------------------
 
     def add_timer(self, when: int, handle: "SimHandle", *, keeps_ties: bool) -> None:
         """Queue a timer for a true time. That takes time, so timers with different delays can fire in either order."""
-        scheduler, rank = self._scheduler, 0
-        if self._takes_time:
-            if self._aim_share and _is_deadline(getattr(handle._callback, "__qualname__", "")):
+        scheduler = self._scheduler
+        if self._spacing:
+            if _is_deadline(getattr(handle._callback, "__qualname__", "")):
                 self.add_deadline(when, handle)
-            draw = self._draw()
-            span = self._busy_ns * self._draw() if draw < self._aim_share / 4 else self._turn_ns * (1 - draw) / 4
-            # Never zero: timers of equal delays keep their order. That of `call_at` with equal times is undefined.
-            scheduler.now = max(scheduler.now + 10, min(scheduler.now + int(span), self._busy_until))
-            rank = 0 if keeps_ties else -int((1 - draw) * 1_024)
-        scheduler.push_ranked(when, rank, handle)
+            scheduler.now += _TIMER_NS
+            self._timer_count -= 1
+            if not self._timer_count:
+                self._timer_count = self._draw_count()
+                scheduler.now += int(max(0, self._busy_until - scheduler.now) * (1 - self._draw()) ** 3)
+        scheduler.push_shuffled(when, 0 if keeps_ties else self._shuffle, handle)
 
     def add_deadline(self, when: int, handle: "SimHandle") -> None:
         """Note a timer that cancels something, as a target for aimed turns."""
-        if not self._aim_share:
+        if self.turn_count > _NEVER // 2:
             return
         deadlines, now = self._deadlines, self._scheduler.now
+        if not deadlines:
+            self._woke_at.clear()
+        self._woke_at.setdefault(handle.gate.number, now)
         self._deadline_count += 1
         heapq.heappush(deadlines, (when, self._deadline_count, when - int((when - now) * SKIPPED_SHARE_MAX), handle))
         if len(deadlines) > 2 * len(self._scheduler._heap) + 64:
@@ -125,35 +138,59 @@ class Turns:
 
     # -- turns ------------------------------------------------------------------------------------------------------
 
-    def wake(self, when: int, number: int) -> None:
-        """Advance the time of an idle world to its next event, which belongs to the host with a number."""
-        self._scheduler.now = when
-        self._busy_until = when + self._busy_ns
-        if self._aim_share:
-            # An event is at most as late as it was awaited, so periodic work loses at most one period to an aim.
-            reach = 2 * when - self._woke_at.get(number, 0)
-            self._woke_at[number] = when
-            if reach > self._reach.get(number, 0):
-                self._reach[number] = reach
+    def end_at(self, end: int | None) -> None:
+        """Set the time beyond which no turn waits or is aimed."""
+        self.end = end
+        if end is not None:
+            self._busy_until = min(self._busy_until, end)
 
-    def begin(self, end: int | None) -> int:
-        """Queue what has become due; return the number of callbacks to run before the next call."""
+    def begin(self) -> int:
+        """Wait for work, and queue what has become due.
+
+        Returns:
+            The number of callbacks to run before the next call; 0 if there is no work until the end.
+        """
         scheduler = self._scheduler
-        ready, heap = scheduler.ready, scheduler._heap
+        ready, heap, order, end = scheduler.ready, scheduler._heap, scheduler.order, self.end
         if self.is_polling:
             self.is_polling = False
-            return self._add_timers(self._timers)
-        self._end = end
-        if end is not None and end < self._busy_until:
-            self._busy_until = end
-        if self._takes_time:
-            self.take_time(None)
+            if count := self._add_timers(self._timers):
+                return count
+        if not ready and not (order is not None and order.held):
+            while heap and heap[0][2]._callback is None:
+                heapq.heappop(heap)
+            if not heap or (end is not None and heap[0][0] > end):
+                return 0
+            if (when := heap[0][0]) > scheduler.now:
+                scheduler.now, self._busy_until = when, when + self._busy_ns
+                if end is not None and end < self._busy_until:
+                    self._busy_until = end
+                if self._deadlines:
+                    self._note_wait(heap[0][2].gate.number)
+        self.turn_count -= 1
+        if self.turn_count <= 0:
+            self.take_long(None)
         now = scheduler.now
         if not heap or heap[0][0] > now:
-            return len(ready)
+            return len(ready) or 1
         due = [heapq.heappop(heap)[2]]
+        if not ready and not (heap and heap[0][0] <= now):
+            ready.append(due[0])
+            return 1
         while heap and heap[0][0] <= now:
             due.append(heapq.heappop(heap)[2])
+        return self._add_due(due)
+
+    def _note_wait(self, number: int) -> None:
+        """Allow an event to be as late as it was awaited, so that periodic work loses at most one period to an aim."""
+        now = self._scheduler.now
+        reach = 2 * now - self._woke_at.get(number, now)
+        self._woke_at[number] = now
+        if reach > self._reach.get(number, 0):
+            self._reach[number] = reach
+
+    def _add_due(self, due: list[Any]) -> int:
+        ready = self._scheduler.ready
         self._ready_count = len(ready)
         events = [handle for handle in due if handle._context is None] if len(due) > 1 else None
         if not events:
@@ -170,16 +207,11 @@ class Turns:
             ready.rotate(max(0, len(ready) - self._ready_count))
         return len(ready)
 
-    def take_time(self, number: int | None) -> None:
-        """Advance the time by one turn of the host with a number; None: of the hosts that have work."""
-        if not self._takes_time:
-            return
-        scheduler, draw = self._scheduler, self._draw()
-        if draw >= self._aim_share:
-            now = scheduler.now + int((1 - draw) * self._turn_ns)
-            if now <= self._busy_until:
-                scheduler.now = now
-        elif not (self._deadlines and self._aim_at_deadline(number)) and scheduler.now < self._busy_until:
+    def take_long(self, number: int | None) -> None:
+        """Advance the time by a long turn of the host with a number; None: of the hosts that have work."""
+        self.turn_count = self._draw_count()
+        scheduler = self._scheduler
+        if not (self._deadlines and self._aim_at_deadline(number)) and scheduler._heap:
             self._aim_at_event()
 
     def _aim_at_event(self) -> None:
@@ -194,7 +226,7 @@ class Turns:
         """Last until a deadline of a host that has work; return False if none is in reach."""
         scheduler, deadlines = self._scheduler, self._deadlines
         now, last = scheduler.now, None
-        latest = now + self.lag if self._end is None else min(now + self.lag, self._end)
+        latest = now + self.lag if self.end is None else min(now + self.lag, self.end)
         while deadlines:
             when, _, opens_at, handle = deadlines[0]
             if when > now and not handle.is_cancelled:

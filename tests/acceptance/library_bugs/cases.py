@@ -201,7 +201,9 @@ async def redis_pool(world):
             await client.ping()
 
     await world.result(world.host("redis").launch(asyncio.start_server, handle, None, 6379))
-    pool = redis.asyncio.BlockingConnectionPool(host="redis", max_connections=capacity(), timeout=None, socket_timeout=1)
+    pool = redis.asyncio.BlockingConnectionPool(
+        host="redis", max_connections=capacity(), timeout=None, socket_timeout=1
+    )
     client = redis.asyncio.Redis(connection_pool=pool)
     await load(ping)
     await pool.disconnect()

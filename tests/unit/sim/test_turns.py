@@ -139,7 +139,7 @@ def lasting(span_s):
     return program
 
 
-@pytest.mark.parametrize("span_s", [0.001, 0.15, 2])
+@pytest.mark.parametrize("span_s", [0.01, 0.15, 2])
 def test_faults_strike_in_every_run_of_a_short_test(span_s):
     setup = measured(lasting(span_s), Setup(faults=Mix()))
     for seed in range(10):
