@@ -40,7 +40,7 @@ async def pay(amount: int) -> None:
 
 @step
 async def ship() -> None:
-    """Count a parcel. The last step needs no undo."""
+    """Count a parcel. This commits with the last step or not at all, so it needs no undo."""
     current_step().tx.execute("INCR", "parcels")
 
 

@@ -23,6 +23,10 @@ SEED_COUNT = 200
 TIMEOUT_S = 0.1
 
 
+def pick(options):
+    return random.choice(options)  # noqa: TID251  on a simulated host it draws from the seed
+
+
 async def work():
     await asyncio.sleep(random.uniform(0.01, 0.05))
 
@@ -48,7 +52,7 @@ async def load(operation, timeout=asyncio_timeout, *, call_count=1, pause_s=0):
     async def call():
         await asyncio.sleep(random.uniform(0, 0.02))
         for _ in range(call_count):
-            async with timeout(random.choice([TIMEOUT_S, None])):
+            async with timeout(pick([TIMEOUT_S, None])):
                 await operation()
 
     for _ in range(10):
@@ -59,7 +63,7 @@ async def load(operation, timeout=asyncio_timeout, *, call_count=1, pause_s=0):
 
 
 def capacity():
-    return random.choice([1, 2])
+    return pick([1, 2])
 
 
 async def hold(lock):
@@ -95,7 +99,7 @@ async def aiorwlock_lock(world):
     import aiorwlock
 
     lock = aiorwlock.RWLock()
-    await load(lambda: hold(random.choice([lock.reader_lock, lock.writer_lock])))
+    await load(lambda: hold(pick([lock.reader_lock, lock.writer_lock])))
 
 
 @simulate
@@ -110,7 +114,7 @@ async def anyio_limiter(world):
 async def anyio_lock(world, **changes):
     import anyio
 
-    lock = random.choice([anyio.Lock(), anyio.Semaphore(capacity())])
+    lock = pick([anyio.Lock(), anyio.Semaphore(capacity())])
     await load(lambda: hold(lock), anyio_timeout, **changes)
 
 

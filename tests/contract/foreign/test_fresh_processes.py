@@ -186,6 +186,23 @@ def test_workers_share_the_seeds_of_one_test_and_show_one_failure(tmp_path: Path
     assert replayed.returncode == 1
 
 
+UNHARMED = """
+from quorate.sim import simulate
+
+@simulate(seeds=3, faults=True)
+async def test_at_once(world):
+    world.host("a").boot()
+"""
+
+
+def test_a_test_that_no_fault_struck_says_so_even_if_pytest_is_quiet(tmp_path: Path) -> None:
+    (tmp_path / "test_unharmed.py").write_text(UNHARMED)
+    process = started(sys.executable, "-m", "pytest", "-q", f"--rootdir={tmp_path}", str(tmp_path), directory=tmp_path)
+    output = process.communicate(timeout=120)[0]
+    assert "test_at_once: NO FAULT STRUCK" in output
+    assert "1 passed" in output
+
+
 def test_seeds_stay_together_where_that_is_asked(tmp_path: Path) -> None:
     """One item per test, with all its seeds."""
     (tmp_path / "test_spread.py").write_text(SPREAD)
