@@ -198,7 +198,9 @@ class SimLoop(Refused, asyncio.AbstractEventLoop):
         if self._turns is None:
             self._scheduler.push(self._host.time.true(when_ns), handle)
         else:
-            self._turns.add_timer(self._host.time.true(when_ns), handle, keeps_ties=self.is_uvloop)
+            # After a blocking call the host's clock stands still, so timers of equal delays have equal times.
+            keeps_ties = self.is_uvloop or self.incarnation.busy_until > self._scheduler.now
+            self._turns.add_timer(self._host.time.true(when_ns), handle, keeps_ties=keeps_ties)
         return handle
 
     def time_ns(self) -> int:

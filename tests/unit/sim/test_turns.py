@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 
 import pytest
 
@@ -101,6 +102,18 @@ def test_only_timers_with_an_equal_absolute_time_change_their_order():
     later, at = map(set, zip(*results(main), strict=True))
     assert later == {(0, 1, 2)}
     assert len(at) == 6
+
+
+def test_timers_of_equal_delays_keep_their_order_after_a_blocking_call():
+    async def main(_):
+        order = []
+        time.sleep(0.1)  # noqa: ASYNC251
+        for number in range(3):
+            asyncio.get_running_loop().call_later(1, order.append, number)
+        await asyncio.sleep(2)
+        return order
+
+    assert results(main, 10, patch=True) == [[0, 1, 2]] * 10
 
 
 def test_lookups_take_time_and_overtake_each_other():

@@ -135,8 +135,12 @@ def _become_simulated(incarnation: "Incarnation", loop: Any, selector: object = 
     loop.__init__(incarnation)
 
 
+def _new_uvloop(incarnation: "Incarnation") -> ThreadLoop:
+    return ThreadLoop(incarnation, is_uvloop=True)  # type: ignore[abstract]  # its parts provide the other methods
+
+
 def _run_uvloop(incarnation: "Incarnation", main: Any, **_: Any) -> Any:
-    with asyncio.Runner(loop_factory=partial(ThreadLoop, incarnation, is_uvloop=True)) as runner:
+    with asyncio.Runner(loop_factory=partial(_new_uvloop, incarnation)) as runner:
         return runner.run(main)
 
 
@@ -154,7 +158,7 @@ def replacements() -> Replacements:
     yield asyncio, "set_event_loop_policy", on_host(lambda *_: None)
     with contextlib.suppress(ImportError):
         uvloop = importlib.import_module("uvloop")
-        yield uvloop, "new_event_loop", on_host(partial(ThreadLoop, is_uvloop=True))
+        yield uvloop, "new_event_loop", on_host(_new_uvloop)
         yield uvloop, "run", on_host(_run_uvloop)
 
 
