@@ -151,12 +151,12 @@ class Mix(msgspec.Struct, frozen=True, kw_only=True):
     drift_ppb_max: int = 200_000
     jump_max: Duration = Duration(60 * SECOND)
 
-    def fitted(self, span: Duration, *, is_brief: bool) -> "Mix":
-        """Return a mix of which at least three faults begin within a span; if `is_brief`, they are as much shorter."""
+    def fitted(self, span: Duration) -> "Mix":
+        """Return a mix of which at least three faults begin within a span, and are as much shorter."""
         ratio = 0.3 * span / max(1, self.gap_max)
         if ratio >= 1:
             return self
-        names = ("gap_min", "gap_max", *(("span_min", "span_max") if is_brief else ()))
+        names = ("gap_min", "gap_max", "span_min", "span_max")
         return msgspec.structs.replace(self, **{name: max(1, int(getattr(self, name) * ratio)) for name in names})
 
 
@@ -213,6 +213,10 @@ class FaultSchedule(msgspec.Struct, frozen=True):
                 elif isinstance(item.fault, Partition):
                     ends.add(Heal())
         return FaultSchedule(tuple(items))
+
+    def starting_at(self, at: int) -> "FaultSchedule":
+        """Return the same faults, moved so that the first one begins at a time."""
+        return FaultSchedule(tuple(Planned(item.at - self.items[0].at + at, item.fault) for item in self.items))
 
     def to_json(self) -> bytes:
         """Return the schedule as readable JSON."""

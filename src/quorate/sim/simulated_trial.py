@@ -32,6 +32,8 @@ from quorate.sim.world import World
 Program = Callable[[World], Coroutine[Any, Any, Any]]
 
 SHRINK_RUN_COUNT_MAX: Final = 200
+# The share of the runs of a short test whose faults are brief.
+BRIEF_SHARE: Final = 0.3
 
 
 class Recipe(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -258,10 +260,15 @@ def _begin_faults(
     if schedule is None:
         numbers = [host.number for host in hosts]
         dice = world.choices.stream("faults")
-        span, mix = setup.length or setup.span, setup.faults or Mix()
-        # Brief faults end while the test runs; long ones outlast the program's timeouts.
-        mix = mix.fitted(span, is_brief=world.choices.stream("fault lengths").chance(0.5))
-        schedule = FaultSchedule.drawn(dice, numbers, span, mix, cuts_others=is_alone)
+        length, mix = setup.length or setup.span, setup.faults or Mix()
+        schedule = FaultSchedule.drawn(dice, numbers, setup.span, mix, cuts_others=is_alone)
+        # Brief faults end while a short test runs. Those of the full length outlast its timeouts, and so the first of
+        # them must be able to strike at any point of the test.
+        brief = mix.fitted(length)
+        if brief != mix and (not schedule or dice.chance(BRIEF_SHARE)):
+            schedule = FaultSchedule.drawn(dice, numbers, length, brief, cuts_others=is_alone)
+        elif schedule and schedule.items[0].at >= length:
+            schedule = schedule.starting_at(dice.below(length))
     nemesis.follow(schedule)
     return schedule
 

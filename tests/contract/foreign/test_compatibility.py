@@ -224,7 +224,8 @@ async def _(world: World, bug: bool) -> None:
         await (await asyncio.start_server(shout, port=80)).serve_forever()
 
     async with serving(world, uvloop.run, main()):
-        assert await send(b"hello\n") == b"HELLO\n"
+        # A server that closes with unread data resets the connection.
+        assert await asyncio.gather(send(b"hello\n"), return_exceptions=True) == [b"HELLO\n"]
 
 
 @case("anyio", "`anyio.run`, listeners, worker threads")

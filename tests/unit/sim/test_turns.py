@@ -155,9 +155,8 @@ def lasting(span_s):
 @pytest.mark.parametrize("span_s", [0.01, 0.15, 2])
 def test_faults_strike_in_every_run_of_a_short_test(span_s):
     setup = measured(lasting(span_s), Setup(faults=Mix()))
-    for seed in range(10):
-        faults = run_trial(lasting(span_s), setup, Recipe(seed=seed)).faults
-        assert faults.items[0].at < seconds(span_s)
+    firsts = [run_trial(lasting(span_s), setup, Recipe(seed=seed)).faults.items[0].at for seed in range(10)]
+    assert min(firsts) < seconds(span_s / 2) < max(firsts) < seconds(span_s)
 
 
 def test_a_fault_that_a_long_turn_delays_is_recorded_as_planned():
