@@ -275,6 +275,7 @@ class Scheduler:
         asyncio._set_running_loop(None)
         is_collecting = gc.isenabled()
         gc.disable()
+        self._end_turns_at(deadline)
         try:
             return self._run(deadline)
         finally:
@@ -290,6 +291,7 @@ class Scheduler:
         A request to stop, and a failure, take effect when that callback has returned.
         """
         is_stopping, outer_end = self._is_stopping, self.turns.end if self.turns is not None else None
+        self._end_turns_at(deadline)
         try:
             while not condition():
                 self._is_stopping = False
@@ -300,9 +302,12 @@ class Scheduler:
             self.errors.append(error)
         finally:
             self._is_stopping = is_stopping
-            if self.turns is not None:
-                self.turns.end_at(outer_end)
+            self._end_turns_at(outer_end)
         return True
+
+    def _end_turns_at(self, end: int | None) -> None:
+        if self.turns is not None:
+            self.turns.end_at(end)
 
     def _check_watches(self) -> None:
         for callback in [callback for callback, (_, condition) in self.watches.items() if condition()]:
@@ -312,8 +317,6 @@ class Scheduler:
         # One long loop, because a call per event costs a fifth of the speed.
         ready, order, watches, turns = self.ready, self.order, self.watches, self.turns
         current: asyncio.AbstractEventLoop | None = None
-        if turns is not None:
-            turns.end_at(deadline)
         left_count, spin_count, spin_count_max = 0, 0, min(BUSY_COUNT, self.livelock_limit)
         while not self._is_stopping and (until is None or not until()):
             if watches:
@@ -340,8 +343,7 @@ class Scheduler:
                     return self._wait_until(deadline)
                 when, _, handle = heapq.heappop(heap)
                 if when > self.now:
-                    self.now = when
-                    spin_count = 0
+                    self.now, spin_count = when, 0
                 if order is not None:
                     self._add_ties(when)
             callback = handle._callback

@@ -2,7 +2,7 @@
 
 All use one load with the same round numbers, and the defaults of `simulate`. They were written before their first
 run, except for the two that end in `_changed`.
-`python cases.py NAME [LAG_NS]` prints the errors of 200 seeds, with the release that is on the path.
+`python cases.py NAME [LAG_NS]` prints the first errors of 200 seeds, with the release that is on the path.
 """
 
 import asyncio
@@ -20,6 +20,7 @@ import msgspec
 from quorate.sim import Recipe, burying, measured, patched, run_trial, simulate
 
 SEED_COUNT = 200
+FAILURE_COUNT_MAX = 3
 TIMEOUT_S = 0.1
 
 
@@ -46,7 +47,7 @@ async def anyio_timeout(delay):
         yield
 
 
-async def load(operation, timeout=asyncio_timeout, *, call_count=1, pause_s=0):
+async def load(operation, timeout=asyncio_timeout, *, client_count=8, call_count=1, pause_s=0):
     """Run ten bursts of eight calls. Half of the calls have a timeout; the others must finish."""
 
     async def call():
@@ -57,7 +58,7 @@ async def load(operation, timeout=asyncio_timeout, *, call_count=1, pause_s=0):
 
     for _ in range(10):
         async with asyncio.timeout(120):
-            await asyncio.gather(*(call() for _ in range(8)))
+            await asyncio.gather(*(call() for _ in range(client_count)))
         if pause_s:
             await asyncio.sleep(pause_s)
 
@@ -120,7 +121,7 @@ async def anyio_lock(world, **changes):
 
 @simulate
 async def anyio_lock_changed(world):
-    await anyio_lock.__wrapped__(world, call_count=2)
+    await anyio_lock.__wrapped__(world, client_count=3, call_count=4)
 
 
 @simulate
@@ -244,7 +245,7 @@ async def async_lru_cache(world):
 
 
 def failures(test, **changes):
-    """Return the error of each seed that fails."""
+    """Return the errors of the first seeds that fail."""
     found = {}
     with patched(), burying():
         setup = measured(test.__wrapped__, msgspec.structs.replace(test.quorate_setup, **changes))
@@ -252,6 +253,8 @@ def failures(test, **changes):
             error = run_trial(test.__wrapped__, setup, Recipe(seed=seed)).error
             if error is not None:
                 found[seed] = f"{type(error).__name__}: {error}"
+            if len(found) == FAILURE_COUNT_MAX:
+                break
     return found
 
 

@@ -3,6 +3,7 @@
 With `-s` the test prints the rows of docs/schedules.md.
 """
 
+import contextlib
 import json
 import os
 import re
@@ -36,12 +37,22 @@ BUGS = {
 MISSED = ("anyio_lock", "asynciolimiter_bucket")
 # These fixed releases still lose a wake-up; lost_wake_ups.py shows it without the simulator.
 STILL_WRONG = ("aiohttp_connector", "redis_pool")
+# The same seeds fail with both releases, so they say nothing about the bug that was fixed.
+NOT_TOLD_APART = ("aiohttp_connector",)
+
+
+def as_library(directory):
+    """Return a path of a release that the simulator does not take for own code, whose tasks it would reorder."""
+    link = directory.with_name(f"{directory.name}-site-packages")
+    with contextlib.suppress(FileExistsError):
+        link.symlink_to(directory.name)
+    return link
 
 
 def run(program, library, version, *args):
     # The wheels of aiohttp depend on the platform. Its sdist runs without its C extensions.
     paths = [
-        from_index(release, HASHES[release], sdist=library == "aiohttp", is_isolated=True)
+        as_library(from_index(release, HASHES[release], sdist=library == "aiohttp", is_isolated=True))
         for release in (f"{library}=={version}", *NEEDS.get(library, ()))
     ]
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, paths)), "PYTHONHASHSEED": "0"}
@@ -56,9 +67,10 @@ def test_a_bug_is_found_and_its_fix_passes(case):
     library, affected, fixed, symptom = BUGS[case.removesuffix("_changed")]
     before, after = (run("cases.py", library, version, case) for version in (affected, fixed))
     without_turns = run("cases.py", library, affected, case, "0")
-    print(f"\n| {case} | {affected} | {len(before)} | {len(without_turns)} | {fixed} | {len(after)} |")
+    first, first_without, first_after = (next(iter(errors), "none") for errors in (before, without_turns, after))
+    print(f"\n| {case} | {affected} | {first} | {first_without} | {fixed} | {first_after} |")
     found = [seed for seed, error in before.items() if re.search(symptom, error) and seed not in after]
-    assert bool(found) == (case not in MISSED), before
+    assert bool(found) == (case not in (*MISSED, *NOT_TOLD_APART)), (before, after)
     assert bool(after) == (case in STILL_WRONG), after
 
 

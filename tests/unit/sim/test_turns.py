@@ -107,7 +107,7 @@ def test_only_timers_with_an_equal_absolute_time_change_their_order():
 def test_timers_of_equal_delays_keep_their_order_after_a_blocking_call():
     async def main(_):
         order = []
-        time.sleep(0.1)  # noqa: ASYNC251
+        time.sleep(0.1)
         for number in range(3):
             asyncio.get_running_loop().call_later(1, order.append, number)
         await asyncio.sleep(2)

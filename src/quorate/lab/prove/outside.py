@@ -21,8 +21,7 @@ from quorate.env import Env
 from quorate.kernel import SECOND
 from quorate.kernel.errors import TimedOut, Unreachable
 from quorate.services import Client
-from quorate.store import Command, named_keys
-from quorate.store.commands import transaction_body
+from quorate.store import Command, named_keys, transaction_parts
 
 if TYPE_CHECKING:
     from quorate.lab.prove.trial import Process, Trial
@@ -246,6 +245,7 @@ class Tap(RemoteExecutor):
         keys = [key for key in dict.fromkeys(named_keys(Command(0, args))) if not key.startswith(b"quorate:")]
         if not keys or args[0] == b"QUORATE.ATEND":
             return await super().write(args)
-        body = transaction_body(args) if args[0] == b"QUORATE.EXEC" else None
-        faults = ["conflict"] if body is not None and any(watch.key in keys for watch in body.watches) else []
+        parts = transaction_parts(Command(0, args)) if args[0] == b"QUORATE.EXEC" else []
+        has_read = any(part.args[0] == b"QUORATE.VERSIONS" and part.args[1] in keys for part in parts)
+        faults = ["conflict"] if has_read else []
         return await trial.outside.send(self._process, "write", lambda: trial.db.executor.write(args), keys, *faults)
