@@ -112,7 +112,7 @@ MISTAKES = {
         kinds.FINISHED,
         "crash@26#2",
     ),
-    "step without undo": ("order", {"(undo=refund)": ""}, kinds.UNDONE, "fail@42#1"),
+    "step without undo": ("order", {"(undo=refund)": ""}, kinds.UNDONE, "exhaust@38#1"),
     "undo forgets the key": (
         "order",
         {"self.charges[key] = 0": "self.charges.pop(key, 0)"},
