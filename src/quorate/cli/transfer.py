@@ -78,7 +78,7 @@ def import_(
     source_certificate: Annotated[str, typer.Option(help="PEM file with a client certificate for the source.")] = "",
     source_key: Annotated[str, typer.Option(help="PEM file with that certificate's key.")] = "",
 ) -> None:
-    """Copy keys from Redis, Valkey, etcd or a file, and compare them (exit status 1: some were not copied)."""
+    """Copy keys from Redis, Valkey, etcd or a file, and verify the result (exit status 1: keys were left out)."""
     from quorate.api import transfer
 
     options = transfer.Options(replace, prune, _databases(database or []))
@@ -99,7 +99,7 @@ def export(
     etcd: _Etcd = "",
     etcd_password: _EtcdPassword = "",
 ) -> None:
-    """Write all keys to an RDB file for Redis, or as JSON lines (exit status 1: some were not copied)."""
+    """Write all keys to an RDB file for Redis, or as JSON lines (exit status 1: keys were left out)."""
     from quorate.api import transfer
 
     check_paths(file)
