@@ -233,7 +233,7 @@ async function render({ isNew = false, isQuiet = false } = {}) {
   showLogin();
   isFollowed = false;
   if (!view) return;
-  const { signal } = loading = new AbortController(), replies = [];
+  const { signal } = loading = new AbortController(), replies = [], focusedAtStart = document.activeElement;
   const get = async (path, fields) => { const reply = await ask(`${path}?${queryOf(fields)}`, { signal }); replies.push(reply); return reply; };
   place.ariaBusy = !isQuiet;
   place.inert = isNew; // the buttons of the previous view belong to another run or job
@@ -251,6 +251,7 @@ async function render({ isNew = false, isQuiet = false } = {}) {
   document.title = `${title} · Quorate`;
   place.replaceChildren(...cards);
   if (isNew) scrollTo(0, 0);
+  if (focused !== focusedAtStart && focused !== document.body && focused.isConnected) return; // the user has moved on during the load
   if (isNew || rank >= 0) (!isNew && controls().filter(one => one.textContent === focused.textContent)[rank] || place).focus({ preventScroll: true });
 }
 
