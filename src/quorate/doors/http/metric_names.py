@@ -166,5 +166,6 @@ KEYSPACE: Final = {
     "ranges_led": "Ranges that this node leads.",
     "ranges_degraded": "Ranges with a copy on a member that this node cannot reach.",
     "ranges_awake": "Ranges on this node that exchange heartbeats.",
+    "moving_in": "1 while keys move into this keyspace and the default keyspace still serves them.",
 }
 HELP: Final = NODE | {f"keyspace_{name}": text for name, text in KEYSPACE.items()}
