@@ -29,10 +29,10 @@ def start(world: World, node_count: int = 3, **storage: int) -> tuple[SimCluster
 def test_copies_wait_for_slow_checkpoints_but_never_stop(monkeypatch, node_count: int, args: list) -> None:
     is_stuck, write = [False], DiskBase.checkpoint
 
-    async def write_late(*args: object) -> None:
+    async def write_late(*args: object, **options: object) -> None:
         while is_stuck[0]:
             await asyncio.sleep(0.1)
-        await write(*args)
+        await write(*args, **options)
 
     monkeypatch.setattr(DiskBase, "checkpoint", write_late)
 

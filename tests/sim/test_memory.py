@@ -34,9 +34,9 @@ def run(main, group_count=1):
 def test_changes_and_caches_of_all_groups_stay_within_the_limit_without_long_waits(monkeypatch):
     write = DiskBase.checkpoint
 
-    async def write_slowly(*args):
+    async def write_slowly(*args, **options):
         await asyncio.sleep(1)
-        await write(*args)
+        await write(*args, **options)
 
     monkeypatch.setattr(DiskBase, "checkpoint", write_slowly)
 

@@ -138,3 +138,14 @@ def test_a_large_flush_reads_no_keys_and_is_reported_once(drive, monkeypatch):
     monkeypatch.setattr(driven.base, "scan", lambda start, end: iter(()) if start > b"\x20" else pytest.fail("a scan"))
     assert (driven.do("FLUSHDB KEEPSERVICES"), driven.ask("DBSIZE")) == (OK, 1_001)
     assert [(change.db, change.kind) for change in changes] == [(0, "flush")]
+
+
+def test_a_base_that_knows_no_erasures_gets_ordinary_checkpoints():
+    class PlainBase(MemoryBase):
+        async def checkpoint(self, changes, meta):
+            await super().checkpoint(changes, meta)
+
+    store = KeyValueStore(base := PlainBase())
+    store.apply(1, 1_000, [Command(0, [b"SET", b"key", b"value"])])
+    asyncio.run(store.checkpoint())
+    assert KeyValueStore(base).apply(2, 1_000, [Command(0, [b"GET", b"key"])]) == [b"value"]

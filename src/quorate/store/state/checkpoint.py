@@ -189,7 +189,10 @@ async def write_checkpoint(store: "KeyValueStore") -> LogIndex:
             if len(packed) % SLICE_KEY_COUNT == 0:
                 await asyncio.sleep(0)
         meta.sessions = packed
-        await store.base.checkpoint(changes, encode_meta(meta), _erasures(store))
+        if erasures := _erasures(store):
+            await store.base.checkpoint(changes, encode_meta(meta), erasures=erasures)
+        else:  # a subclass of a base may not know the argument
+            await store.base.checkpoint(changes, encode_meta(meta))
     except BaseException:
         for space in store.all_spaces:
             _unfreeze(space)
