@@ -189,3 +189,14 @@ def test_an_sql_database_that_moves_into_ranges_is_neither_pruned_nor_exported_a
 
     said = simulate(1, main, {"tables": Keyspace(Placement("range"), prefix="quorate:sql:{app}:", move_in=True)})
     assert any("quorate sql app --export" in line for line in said)
+
+
+def test_pruning_spares_sql_tables_in_ranges():
+    async def main(_nodes, db, cluster, report):
+        for key in ("s:sql:schema", "s:old", "sql:old"):
+            await db.put(key, "x")
+        source = open_file(io.BytesIO(b'{"type": "string", "db": 0, "key": "new", "value": ""}'), "file", {})
+        await Importer(cluster, report, Options(prunes=True)).import_file(source)
+        assert [await db.get(key) for key in ("s:sql:schema", "s:old", "sql:old")] == [b"x", None, None]
+
+    simulate(1, main)

@@ -13,6 +13,7 @@ from quorate.store import Limits, needs_format, place_of
 
 SERVICE_PREFIX: Final = b"quorate:"
 SQL_PREFIX: Final = SERVICE_PREFIX + b"sql:{"
+_TABLE_PREFIX: Final = b"sql:"
 _FORMAT: Final = 3
 _DATABASE_COUNT: Final = Limits().database_count
 KEY_BYTES_MAX: Final = Limits().key_bytes_max
@@ -67,6 +68,12 @@ class Cluster:
         """Return whether a key belongs to queues, workflows, locks or another service, or to an SQL database."""
         # An SQL database that moves into ranges keeps its keys.
         return bool(self.sql_keyspace(name)) or (name.place == 0 and name.key.startswith(SERVICE_PREFIX))
+
+    def is_spared(self, name: Name) -> bool:
+        """Return whether a key stays although the source lacks it: it belongs to a service or to an SQL table."""
+        keyspace = self.route(name).keyspace
+        is_in_ranges = bool(keyspace.name) and not isinstance(keyspace, Leaderless)
+        return self.is_service_key(name) or (is_in_ranges and name.key.startswith(_TABLE_PREFIX, len(keyspace.prefix)))
 
     def sql_keyspace(self, name: Name) -> str:
         """Return the keyspace with which the SQL database of a key is opened; empty for other keys."""

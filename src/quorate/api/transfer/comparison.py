@@ -92,4 +92,4 @@ class Comparison:
         assert self._seen is not None, "the keys of the source were collected"
         for place in places:
             async for page in self._cluster.names(place):
-                yield [name for name in page if not self._cluster.is_service_key(name) and name not in self._seen]
+                yield [name for name in page if not self._cluster.is_spared(name) and name not in self._seen]

@@ -219,7 +219,7 @@ class Follower:
         for db in self._databases or [place for place in self._cluster.keyspaces if isinstance(place, int)]:
             if is_all or db == self.db:
                 async for page in self._cluster.names(self._databases.get(db, db)):
-                    own = (name for name in page if not self._cluster.is_service_key(name) and name not in self._kept)
+                    own = (name for name in page if not self._cluster.is_spared(name) and name not in self._kept)
                     await self._cluster.delete(
                         one for one in own if self._copied.get(Name(db, one.key), 0) < self._offset
                     )
