@@ -141,6 +141,15 @@ def long_runs(steps: int = 100_000, children: int = 10_000) -> None:
 
 
 @app.command()
+def contention(rounds: int = 5, runs: Annotated[int, typer.Option(min=10)] = 1000) -> None:
+    """Measure how the time of runs that all change one key grows with their number, on three nodes."""
+    from benchmarks.workflows import compare_contention
+    from quorate.runtime import run
+
+    typer.echo(run(compare_contention(rounds, runs)))
+
+
+@app.command()
 def protocols(
     designs: Annotated[list[str] | None, typer.Argument(help="Such as primary-backup:mode=async; none: all.")] = None,
     clients: int = 256,

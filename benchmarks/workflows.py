@@ -1,5 +1,6 @@
 """Steps per second in one Python process, next to the least that any durable engine does: one write per step."""
 
+import asyncio
 import contextlib
 import itertools
 import statistics
@@ -77,6 +78,43 @@ async def compare_long_runs(step_count: int, child_count: int, report: Callable[
             f"{count:>7,} {shape:<16}  run {large[0]:6.2f} s, ratio {large[0] / small[0]:4.1f}   "
             f"replay {large[1]:5.2f} s, ratio {large[1] / small[1]:4.1f}   deletion {large[2]:.3f} s"
         )
+
+
+@step(attempts=1)
+async def _reserve(key: str) -> None:
+    tx = current_step().tx
+    tx.put(key, int(await tx.get(key) or 0) + 1)
+
+
+@workflow(keep="10s")
+async def _checkout(key: str) -> None:
+    await _reserve(key)
+
+
+async def compare_contention(round_count: int, run_count: int) -> str:
+    """Start `run_count` runs at once that all change one key, and a tenth as many; return the medians (linear: 10)."""
+    async with contextlib.AsyncExitStack() as stack:
+        db = await stack.enter_async_context(quorate.connect(f"quorate://{await _leader_address('quorate', stack)}"))
+        db.workflow_worker(_checkout)
+
+        async def one(key: str) -> None:
+            await (await db.start(_checkout, key))
+
+        async def contend_s(key: str, count: int) -> float:
+            began = time.perf_counter()
+            await asyncio.gather(*(one(key) for _ in range(count)))
+            length_s = time.perf_counter() - began
+            assert await db.get(key) == b"%d" % count, "each run has changed the key once"
+            return length_s
+
+        await contend_s("warm", run_count // 10)
+        rounds = [
+            (await contend_s(f"few:{number}", run_count // 10), await contend_s(f"many:{number}", run_count))
+            for number in range(round_count)
+        ]
+    few_s, many_s = map(statistics.median, zip(*rounds, strict=True))
+    ratio = statistics.median(many / few for few, many in rounds)
+    return f"{run_count // 10:,} runs {few_s:.2f} s   {run_count:,} runs {many_s:.2f} s   ratio {ratio:.1f}"
 
 
 async def compare_workflows(round_count: int, length_s: float) -> str:

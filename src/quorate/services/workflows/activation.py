@@ -228,7 +228,8 @@ class Activation:
         with contextlib.suppress(*OUTAGES):  # a short outage must not interrupt the steps
             await self._read_inbox()
             await self._save_progress(list(self._attempts))
-        self._tick_at = asyncio.get_running_loop().time() + _INBOX_S
+        # All runs with slow steps tick at the same moments, so that their reads share one barrier.
+        self._tick_at = (round(asyncio.get_running_loop().time() / _INBOX_S) + 1) * _INBOX_S
 
     async def _save_progress(self, calls: list[Call[Any]]) -> None:
         """Store new progress. A request that arrives late stores an older one, from which more work is repeated."""
