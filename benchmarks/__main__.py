@@ -237,6 +237,7 @@ def import_(
         int, typer.Option(min=1, help="Keys or elements in the small case; the large has ten times as many.")
     ] = 50_000,
     shape: Annotated[list[str] | None, typer.Option(help="keys, list, hash, zset or stream; none: all.")] = None,
+    rounds: Annotated[int, typer.Option(min=1)] = 3,
     *,
     ranges: Annotated[bool, typer.Option(help="Import into a keyspace in ranges.")] = False,
 ) -> None:
@@ -245,7 +246,7 @@ def import_(
 
     if unknown := [one for one in shape or () if one not in SHAPES]:
         raise typer.BadParameter(f"unknown shape {unknown[0]!r} (known: {', '.join(SHAPES)})")
-    for line in measure_imports(shape or list(SHAPES), size, in_ranges=ranges):
+    for line in measure_imports(shape or list(SHAPES), size, in_ranges=ranges, round_count=rounds):
         typer.echo(line)
 
 

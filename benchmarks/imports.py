@@ -1,11 +1,14 @@
 """How an import grows with the data: an RDB file into a new node, at one size and at ten times that size.
 
-The time includes the comparison, but not the start of the command, which is measured with a single key.
+The time includes the comparison, but not the start of the command, which is measured with a single key. It also
+includes a final checkpoint. Otherwise only the large import would pay for writing the state.
 """
 
 import contextlib
 import os
 import re
+import socket
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -67,6 +70,15 @@ def _cpu_s(process: subprocess.Popen[bytes]) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
+def _take_checkpoint(at: str) -> None:
+    host, _, port = at.rpartition(":")
+    with socket.create_connection((host, int(port)), timeout=600) as link, link.makefile("rb") as replies:
+        for request in (b"AUTH admin benchmark\r\n", b"QUORATE.SNAPSHOT\r\n"):
+            link.sendall(request)
+            if (reply := replies.readline()).startswith(b"-"):
+                raise Refused(f"the node took no checkpoint: {reply.decode().strip()}")
+
+
 def _import(path: Path, at: str, node: subprocess.Popen[bytes]) -> _Cost:
     started_at, node_s, memory_kb = time.monotonic(), _cpu_s(node), 0
     with subprocess.Popen(
@@ -77,6 +89,7 @@ def _import(path: Path, at: str, node: subprocess.Popen[bytes]) -> _Cost:
             status = Path(f"/proc/{child.pid}/status").read_text(encoding="utf-8")
             memory_kb = int([memory_kb, *re.findall(r"VmHWM:\s+(\d+)", status)][-1])
             time.sleep(0.02)
+        _take_checkpoint(at)
         cost = _Cost(time.monotonic() - started_at, _cpu_s(child) + _cpu_s(node) - node_s, memory_kb * 1024 / 1e6)
         said = child.communicate()[0]
     if child.returncode:
@@ -88,7 +101,7 @@ def _measure(shape: str, count: int, *, in_ranges: bool) -> _Cost:
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-bench-import-")))
         at, peer = str(free_address()), free_address()
-        config = f'node = 1\ndata = "{directory}/data"\n'
+        config = f'node = 1\ndata = "{directory}/data"\nadmin_password = "benchmark"\n'
         config += f'[listen]\npeer = "{peer}"\nredis = "{at}"\nhttp = ""\n[peers]\n1 = "{peer}"\n'
         config += '[keyspaces.all]\ndatabase = 1\nplacement = { by = "range" }\n' * in_ranges
         (directory / "node.toml").write_text(config)
@@ -102,11 +115,13 @@ def _measure(shape: str, count: int, *, in_ranges: bool) -> _Cost:
         return _Cost(whole.length_s - start.length_s, whole.cpu_s - start.cpu_s, whole.memory_mb)
 
 
-def measure_imports(shapes: list[str], count: int, *, in_ranges: bool) -> Iterator[str]:
-    """Yield a line for each shape."""
+def measure_imports(shapes: list[str], count: int, *, in_ranges: bool, round_count: int = 3) -> Iterator[str]:
+    """Yield a line for each shape, with the medians of the rounds."""
     yield f"{count:,} and {10 * count:,} keys or elements, into {'ranges' if in_ranges else 'the default keyspace'}"
     for shape in shapes:
-        small, large = (_measure(shape, size, in_ranges=in_ranges) for size in (count, 10 * count))
+        sizes = (count, 10 * count)
+        rounds = [[_measure(shape, size, in_ranges=in_ranges) for size in sizes] for _ in range(round_count)]
+        small, large = (_Cost(*map(statistics.median, zip(*costs, strict=True))) for costs in zip(*rounds, strict=True))
         yield (
             f"{shape:7} time {small.length_s:.1f} → {large.length_s:.1f} s (x{large.length_s / small.length_s:.1f}), "
             f"processor {small.cpu_s:.1f} → {large.cpu_s:.1f} s (x{large.cpu_s / small.cpu_s:.1f}), "

@@ -36,7 +36,7 @@ class Importer:
     async def import_file(self, file: RdbFile | JsonFile, others: Names | None = None) -> None:
         """Copy and compare all keys but those of etcd. `others` gets the keys that only the target has."""
         report, loader = self._report, Loader(self._cluster, self._report, replaces=self._options.replaces)
-        await loader.load(file.pieces(), lambda: report.progress("copying", loader.written_count, file.share))
+        await loader.load(file.pieces(), lambda: file.share)
         report.say(f"wrote {loader.written_count:,} keys")
         different = "the target has changed it since" if self._options.replaces else DIFFERENT
         await self._compare(file, others, different, prunes=self._options.prunes)

@@ -1,23 +1,25 @@
 """Writes pieces to a cluster, so that each key appears whole or not at all.
 
-Small keys are written in batches. A key with several pieces is built under another name and then renamed. That name is
-the same in every run, so a repeated import overwrites what an interrupted one has left; otherwise it expires.
+Small keys are sorted and written in batches. A key with several pieces is built under another name and then renamed.
+That name is the same in every run, so a repeated import overwrites what an interrupted one has left; otherwise it
+expires.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from itertools import count
 from typing import Final
 
-import msgspec
-from xxhash import xxh3_64_digest, xxh3_64_hexdigest
+from xxhash import xxh3_64_hexdigest
 
 from quorate.api.transfer.cluster import KEY_BYTES_MAX, Cluster, Route
 from quorate.api.transfer.keyspaces import Ordered, load_command
-from quorate.api.transfer.pieces import PIECE_BYTES_MAX, Name, Piece, pieces_of
+from quorate.api.transfer.pieces import PIECE_BYTES_MAX, Name, Piece
 from quorate.api.transfer.report import Report
 from quorate.api.transfer.scratch import Sorter
+from quorate.api.transfer.write_order import add_small_key, members_in_order, small_keys_in_order
 from quorate.kernel.errors import QuorateError
 from quorate.store import rdb
 
@@ -56,16 +58,32 @@ class Loader:
         self._key_count = self._element_count = self._batch_bytes = 0
         self._writes: deque[asyncio.Task[None]] = deque()
 
-    async def load(self, pieces: Iterator[Piece], on_progress: Callable[[], None] = lambda: None) -> None:
-        """Write all keys. After an error no write is in progress."""
+    async def load(self, pieces: Iterator[Piece], share_read: Callable[[], float] | None = None) -> None:
+        """Write all keys, and show progress if `share_read` is given. After an error no write is in progress."""
+        read_count = small_count = 0
+
+        def on_progress() -> None:
+            if share_read is not None:
+                self._report.progress("reading", read_count, share_read())
+
         try:
-            for piece in pieces:
-                if piece.is_last:
+            with Sorter() as sorter:
+                for piece in pieces:
+                    if not piece.is_last:
+                        await self._load_large(piece, rest := _rest_of(piece, pieces), on_progress)
+                        deque(rest, maxlen=0)
+                    elif piece.refusal:
+                        self._report.fail(piece.name, piece.refusal)
+                    else:
+                        add_small_key(sorter, piece)
+                        small_count += 1
+                    if (read_count := read_count + 1) % _BATCH_KEY_COUNT == 0:
+                        await asyncio.sleep(0)
+                    on_progress()
+                for number, piece in enumerate(await small_keys_in_order(sorter)):
                     await self._add(piece)
-                else:
-                    await self._load_large(piece, rest := _rest_of(piece, pieces), on_progress)
-                    deque(rest, maxlen=0)
-                on_progress()
+                    if share_read is not None:
+                        self._report.progress("copying", self.written_count, number / small_count)
             await self._send(waiting_count=0)
         finally:
             for write in self._writes:
@@ -114,9 +132,9 @@ class Loader:
             return
         if not self._replaces and await keyspace.executor.read([b"EXISTS", name.key], "linearizable"):
             return
-        with Sorter() as sorter:
+        with ExitStack() as stack:
             if first.kind in ("set", "hash", "zset"):
-                pieces = await _in_stored_order(first, pieces, sorter)
+                pieces = await members_in_order(first, pieces, stack)
             staging = _staging_key(self._cluster, name)
             if refusal := await self._build(keyspace, staging, pieces, on_progress):
                 self._report.fail(name, refusal)
@@ -155,14 +173,3 @@ def _joined(first: Piece, pieces: Iterator[Piece], keyspace: str) -> Piece:
         if whole.refusal:
             break
     return whole
-
-
-async def _in_stored_order(first: Piece, pieces: Iterator[Piece], sorter: Sorter) -> Iterator[Piece]:
-    """Sort members by the checksum that orders their pages. Otherwise each piece would change a page per member."""
-    encode, decode = msgspec.msgpack.encode, msgspec.msgpack.Decoder(rdb.ELEMENT_TYPES[first.kind]).decode
-    for piece in pieces:
-        if piece.refusal:
-            return iter([piece])
-        sorter.extend((xxh3_64_digest(one if first.kind == "set" else one[0]), encode(one)) for one in piece.elements)
-        await asyncio.sleep(0)
-    return pieces_of(first.name, first.kind, first.expires_ms, map(decode, await asyncio.to_thread(sorter.sorted)))
