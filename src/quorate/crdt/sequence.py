@@ -57,7 +57,7 @@ class Sequential(CRDT[SequenceDelta[C]], Generic[C]):
         """Return the live items; raise `BadContent` for other bytes."""
 
     def to_bytes(self) -> bytes:
-        """Return the value in an envelope; see the reference page for the columns."""
+        """Return the value in an envelope; see `sequence_codec` for the columns."""
         return sequence_codec.encode(self, self._pack_content())
 
     @classmethod

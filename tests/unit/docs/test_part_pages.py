@@ -10,7 +10,7 @@ import pytest
 
 PARTS = ["clocks", "crdt", "placement", "sketches"]
 DOCS = Path(__file__).parents[3] / "docs" / "parts"
-PAGES = [page for part in PARTS for page in sorted((DOCS / part).glob("*.md")) if page.stem != "measured"]
+PAGES = [DOCS / f"{part}.md" for part in PARTS]
 MODULES = [
     module.name
     for package in ["kernel", *PARTS]
@@ -18,7 +18,7 @@ MODULES = [
 ]
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: f"{page.parent.name}/{page.stem}")
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_the_examples_of_a_page_run(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     source = "\n".join(re.findall(r"^```python\n(.*?)^```", text, re.DOTALL | re.MULTILINE))
@@ -32,7 +32,7 @@ def test_the_examples_of_a_module_run(name: str) -> None:
     assert doctest.testmod(importlib.import_module(name)).failed == 0
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: f"{page.parent.name}/{page.stem}")
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_every_page_has_the_same_sections(page: Path) -> None:
     headings = re.findall(r"^## (.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
-    assert headings == ["Example", "Complexity", "Bounds", "Encoding", "Source", "Deviations"]
+    assert headings == ["Choose a type", "Limits and deviations", "Measured"]
