@@ -42,7 +42,7 @@ _HAS_BEGUN = pytest.StashKey[bool]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--rewrite", action="store_true", help="rewrite golden transcripts and the cards in docs/prove.md")
+    parser.addoption("--rewrite", action="store_true", help="rewrite golden transcripts and the cards of quorate prove")
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -17,6 +17,7 @@ from quorate.lab.prove.trial import INVARIANT
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
 ROOT = Path(__file__).parents[3]
+CARDS = Path(__file__).with_name("prove_cards.md")
 NAMES = ["book", "bill", "order", "voucher", "price", "Cart", "quote"]
 CHARGE = 'await bank.charge(job.payload, key=f"bill-{job.id}")'
 COUNT = 'job.tx.execute("INCRBY", "revenue", job.payload)'
@@ -41,9 +42,8 @@ def edit(changes: dict[str, str]) -> None:
         path.write_text(path.read_text().replace(old, new))
 
 
-def check_page(command: str, output: str, request: pytest.FixtureRequest) -> None:
+def check_page(command: str, output: str, request: pytest.FixtureRequest, page: Path = CARDS) -> None:
     """Compare all but the numbers, which depend on the timing of every layer. `pytest --rewrite` updates the page."""
-    page = ROOT / "docs" / "prove.md"
     text = page.read_text(encoding="utf-8")
     shown = re.search(rf"^\$ {re.escape(command)}\n(.*?)^(\$ |```)", text, re.DOTALL | re.MULTILINE)
     assert shown, command
@@ -79,7 +79,7 @@ def test_the_printed_test_fails_until_the_mistake_is_fixed(request: pytest.Fixtu
     edit(UNFENCED)
     result = CliRunner().invoke(app, ["prove", "shop.py:book"])
     assert result.exit_code == 1
-    check_page("quorate prove shop.py:book", result.output, request)
+    check_page("quorate prove shop.py:book", result.output, request, ROOT / "docs" / "prove.md")
     test = textwrap.dedent(result.output.partition("replays it:\n")[2]) + "test_book()"
     with pytest.raises(AssertionError, match="pass while_held="):
         exec(test, {})
