@@ -21,7 +21,7 @@ from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, operation_name, program_span, to_span_context
 from quorate.client.transaction import Transaction
-from quorate.client.values import Key, Value
+from quorate.client.values import Key, Value, encode_value, to_bytes
 from quorate.client.watch import Watch
 from quorate.client.wire import Connection, encode_request
 from quorate.deprecated import keep_old_names
@@ -68,6 +68,7 @@ __all__ = [
     "back_off",
     "enclosing_blocks",
     "encode_request",
+    "encode_value",
     "entry_of",
     "entry_span",
     "fork_count",
@@ -78,6 +79,7 @@ __all__ = [
     "program_span",
     "set_enclosing_blocks",
     "signatures",
+    "to_bytes",
     "to_span_context",
     "to_time",
     "transactional",

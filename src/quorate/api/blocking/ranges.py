@@ -3,16 +3,17 @@
 from collections.abc import Callable
 from concurrent.futures import Executor
 from types import TracebackType
-from typing import Any, NoReturn, Self, TypeVar
+from typing import Any, NoReturn, Self, TypeVar, overload
 
 from quorate.api.blocking import signatures
-from quorate.api.blocking.batch import K, Mapper, V, arrow_reader, map_span, reduce_pairs
+from quorate.api.blocking.batch import BatchJob, DaskClient, K, Mapper, V, arrow_reader, check_executor
+from quorate.api.blocking.batch_results import publishing
 from quorate.api.blocking.bridge import Twin, blocking, finished, iterated, wrapped
 from quorate.api.online_backup import create_backup
 from quorate.api.range_backup import restore_backup, save_backup
-from quorate.client import Held, Isolation, Key, RangeKeyspace, RangeTransaction, Value, move_keys
+from quorate.client import Held, Isolation, Key, RangeKeyspace, RangeTransaction, Value, move_keys, to_bytes
 from quorate.kernel import TimeSpan
-from quorate.kernel.errors import Conflict
+from quorate.kernel.errors import Conflict, UsageError
 
 T = TypeVar("T")
 
@@ -137,33 +138,71 @@ class SyncRangeKeyspace(Twin[RangeKeyspace]):
         at = self.now() if as_of is None else as_of
         return arrow_reader(self.pages(prefix, start=start, end=end, as_of=at), is_text=text)
 
+    @overload
     def map_reduce(
         self,
         mapper: Mapper[K, V],
         reducer: Callable[[V, V], V],
         *,
-        executor: Executor,
+        executor: Executor | DaskClient,
         connect: Callable[[], object],
         prefix: bytes | str = b"",
         as_of: int | None = None,
-    ) -> dict[K, V]:
-        """Process one snapshot with one task per range. Raise the error of the first task that has one.
+    ) -> dict[K, V]: ...
+    @overload
+    def map_reduce(
+        self,
+        mapper: Mapper[K, V],
+        reducer: Callable[[V, V], V],
+        *,
+        executor: Executor | DaskClient,
+        connect: Callable[[], object],
+        prefix: bytes | str = b"",
+        as_of: int | None = None,
+        into: "SyncRangeKeyspace",
+        name: Key,
+    ) -> int: ...
+    def map_reduce(
+        self,
+        mapper: Mapper[K, V],
+        reducer: Callable[[V, V], V],
+        *,
+        executor: Executor | DaskClient,
+        connect: Callable[[], object],
+        prefix: bytes | str = b"",
+        as_of: int | None = None,
+        into: "SyncRangeKeyspace | None" = None,
+        name: Key = b"",
+    ) -> dict[K, V] | int:
+        """Process one snapshot with one task per range. Return the results, or store them and return their number.
+
+        Stored results appear all at once: the key `name` then holds their prefix. Read it and them in one transaction,
+        as in `tx.get(tx.get(name) + key)`. During a run, and after it has failed, it names the previous results.
 
         Args:
-            mapper: Returns pairs for a key and its value. It may run several times.
+            mapper: Returns pairs for a key and its value. It may run several times, and must return the same pairs.
             reducer: Combines two values of pairs with the same key. It must be associative.
-            executor: A thread pool, a process pool, or `client.get_executor()` of Dask.
+            executor: A Dask client, whose workers shuffle the pairs; or a pool, which sends them through this process.
             connect: Opens the database in a worker, such as `partial(quorate.sync.connect, url)`.
             prefix: Only these keys.
             as_of: The time of the snapshot. Default: `now`.
+            into: The keyspace for the results. Their keys and values must be what `put` accepts.
+            name: The name of the results there. They replace earlier ones, which are deleted.
+
+        Raises:
+            Fenced: A later run with the same name has begun. Errors of tasks are raised too.
         """
+        check_executor(executor, is_stored=into is not None)
+        job = BatchJob(connect, self._inner.name, mapper, reducer)
+        if into is None and not name:
+            return job.collect(executor, self.partitions(prefix, as_of=as_of))
+        if not isinstance(into, SyncRangeKeyspace) or not name:
+            raise UsageError(f"into must be a keyspace from db.ranges(), with a name; got {into!r} and {name!r}")
+        if into._inner.name == self._inner.name and to_bytes(name).startswith(to_bytes(prefix)):
+            raise UsageError(f"the results {name!r} would be input of the next run; give a prefix that excludes them")
         scans = self.partitions(prefix, as_of=as_of)
-        tasks = [executor.submit(map_span, connect, self._inner.name, mapper, reducer, scan) for scan in scans]
-        try:
-            return reduce_pairs(reducer, (task.result().items() for task in tasks))
-        finally:
-            for task in tasks:
-                task.cancel()
+        with publishing(into, to_bytes(name)) as run:
+            return job.store(executor, scans, into._inner.name, run)
 
     def run(
         self,
