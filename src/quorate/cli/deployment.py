@@ -106,20 +106,10 @@ def _probe(url: str) -> tuple[bool, str]:
         return False, f"{url}: {getattr(cause, 'reason', cause)}; check listen.http, and use https only with tls.http"
 
 
-def shared_files() -> Path:
-    """Return the directory of the files that come with the package: the checkout, or share/quorate."""
-    from importlib import metadata
-
-    root = Path(__file__).parents[3]
-    if not (root / "src" / "quorate").is_dir():  # not a checkout
-        root = next(
-            Path(f.locate()) for f in metadata.files("quorate-db") or () if f.name == "requirements.lock"
-        ).parent
-    return root
-
-
 def files(directory: Annotated[Path, typer.Argument(help="Where to copy them; must not exist.")]) -> None:
     """Copy the alert rules, the dashboard, and the files for Docker, Kubernetes and systemd."""
+    from quorate.runtime import shared_files
+
     root = shared_files()
     directory.mkdir(parents=True)
     shutil.copy(root / "requirements.lock", directory)

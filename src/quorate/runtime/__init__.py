@@ -18,6 +18,7 @@ from quorate.runtime.files import fitting_connection_count, raise_file_limit, re
 from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
 from quorate.runtime.ports import free_address
 from quorate.runtime.real import new_loop, real_env, run, worker
+from quorate.runtime.shipped import shared_files
 from quorate.runtime.systemd import report_ready
 from quorate.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
 from quorate.runtime.tls import client_context, make_certificates, plain_pem, server_context
@@ -58,6 +59,7 @@ __all__ = [
     "reserve_files",
     "run",
     "server_context",
+    "shared_files",
     "sync_directory",
     "worker",
     "write_identity",
