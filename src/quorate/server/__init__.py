@@ -27,6 +27,7 @@ from quorate.server.config import (
     parse_address,
     parse_toml,
     to_keyspaces,
+    users_in,
     with_reloadable,
 )
 from quorate.server.event_log import EventLog
@@ -135,6 +136,7 @@ __all__ = [
     "share_chunks",
     "to_keyspaces",
     "unresolved_writes",
+    "users_in",
     "with_reloadable",
     "write_record",
     "written_by",

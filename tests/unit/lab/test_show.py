@@ -25,6 +25,13 @@ def test_the_command_lists_demonstrations_and_passes_arguments():
         (["history", "A:x"], "a step must look like"),
         (["2pl", ""], "between 1 and"),
         (["2pl", "c1 r1[x]"], "must end exactly once"),
+        (["amdahl", "1", "5", "7"], r"takes \[SEED\] \[SERIAL_PERCENT\]"),
+        (["amdahl", "1", "101"], "from 1 to 100"),
+        (["merges", "L3=1"], "a step must be like"),
+        (["checklist", "no-such.toml"], "cannot read no-such.toml"),
+        (["burn-rate", "99", "no-such.yml"], "cannot read no-such.yml"),
+        (["burn-rate", "99", __file__], "has no alert"),
+        (["stellar", "all of them"], "all"),
         (["2pl", "c1", "snapshot"], "the level must be"),
     ],
 )

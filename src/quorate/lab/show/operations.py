@@ -10,7 +10,6 @@ import msgspec
 from quorate.api import connect
 from quorate.client import Connection
 from quorate.doors.http import probe
-from quorate.kernel.errors import UsageError
 from quorate.lab.campaigns import SimCluster
 from quorate.lab.show.stage import outcome, simulated, table
 from quorate.server import EventLog, Server
@@ -82,20 +81,6 @@ async def probes(world: World) -> AsyncIterator[str]:
             yield f"  {severity:8} {name}"
 
 
-def burn_rate(objective: str = "99.9") -> Iterator[str]:
-    """Compute when the rules of `monitoring/alerts.yml` detect a constant share of failures."""
-    if not objective.replace(".", "", 1).isdecimal() or not 0 < float(objective) < 100:
-        raise UsageError(f"the objective must be a percentage between 0 and 100, got {objective!r}")
-    budget, rows = 1 - float(objective) / 100, []
-    rules = ((14.4, 60, "page"), (6, 6 * 60, "page"), (1, 3 * 24 * 60, "ticket"))
-    for share in (1, 0.02, 0.008, 0.002, 0.0005):
-        rate = share / budget
-        fired = (f"{kind} after {limit / rate * minutes:,.0f} min" for limit, minutes, kind in rules if rate > limit)
-        rows.append((f"{100 * share:g} %", f"{rate:g}", f"{30 * 24 / rate:,.1f} h", next(fired, "no alert")))
-    yield f"{objective} % over 30 days allows {budget * 30 * 24 * 60:.1f} minutes of outage.\n"
-    yield table("failures|burn rate|budget lasts|condition", rows)
-
-
 def logs() -> Iterator[str]:
     """Log one event 1,000 times, another one once, and the first again a minute later."""
     handler = EventLog(stream := io.StringIO(), 1)
@@ -141,26 +126,3 @@ async def drills(world: World) -> AsyncIterator[str]:
             row.append(f"{(world.now - began) / 1e6:.0f} ms" if result.isdigit() else result)
         rows.append(row)
     yield table("drill on a follower|write through the leader|through the follower", rows)
-
-
-def checklist() -> Iterator[str]:
-    """List what to settle before a system goes into production, each with a command that helps."""
-    questions = (
-        ("How consistent must the data be?", "show history"),
-        ("What must stay available in a partition?", "show cap"),
-        ("How much latency is acceptable?", "show latency"),
-        ("How far must it scale?", "show shards"),
-        ("Which failures must it survive?", "show majorities"),
-    )
-    boxes = (
-        ("Every call has a timeout, and retries back off", "show retries"),
-        ("Repeated requests take effect once", "show idempotency"),
-        ("A failing dependency is contained", "show bulkhead"),
-        ("Acknowledged data survives a crash", "show wal"),
-        ("A former leader cannot write", "show fencing"),
-        ("Order does not depend on wall clocks", "show last-write"),
-        ("Alerts follow what users experience", "show burn-rate"),
-        ("Failures have been rehearsed", "show drills"),
-    )
-    yield table("|ask first|quorate …", ((number, *row) for number, row in enumerate(questions, 1)))
-    yield "\n" + table("|check before production|quorate …", (("☐", *row) for row in boxes))

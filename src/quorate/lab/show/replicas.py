@@ -6,6 +6,7 @@ from typing import Any
 
 from quorate.crdt import GCounter, Insert, MultiValueRegister, ORSet, PNCounter, Retain, Side, TextOperation
 from quorate.kernel import NodeId, seconds
+from quorate.kernel.errors import UsageError
 from quorate.lab.show.stage import table
 from quorate.protocols import leaderless
 from quorate.protocols.leaderless import testing as leaderless_testing
@@ -100,12 +101,21 @@ def counters() -> Iterator[str]:
     yield table("one change on each node|apart|merged", rows)
 
 
-def merges() -> Iterator[str]:
-    """Resolve concurrent writes of two leaders in three ways."""
-    here, there = MultiValueRegister(actor=1), MultiValueRegister(actor=2)
-    here.set(1)
-    here.apply(there.set(2))
-    yield f"keep both: x=1 at [L1:1, L2:0] and x=2 at [L1:0, L2:1] give {here.values}"
+def merges(steps: str = "L1=1 L2=2") -> Iterator[str]:
+    """Resolve concurrent writes of two leaders in three ways. A step is a write at L1 or L2, or `sync`."""
+    leaders, writes = {f"L{actor}": MultiValueRegister(actor=actor) for actor in (1, 2)}, []
+    for step in [*steps.split(), "sync"]:
+        name, _, value = step.partition("=")
+        if step == "sync":
+            for here, there in permutations(leaders.values()):
+                here.merge(there)
+        elif name in leaders and value.isdecimal():
+            leaders[name].set(int(value))
+            seen = dict(leaders[name].context.vector.items())
+            writes.append(f"x={value} at [L1:{seen.get(1, 0)}, L2:{seen.get(2, 0)}]")
+        else:
+            raise UsageError(f"a step must be like L1=5, L2=7 or sync, got {step!r}")
+    yield f"keep both: {' and '.join(writes) or 'no writes'} give {leaders['L1'].values}"
     cart = ORSet(actor=1)
     cart.add("milk")
     cart.apply(ORSet(actor=2).add("eggs"))

@@ -18,25 +18,33 @@ from quorate.sim import Host, LinkPolicy, World
 M = TypeVar("M", bound=Machine)
 
 
-def simulated(program: Callable[[World], AsyncIterator[str]]) -> Callable[[str], Iterator[str]]:
-    """Turn a program into a demonstration that runs in a new world, and takes its seed as an argument."""
+def simulated(program: Callable[..., AsyncIterator[str]]) -> Callable[..., Iterator[str]]:
+    """Turn a program into a demonstration that runs in a new world, and takes a seed before its own arguments."""
 
-    async def collect(world: World) -> list[str]:
-        return [line async for line in program(world)]
+    async def collect(world: World, words: tuple[str, ...]) -> list[str]:
+        return [line async for line in program(world, *words)]
 
-    def run(seed: str = "1") -> Iterator[str]:
+    def run(seed: str = "1", *words: str) -> Iterator[str]:
         if not seed.isdecimal():
             raise UsageError(f"the seed must be a whole number, got {seed!r}")
         # The failures are intended, so their warnings do not belong on the terminal.
         logging.root.addHandler(silent := logging.NullHandler())
         try:
             with World(int(seed), patch=True) as world:
-                return iter(world.run(collect(world), timeout=seconds(600)))
+                return iter(world.run(collect(world, words), timeout=seconds(600)))
         finally:
             logging.root.removeHandler(silent)
 
-    vars(run)["__signature__"] = inspect.signature(run)
+    (seed, _), (_, *own) = (inspect.signature(one).parameters.values() for one in (run, program))
+    vars(run)["__signature__"] = inspect.Signature([seed, *own])
     return functools.wraps(program)(run)
+
+
+def whole_number(word: str, what: str, most: int) -> int:
+    """Return an argument as a number from 1 to `most`. Raise UsageError."""
+    if not (word.isdecimal() and 1 <= int(word) <= most):
+        raise UsageError(f"{what} must be a whole number from 1 to {most}, got {word!r}")
+    return int(word)
 
 
 async def start_store(world: World, node_count: int = 1, **keyspaces: dict[str, Any]) -> list[str]:

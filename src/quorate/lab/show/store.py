@@ -1,17 +1,18 @@
 """The real server in simulation: durability, partitions, transactions and queries."""
 
 import asyncio
-import json
-from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
+from string import ascii_lowercase
 
 from quorate.api import connect
 from quorate.client import Transaction
-from quorate.lab.show.stage import elapsed_ms, outcome, set_round_trip, simulated, start_store, table
+from quorate.lab.campaigns import SimCluster
+from quorate.lab.show.stage import elapsed_ms, outcome, set_round_trip, simulated, start_store, table, whole_number
+from quorate.server import Index, Keyspace, Placement, RangesPart, group_of
 from quorate.services import workflows
 from quorate.sim import World
 
-_RANGES = {"by": "range", "split_at": ["b", "c"]}
+_REQUEST_COUNT = 400
 
 
 @simulated
@@ -107,49 +108,57 @@ async def saga(world: World) -> AsyncIterator[str]:
 
 
 @simulated
-async def indexes(world: World) -> AsyncIterator[str]:
-    """Search three ranges with both kinds of index."""
-    kinds = {kind: {"field": "age", "kind": kind} for kind in ("local", "global")}
-    async with connect(*await start_store(world, users={"placement": _RANGES, "indexes": kinds})) as db:
-        users = db.ranges("users")
-        for name, age in {"alice": 25, "anna": 30, "bob": 30, "charlie": 25, "dora": 28}.items():
-            await users.put(name, json.dumps({"age": age}))
-        searches = {
-            "local index, asks all ranges, age 25": await users.find("local", 25),
-            "global index, sorted by age, age 25": await users.find("global", 25),
-            "global index, ages 20 to 29": await users.find("global", low=20, high=29),
-        }
-        yield table("search|finds", [(how, b", ".join(dict(found)).decode()) for how, found in searches.items()])
+async def indexes(world: World, ranges: str = "8") -> AsyncIterator[str]:
+    """Search and write with both kinds of index, and count the ranges that get a request."""
+    placement = Placement(by="range", split_at=tuple(ascii_lowercase[1 : whole_number(ranges, "ranges", 26)]))
+    declared = {kind: Keyspace(placement, indexes={"age": Index("age", kind)}) for kind in ("local", "global")}
+    (cluster := SimCluster(world, node_count=1, keyspaces=declared)).start()
+    await asyncio.sleep(5)
+    [server], rows = cluster.servers.values(), []
+
+    async def measure(kind: str, what: str, work: Awaitable[object]) -> None:
+        part = server.node.parts[group_of(kind, "ranges")]
+        assert isinstance(part, RangesPart), "the keyspace is in ranges"
+        before = {number: replica.request_count for number, replica in part.replicas.items()}
+        result = await work
+        asked_count = sum(part.replicas[number].request_count > count for number, count in before.items())
+        found = b", ".join(dict(result)).decode() if isinstance(result, list) else ""
+        rows.append((kind, f"{asked_count} of {len(before)}", what, found))
+
+    async with connect(f"quorate://{server.redis_address}") as db:
+        for kind in declared:
+            users = db.ranges(kind)
+            for name, age in {"alice": 25, "anna": 30, "bob": 30, "charlie": 25}.items():
+                await users.put(name, {"age": age})
+            await measure(kind, "add dora, 28", users.put("dora", {"age": 28}))
+            await measure(kind, "age 25", users.find("age", 25))
+        await measure("global", "ages 20 to 29", users.find("age", low=20, high=29))
+    yield table("index|ranges asked|request|finds", rows)
 
 
 @simulated
-async def mapreduce(world: World) -> AsyncIterator[str]:
-    """Count words with one scan per range, all at one snapshot."""
-    async with connect(*await start_store(world, lines={"placement": _RANGES})) as db:
-        lines, total = db.ranges("lines"), Counter[str]()
-        for key, line in {"a": "to be", "b": "or not", "c": "to be"}.items():
-            await lines.put(key, line)
-        for number, part in enumerate(await lines.partitions(), 1):
-            words = Counter([word async for _, text in lines.scan(**part) for word in text.decode().split()])
-            total += words
-            yield f"map range {number}: {dict(words)}"
-        yield f"reduce: {dict(total)}"
+async def amdahl(world: World, serial_percent: str = "5") -> AsyncIterator[str]:
+    """Time a job of 400 requests. Workers share all but the first ones; assigning a share costs one more request."""
+    percent = whole_number(serial_percent, "the serial percentage", 100)
+    serial_count = _REQUEST_COUNT * percent // 100
 
-
-@simulated
-async def amdahl(world: World) -> AsyncIterator[str]:
-    """Divide a job among workers; assigning a share costs one write to the store."""
+    async def work(requests: range) -> None:
+        for _ in requests:
+            await db.get("input")
 
     async def job(worker_count: int) -> None:
-        await asyncio.sleep(0.05)
+        await work(range(serial_count))
         async with asyncio.TaskGroup() as workers:
             for worker in range(worker_count):
                 await db.put(f"share:{worker}", "assigned")
-                workers.create_task(asyncio.sleep(0.95 / worker_count))
+                workers.create_task(work(range(serial_count + worker, _REQUEST_COUNT, worker_count)))
 
     async with connect(*await start_store(world)) as db:
-        set_round_trip(world, 1)
-        speedups = {count: 1000 / await elapsed_ms(world, job(count)) for count in (1, 2, 4, 8, 16, 32, 64)}
-    yield "A job takes 1 s, and 5% of it cannot be divided. Assigning a share costs one write."
-    rows = [(n, f"{1 / (0.05 + 0.95 / n):.1f}", f"{gain:.1f}", "█" * round(2 * gain)) for n, gain in speedups.items()]
-    yield table("workers|Amdahl|simulated|speedup", rows)
+        set_round_trip(world, 2)
+        times_ms = {count: await elapsed_ms(world, job(count)) for count in (1, 2, 4, 8, 16, 32, 64)}
+    yield f"A job makes {_REQUEST_COUNT} reads, and {percent}% of them cannot be divided. Each share costs one write."
+    rows = []
+    for count, time_ms in times_ms.items():
+        limit, gain = 100 / (percent + (100 - percent) / count), times_ms[1] / time_ms
+        rows.append((count, f"{limit:.1f}", f"{gain:.1f}", f"{time_ms} ms", "█" * round(2 * gain)))
+    yield table("workers|Amdahl|measured|time|speedup", rows)

@@ -14,7 +14,7 @@ from quorate.server.config.keyspaces import (
     is_leaderless,
     replica_counts,
 )
-from quorate.server.config.loader import check, check_keyspaces, load, parse, to_keyspaces
+from quorate.server.config.loader import check, check_keyspaces, load, parse, to_keyspaces, users_in
 from quorate.server.config.positions import naming_lines, parse_toml
 from quorate.server.config.reload import RELOADABLE, changed_keys, with_reloadable
 from quorate.server.config.schema import Config, Limits, Listen, Storage, Timing
@@ -52,5 +52,6 @@ __all__ = [
     "parse_toml",
     "replica_counts",
     "to_keyspaces",
+    "users_in",
     "with_reloadable",
 ]
