@@ -111,7 +111,7 @@ def _counts(clients: str) -> tuple[int, ...]:
 def show(
     name: Annotated[str, typer.Argument(help="A demonstration. Without one, all are listed.")] = "",
     arguments: Annotated[
-        list[str] | None, typer.Argument(help="A seed, a schedule or a history: docs/tour.md.")
+        list[str] | None, typer.Argument(help="A seed, a schedule, a history or a file: docs/tour.md.")
     ] = None,
     code: Annotated[bool, typer.Option("--code", help="Print its code instead of running it.")] = False,
 ) -> None:

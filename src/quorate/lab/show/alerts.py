@@ -23,8 +23,8 @@ def _read_alerts(path: str = "") -> dict[str, dict[str, str]]:
     """Return the fields of each alert by its name. This reads the layout of the shipped file, and not all of YAML."""
     text = re.sub(r"(?m)(^|\s)#.*", "", read_text(Path(path or shared_files() / "monitoring" / "alerts.yml")))
     alerts = {}
-    for rule in re.split(r"(?m)^\s*- (?=\w+:)", text):
-        _, *parts = re.split(r"(?m)(?:^|[{,])\s*(\w+):(?=\s)", rule)
+    for rule in re.split(r"(?m)^ *- (?=\w+:)", text):
+        _, *parts = re.split(r"(?m)(?:^|[{,]) *(\w+):(?=\s)", rule)
         fields = {
             key: " ".join(one.split()).strip(">-|\"'} ") for key, one in zip(parts[::2], parts[1::2], strict=True)
         }

@@ -54,7 +54,7 @@ def _checks(node: Config) -> dict[str, str]:
             return ""
         return f"{kind} {place} has {count} of {len(places)} nodes" if place else f"nodes.N.{kind} is not set"
 
-    def listed(problems: dict[str, object]) -> str:
+    def listed(problems: dict[str, bool]) -> str:
         return ", ".join(problem for problem, is_found in problems.items() if is_found)
 
     sites = [node.nodes.get(number, Site()) for number in node.node_ids]

@@ -57,7 +57,8 @@ async def uber(world: World, radius_m: str = "2000") -> AsyncIterator[str]:
     }
 
     async def match(rider: str) -> tuple[str, str, str, str]:
-        search, lost = ("FROMLONLAT", *positions[rider], "BYRADIUS", radius, "m", "ASC", "COUNT", 1, "WITHDIST"), []
+        search = ("FROMLONLAT", *positions[rider], "BYRADIUS", radius, "m", "ASC", "COUNT", 1, "WITHDIST")
+        lost: list[str] = []
         while nearest := await db.execute("GEOSEARCH", "free", *search):
             [(driver, distance)] = nearest
             if await db.execute("ZREM", "free", driver):  # only one rider can remove a driver
@@ -87,8 +88,8 @@ async def zookeeper(world: World) -> AsyncIterator[str]:
 
     async def worker() -> None:
         async with connect(url) as db:
-            async for item in db.follow("config:"):
-                seen.append(item.value.decode())  # noqa: PERF401  the loop never ends
+            async for item in db.follow("config:", str):
+                seen.append(str(item.value))  # noqa: PERF401  the loop never ends
 
     async def observe(event: str) -> tuple[str, str, str]:
         await asyncio.sleep(5)
@@ -132,7 +133,7 @@ async def kafka(world: World, partitions: str = "3") -> AsyncIterator[str]:
 
 
 def stellar(choice: str = "2 of (a b c)") -> Iterator[str]:
-    """Let three banks, a, b and c, trust each other. The newcomers x and y make their own choice."""
+    """Check a network of three banks that trust each other, for several choices of the newcomers x and y."""
     banks, rows = dict.fromkeys("abc", "2 of (a b c)"), []
     for rule in dict.fromkeys((choice, "1 of (a)", "2 of (x y)")):
         search = TrustSearch(Trust(banks | dict.fromkeys("xy", rule)))
