@@ -139,10 +139,14 @@ def test_a_task_cannot_commit_if_its_run_ends_after_it_has_looked(simulate, monk
     simulate(body)
 
 
-def test_a_replaced_run_neither_publishes_nor_harms_the_later_one(simulate):
+@pytest.mark.parametrize("between_count", [0, 1])
+def test_a_replaced_run_neither_publishes_nor_harms_the_later_one(simulate, between_count):
     def body(db):
         out, first = db.ranges("out"), contextlib.ExitStack()
         first.enter_context(batch_results.publishing(out, b"index")).write(out, [(b"old", 1)])
+        for _ in range(between_count):
+            with pytest.raises(ZeroDivisionError):
+                run_job(db, lambda *_: 1 / 0)
         with batch_results.publishing(out, b"index") as second:
             second.write(out, [(b"new", 2)])
             with pytest.raises(Fenced, match="a later run"):
