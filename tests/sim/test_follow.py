@@ -65,3 +65,27 @@ def test_a_follower_ends_with_the_state_of_the_store(seed: int) -> None:
             await following
 
         world.run(main(), timeout=Duration(300 * SECOND))
+
+
+def test_a_watch_on_a_follower_does_not_wait_for_a_heartbeat() -> None:
+    """Locks, jobs and results are handed over by watches, after which the cluster is often idle."""
+    with World(1) as world:
+        cluster = SimCluster(world, node_count=3)
+        cluster.start()
+
+        async def main() -> None:
+            await asyncio.sleep(3)
+            leader = (cluster.leader() or 0) - 1
+            writer, watcher = (
+                Database(RemoteExecutor(make_env(world.lab), [cluster.address_of(place % 3)]))
+                for place in (leader, leader + 1)
+            )
+            async with watcher.watch("k") as changes:
+                for _ in range(20):
+                    await asyncio.sleep(0.013)
+                    await writer.put("k", 1)
+                    written_at = world.now
+                    await anext(changes)
+                    assert world.now - written_at < SECOND // 100
+
+        world.run(main(), timeout=seconds(60))

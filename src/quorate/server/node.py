@@ -427,6 +427,7 @@ class Node:
         self._watchers[watcher] = None
         for replica in self.replicas.values():
             replica.state.on_change = self._changed
+            replica.machine.has_listeners = True
         return self.first.state.revision
 
     def unwatch(self, watcher: Callable[[Change], None]) -> None:
@@ -435,6 +436,7 @@ class Node:
         if not self._watchers:
             for replica in self.replicas.values():
                 replica.state.on_change = None
+                replica.machine.has_listeners = False
 
     def subscribe(
         self, db: int, prefix: bytes, listener: Callable[[Change | None], None]

@@ -34,6 +34,8 @@ class Replicator(Machine):
 
     node: NodeId
     commit_index: LogIndex
+    # Set by the host while clients of this node wait for changes. A protocol may then commit here sooner.
+    has_listeners = False
 
     @classmethod
     @abstractmethod

@@ -198,7 +198,10 @@ class Raft(Elections, Membership, Reads, Following):
         if progress is None:
             marks.hit("raft: ignored a result from a node that is not a member")
             return
-        if self._note_result(role, sender, progress, message) and self._maybe_commit(role):
+        is_news = self._note_result(role, sender, progress, message)
+        if is_news and message.awaits_commit:
+            self._note_listener(role, sender, progress)
+        if is_news and self._maybe_commit(role):
             self._on_commit(role)
             if self.role is not role:
                 return

@@ -105,7 +105,9 @@ class Following(RaftState):
             # The answer to a heartbeat confirms reads, so it should not wait for the disk. Eager: it only reports
             # entries that are already durable, and that this node has seen no newer term.
             matched = LogIndex(min(matched, self.durable_index))
-        result = AppendResult(self.term, success=True, match_index=matched, round=message.round)
+        result = AppendResult(
+            self.term, success=True, match_index=matched, round=message.round, awaits_commit=self.has_listeners
+        )
         if matched <= self.durable_index:
             self._emit(Send(sender, result, eager=True))
         else:

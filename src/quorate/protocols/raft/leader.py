@@ -245,6 +245,15 @@ class Leading(RaftState):
         """Return whether replicas of this entry may be counted: only from the first entry of this term on."""
         return role.first_index <= index
 
+    def _note_listener(self, role: Leader, peer: NodeId, progress: Progress) -> None:
+        """Send a peer the commit index when its entries are committed, unless more entries follow them."""
+        if progress.match_index < self.log.last_index:
+            return
+        if self.commit_index < progress.match_index:
+            progress.awaited_index = progress.match_index
+        else:
+            self._emit(Send(peer, self._append_message(role, LogIndex(progress.match_index + 1), (), 0), eager=True))
+
     def _notify_commit(self, role: Leader) -> None:
         """Send the commit index to peers that wait for it and get no entries now."""
         shared: Shared = {}

@@ -58,6 +58,8 @@ class AppendResult(Message, frozen=True, array_like=True, gc=False, tag=True):
     round: Number = 0
     # On refusal: the refused `prev_index`, so that the leader can ignore delayed refusals.
     refused_index: Index = LogIndex(0)
+    # On success: clients of the follower wait for changes, so it wants to know at once when these entries commit.
+    awaits_commit: bool = False
 
 
 class TimeoutNow(Message, frozen=True, array_like=True, gc=False, tag=True):

@@ -34,3 +34,16 @@ def test_a_notified_peer_is_not_notified_again() -> None:
 
     assert applied(cluster, 1) == [b"for 2", b"own"]
     assert applied(cluster, 2) == [b"for 2"]
+
+
+def test_peers_with_listeners_are_notified_whether_they_answer_before_or_after_the_commit() -> None:
+    cluster = RaftCluster(5, notify_commit=False)
+    cluster.elect(1)
+    cluster.settle()
+    for node in (2, 3, 5):
+        cluster.box(node).machine.has_listeners = True
+
+    cluster.propose(1, b"own")
+    cluster.settle()
+
+    assert [node for node in range(1, 6) if applied(cluster, node)] == [1, 2, 3, 5]
