@@ -97,6 +97,19 @@ async def test_a_warm_read_and_a_commit_in_a_row_of_commits_are_one_request_each
     assert len(requests) < 20, "366 pages are read ahead"
 
 
+@simulated
+async def test_a_writer_fetches_the_pages_of_the_one_before_it_with_one_request(bed, db):
+    for number in range(4):
+        await bed.query(db, f"CREATE INDEX i{number} ON t (n + {number})")
+    await bed.query(db, "INSERT INTO t VALUES (1)")
+    async with bed.client() as other:
+        await bed.query(other, "INSERT INTO t VALUES (2)")
+    own, requests = store_of(db, "", "app").pages.keys, []
+    own.get_many = lambda names, get=own.get_many: requests.append(len(names)) or get(names)
+    await bed.query(db, "INSERT INTO t VALUES (3)")
+    assert requests == [5]
+
+
 @pytest.mark.parametrize("outcome", ["applied", "overtaken", "silent"])
 @simulated
 async def test_a_commit_whose_reply_is_lost_reports_what_has_happened(bed, db, outcome):

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from quorate.client import Database
@@ -13,6 +14,7 @@ from quorate.sql.databases.layout import BLOCK_BYTES, FANOUT, NO_TAG, TAG_BYTES,
 CACHE_BYTES: Final = 64 << 20
 EMPTY_NODE: Final = bytes(FANOUT * TAG_BYTES)
 _NO_HEAD: Final = Head()
+_TOGETHER_COUNT_MAX: Final = 16
 
 
 class PageCache:
@@ -91,8 +93,12 @@ class Pages:
         return ZEROS if tag == NO_TAG else self.cache.get(page_name(0, number, tag))
 
     async def block(self, head: Head, number: int, ahead_count: int = 0) -> bytes:
-        """Return a block, and bring some of the following ones into the cache."""
+        """Return a block, and bring some of the following ones into the cache, and those that were written with it.
+
+        A client that needs one page of a recent commit usually needs the others, such as those of the table's indexes.
+        """
         tags = await self.tags(head, 0, range(number, number + 1 + ahead_count))
+        tags.update(islice((pair for pair in head.recent.items() if pair[1] == tags[number]), _TOGETHER_COUNT_MAX))
         return (await self.load(0, tags))[number]
 
     async def tags(self, head: Head, level: int, numbers: Iterable[int]) -> dict[int, bytes]:
