@@ -5,7 +5,7 @@ STAMP := .venv/.ready
 # Tests start hundreds of processes; without cached bytecode each would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test acceptance check soak sim bench bench-parts docs fast slow quick lint types floors setup audit release
+.PHONY: demo test acceptance check soak sim bench bench-parts docs fast slow quick lint types layers floors setup audit release
 
 setup: $(STAMP)
 
@@ -38,10 +38,12 @@ types: $(STAMP)
 	@$(BIN)/mypy
 	@$(BIN)/pyright
 
-floors: $(STAMP)
+# `floors` is the old name.
+floors: layers
+layers: $(STAMP)
 	@$(BIN)/lint-imports
 
-check: lint types floors test
+check: lint types layers test
 
 # Local clusters beside each other, in alternation.
 bench: $(STAMP)
@@ -55,7 +57,7 @@ bench-parts: $(STAMP)
 docs: $(STAMP)
 	@$(BIN)/python tools/build_docs.py
 
-# The judges' hottest modules compiled from the same source (needs a C compiler), and back.
+# The checkers' hottest modules compiled from the same source (needs a C compiler), and back.
 fast: $(STAMP)
 	@$(BIN)/python tools/compile_hot.py
 
@@ -82,7 +84,7 @@ LEVEL ?= loop
 sim: $(STAMP)
 	@$(BIN)/quorate sim --seed $(SEED) --level $(LEVEL) --trace
 
-# New seeds for so many hours, then the long searches and the fuzzers: make soak HOURS=8
+# New seeds for this many hours, then the long searches and the fuzzers: make soak HOURS=8
 HOURS ?= 1
 soak: $(STAMP)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris==3.0.0

@@ -37,7 +37,7 @@ def _open(env: Env, config: Config, stack: contextlib.ExitStack) -> Tracer:
     try:
         from quorate.api.otlp import Collector
     except ImportError as cause:
-        raise ValueError("OpenTelemetry's exporter is missing: pip install 'quorate-db[tracing]'") from cause
+        raise ValueError("OpenTelemetry's exporter is missing: install Quorate with the extra 'tracing'") from cause
     url = settings.endpoint.rstrip("/").removesuffix("/v1/traces") + "/v1/traces" if settings.endpoint else None
     collector = Collector(url, {"service.name": "quorate", "service.instance.id": f"{config.cluster}-{config.node}"})
     tracer = Tracer(env, collector.add, sample)

@@ -84,7 +84,7 @@ def make_certificates(
     if not all(host and host.isascii() for host in hosts):
         raise UsageError(f"hosts must be addresses or ASCII names, got {list(hosts)}")
     if importlib.util.find_spec("cryptography") is None:
-        raise UsageError("creating certificates needs the cryptography package: pip install 'quorate-db[tls]'")
+        raise UsageError("creating certificates needs the cryptography package: install Quorate with the extra 'tls'")
     from quorate.runtime.authority import create_authority, issue
 
     if not (renews or (directory / "ca.pem").exists()):

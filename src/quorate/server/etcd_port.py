@@ -15,7 +15,7 @@ from quorate.server.raft_recovery import SYSTEM_DB
 try:
     from quorate.doors.etcd import EtcdServer, Replica
 except ModuleNotFoundError as cause:
-    raise ConfigError(f"listen.etcd needs the package {cause.name}: pip install 'quorate-db[etcd]'") from cause
+    raise ConfigError(f"listen.etcd needs the package {cause.name}: install Quorate with the extra 'etcd'") from cause
 
 log = logging.getLogger("quorate.server")
 

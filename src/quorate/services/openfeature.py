@@ -12,7 +12,9 @@ try:
     from openfeature.flag_evaluation import FlagResolutionDetails, Reason
     from openfeature.provider import AbstractProvider, Metadata
 except ImportError as cause:
-    raise ImportError("the OpenFeature provider needs an extra: pip install 'quorate-db[openfeature]'") from cause
+    raise ImportError(
+        "the OpenFeature provider needs openfeature-sdk: install Quorate with the extra 'openfeature'"
+    ) from cause
 
 
 class _AnyFlags(Protocol):

@@ -5,7 +5,7 @@ from importlib.util import find_spec
 from quorate.kernel.errors import UsageError
 
 if find_spec("apsw") is None:
-    raise UsageError("SQL needs the package apsw: pip install 'quorate-db[sql]'")
+    raise UsageError("SQL needs the package apsw: install Quorate with the extra 'sql'")
 
 from quorate.sql.asynchronous import AsyncDatabase, open_async
 from quorate.sql.connection import Connection, Cursor

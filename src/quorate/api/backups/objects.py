@@ -76,7 +76,7 @@ class _Bucket:
         try:
             from obstore import exceptions, store
         except ImportError as cause:
-            raise UsageError("s3:// needs the package obstore: pip install 'quorate-db[s3]'") from cause
+            raise UsageError("s3:// needs the package obstore: install Quorate with the extra 's3'") from cause
         self._url, self._errors = url, exceptions
         with self._translated():
             self._store = store.S3Store.from_url(url)

@@ -141,7 +141,7 @@ def arrow_reader(pages: Iterable[list[tuple[bytes, bytes]]], *, is_text: bool) -
     try:
         import pyarrow as pa
     except ImportError as cause:
-        raise UsageError("to_arrow needs pyarrow: pip install 'quorate-db[arrow]'") from cause
+        raise UsageError("to_arrow needs pyarrow: install Quorate with the extra 'arrow'") from cause
     kind = pa.string() if is_text else pa.binary()
     schema = pa.schema({"key": kind, "value": kind})
 

@@ -78,7 +78,9 @@ def compare_placements(
         try:
             single_ns, batch_ns = lookup_ns(placement, key_count)
         except ModuleNotFoundError as cause:
-            raise UsageError("the comparison of placements needs NumPy: pip install 'quorate-db[numpy]'") from cause
+            raise UsageError(
+                "the comparison of placements needs NumPy: install Quorate with the extra 'numpy'"
+            ) from cause
         row = compare(
             placement,
             newcomer=node_count + 1,

@@ -35,7 +35,7 @@ class DaskEngine:
         try:
             import distributed
         except ImportError as cause:
-            raise UsageError("this engine needs Dask: pip install 'quorate-db[dask]'") from cause
+            raise UsageError("this engine needs Dask: install Quorate with the extra 'dask'") from cause
         self._cluster: Any = None
         if address is None:
             with _workers_ignore_interrupts():

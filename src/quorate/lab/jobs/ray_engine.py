@@ -33,7 +33,7 @@ class RayEngine:
         try:
             import ray
         except ImportError as cause:
-            raise UsageError("this engine needs Ray: pip install 'quorate-db[ray]'") from cause
+            raise UsageError("this engine needs Ray: install Quorate with the extra 'ray'") from cause
         self._ray: Any = ray
         options: dict[str, Any] = {"log_to_driver": False, "logging_level": logging.CRITICAL}
         if address is None:
@@ -45,7 +45,9 @@ class RayEngine:
         try:
             ray.init(**options)
         except ImportError as cause:
-            raise UsageError(f"this engine needs Ray's client: pip install 'quorate-db[ray]' ({cause})") from cause
+            raise UsageError(
+                f"this engine needs Ray's client: install Quorate with the extra 'ray' ({cause})"
+            ) from cause
         except (OSError, RuntimeError, ValueError, ray.exceptions.RayError) as cause:
             hint = "" if address is None else "; a cluster that asks for a token needs RAY_AUTH_MODE=token here too"
             raise EngineFailed(f"no Ray cluster answers at {address or 'this machine'}: {cause}{hint}") from cause

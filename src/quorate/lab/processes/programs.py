@@ -50,4 +50,4 @@ def client_library(name: str) -> Any:
     try:
         return importlib.import_module(name)
     except ImportError as cause:
-        raise errors.UsageError(f"this needs the package {name}: pip install 'quorate-db[trial]'") from cause
+        raise errors.UsageError(f"this needs the package {name}: install Quorate with the extra 'trial'") from cause

@@ -14,7 +14,7 @@ def sodium() -> Any:  # Any: a module
     try:
         from nacl import bindings
     except ImportError as cause:
-        raise ConfigError("signatures need the package PyNaCl: pip install 'quorate-db[bft]'") from cause
+        raise ConfigError("signatures need the package PyNaCl: install Quorate with the extra 'bft'") from cause
     return bindings
 
 

@@ -55,7 +55,7 @@ class Keyring:
         try:
             from cryptography.hazmat.primitives.ciphers.aead import AESGCM
         except ImportError as cause:
-            raise ConfigError("encryption needs the extra quorate-db[tls]") from cause
+            raise ConfigError("encryption needs cryptography: install Quorate with the extra 'tls'") from cause
         key_id = hashlib.sha256(b"quorate swim key id" + key).digest()[:KEY_ID_BYTES]
         self._ciphers.setdefault(key_id, AESGCM(key))
         return key_id

@@ -16,7 +16,7 @@ from quorate.services.telemetry import observe, trace_headers
 try:
     import httpx
 except ImportError as cause:
-    raise UsageError("a transport needs the package httpx: pip install 'quorate-db[http]'") from cause
+    raise UsageError("a transport needs the package httpx: install Quorate with the extra 'http'") from cause
 
 # RFC 9110, section 9.2.2.
 _IDEMPOTENT: Final = ("GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE")

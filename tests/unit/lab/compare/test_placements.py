@@ -35,5 +35,5 @@ def test_one_placement_can_be_drawn_and_none_is_refused(monkeypatch: pytest.Monk
 def test_numpy_is_named_if_it_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     """The package works without it; only this comparison needs it."""
     monkeypatch.setitem(sys.modules, "numpy", None)
-    with pytest.raises(UsageError, match=r"needs NumPy: pip install 'quorate-db\[numpy\]'"):
+    with pytest.raises(UsageError, match=r"needs NumPy: install Quorate with the extra 'numpy'"):
         compare_placements(node_count=3, key_count=1000)
