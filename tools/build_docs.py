@@ -2,6 +2,7 @@
 
 import html
 import re
+import runpy
 import sys
 from collections.abc import Sequence
 from functools import cache
@@ -35,6 +36,7 @@ a { color: var(--link); text-decoration: none } a:hover { text-decoration: under
 h1, h2, h3 { line-height: 1.25 } h2 { margin-top: 2.2rem }
 pre, code { font: .86em/1.45 ui-monospace, monospace; background: var(--code); border-radius: 4px }
 code { padding: .1em .3em } pre { padding: .9rem 1rem; overflow-x: auto } pre code { padding: 0 }
+h2 + pre, h3 + pre { white-space: pre-wrap }
 table { border-collapse: collapse; display: block; overflow-x: auto; font-size: .93rem }
 th, td { text-align: left; vertical-align: top; padding: .35rem .7rem; border-bottom: 1px solid var(--line) }
 img { max-width: 100%; border: 1px solid var(--line); border-radius: 6px }
@@ -162,9 +164,19 @@ def navigation(current: Path, titles: dict[Path, str], root: Path) -> str:
     return "\n".join(lines)
 
 
+def reference(root: Path) -> dict[Path, str]:
+    """Return the pages of the API reference, which exist only in the site, and the page that lists them."""
+    modules = runpy.run_path(str(Path(__file__).with_name("api_reference.py")))["pages"]()
+    front = root / "docs" / "api.md"
+    listed = "".join(f"\n- [{name}](api/{name}.md)" for name in modules)
+    texts = {root / "docs" / "api" / f"{name}.md": text for name, text in modules.items()}
+    return {front: front.read_text(encoding="utf-8") + listed, **texts}
+
+
 def build(target: Path, root: Path = ROOT) -> int:
     """Write the site; return the number of pages."""
-    parsed = {page: parse(page.read_text(encoding="utf-8")) for page in pages(root)}
+    texts = {page: page.read_text(encoding="utf-8") for page in pages(root)} | reference(root)
+    parsed = {page: parse(text) for page, text in texts.items()}
     ordered = sorted(parsed, key=lambda page: (len(output_of(page, root).parts) > 1, output_of(page, root).parent))
     titles = {page: title_of(parsed[page], page) for page in ordered}
     renderer = RendererHTML()

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import typer
 
+import quorate
 from quorate.cli import app
 from quorate.client import SessionForgotten
 from quorate.kernel import errors
@@ -80,6 +81,12 @@ def test_the_site_is_built_and_its_own_links_hold(site: dict[str, Any], tmp_path
     ]
     assert len(files) == count
     assert broken == []
+    assert 'href="api/quorate.sync.html"' in (tmp_path / "api.html").read_text(encoding="utf-8")
+    reference = "".join(file.read_text(encoding="utf-8") for file in (tmp_path / "api").iterdir())
+    assert [name for name in quorate.__all__ if f">{name}</h2>" not in reference] == ["__version__"]
+    assert [name for name in ("AppQueue.put", "SyncQueue.put", "Run.signal") if f">{name}</h3>" not in reference] == []
+    assert "lock(name: str | bytes, *, lease: Span = 15.0, wait: bool = True)" in reference
+    assert "Write only if the key has this version" in reference
 
 
 def test_every_decision_has_all_its_parts_and_is_listed() -> None:
@@ -120,6 +127,13 @@ def test_no_page_tells_of_the_machine_on_which_it_was_written(site: dict[str, An
         for match in LOCAL.finditer(page.read_text(encoding="utf-8"))
     ]
     assert found == []
+
+
+def test_nothing_suggests_installing_quorate_from_an_index(site: dict[str, Any]) -> None:
+    """Quorate is not on one, so the name could belong to another project there."""
+    command = re.compile(r"pip3? install ['\"]?quorate[\w-]*+(?:\[[\w,]*\])?+(?! @ git)")
+    files = [*site["pages"](), *(ROOT / "src").rglob("*.py"), *(ROOT / "examples").rglob("*.py")]
+    assert [file.name for file in files if command.search(file.read_text(encoding="utf-8"))] == []
 
 
 def test_every_command_that_a_page_shows_exists(site: dict[str, Any]) -> None:

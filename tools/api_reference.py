@@ -1,0 +1,136 @@
+"""The API reference as Markdown, from signatures and docstrings. `build_docs.py` puts it into the site."""
+
+import contextlib
+import importlib
+import inspect
+import re
+import sys
+import warnings
+from collections.abc import Iterator
+from typing import Any
+
+# Modules below `quorate`. A name that several of them export is described in the first.
+MODULES = (
+    "",
+    ".sync",
+    ".services.workflows",
+    ".services",
+    ".client",
+    ".sql",
+    ".testing",
+    ".resilience",
+    ".sim",
+    ".check",
+    ".clocks",
+    ".crdt",
+    ".sketches",
+    ".placement",
+)
+# Classes of these packages are described if a public function returns them, even if no module exports them.
+HANDLES = ("quorate.api", "quorate.client", "quorate.services", "quorate.sql")
+
+
+def is_ours(value: Any) -> bool:
+    return str(getattr(value, "__module__", "")).startswith("quorate")
+
+
+def exports(module: Any) -> list[tuple[str, Any]]:
+    """Return the public names of a module with their values, except deprecated ones."""
+    found = []
+    with warnings.catch_warnings(action="error", category=DeprecationWarning):
+        for name in sorted(module.__all__):
+            with contextlib.suppress(DeprecationWarning):
+                found.append((name, getattr(module, name)))
+    return found
+
+
+def signature(name: str, value: Any, *, is_method: bool = False) -> str:
+    """Return a call with its types and defaults."""
+    try:
+        found = inspect.signature(value)
+    except (TypeError, ValueError, NameError):  # built in, or a Struct with a type that only checkers import
+        return name
+    parameters = list(found.parameters.values())[is_method:]
+    found = found.replace(parameters=parameters)
+    if inspect.isclass(value) or hasattr(value, "__wrapped__"):  # a wrapper returns something else than its original
+        found = found.replace(return_annotation=found.empty)
+    text = re.sub(r"\b(?:quorate|typing|collections)(?:\.[a-z_]+)*\.| at 0x\w+", "", f"{name}{found}")
+    text = text.replace("float | str | datetime.timedelta", "Span")
+    return f"async {text}" if inspect.iscoroutinefunction(value) else text
+
+
+def prose(value: Any) -> str:
+    """Return a docstring as Markdown. Paragraphs with indented lines or examples keep their layout."""
+    text = inspect.cleandoc(value.__doc__ or "") if inspect.isclass(value) else inspect.getdoc(value) or ""
+    parts = re.split(r"\n\n(?=\S)", text)
+    return "\n\n".join(
+        f"````text\n{part}\n````" if re.search(r"^( |>>>)", part, re.MULTILINE) else part for part in parts
+    )
+
+
+def members(kind: type) -> Iterator[tuple[str, Any, bool]]:
+    """Yield the name and value of each public method and property, and whether its first parameter is the object."""
+    names = dict.fromkeys(name for base in kind.__mro__ if is_ours(base) for name in vars(base))
+    for name in sorted(name for name in names if not name.startswith("_")):
+        value = getattr(kind, name, None)
+        if inspect.isroutine(value) or isinstance(value, property):
+            yield name, value, inspect.isfunction(inspect.getattr_static(kind, name))
+
+
+def returned(function: Any) -> Iterator[type]:
+    """Yield the classes that the return annotation of a function names."""
+    function = function.fget if isinstance(function, property) else function
+    if inspect.isclass(original := inspect.unwrap(function)):  # a factory, such as App.queue
+        yield original
+    for one in (function, original):
+        scope = getattr(one, "__globals__", {})
+        hint = getattr(one, "__annotations__", {}).get("return")
+        for module, name in re.findall(r"(?:([\w.]+)\.)?([A-Z]\w+)", str(hint)):
+            kind = getattr(sys.modules.get(module), name, None) or scope.get(name)
+            if inspect.isclass(kind) and kind.__module__.startswith(HANDLES):
+                yield kind
+
+
+def blocking_classes() -> list[type]:
+    """Return the classes of the synchronous API. Its methods have the annotations of the asynchronous ones."""
+    modules = [module for name, module in sorted(sys.modules.items()) if name.startswith("quorate.api.blocking.")]
+    classes = [kind for module in modules for _name, kind in inspect.getmembers(module, inspect.isclass)]
+    return [kind for kind in classes if kind.__name__.startswith("Sync")]
+
+
+def section(name: str, value: Any, handles: list[type]) -> Iterator[str]:
+    """Yield the paragraphs for a function or class, and add the classes that it returns to `handles`."""
+    yield f"## {name}\n\n```python\n{signature(name, value)}\n```\n\n{prose(value)}"
+    if not inspect.isclass(value):
+        handles.extend(returned(value))
+        return
+    if bases := [f"`{base.__name__}`" for base in value.__bases__ if is_ours(base)]:
+        yield f"Derives from {', '.join(bases)}."
+    for key, member, is_method in members(value):
+        call = key if isinstance(member, property) else signature(key, member, is_method=is_method)
+        yield f"### {name}.{key}\n\n```python\n{call}\n```\n\n{prose(member)}"
+        handles.extend(returned(member))
+
+
+def pages() -> dict[str, str]:
+    """Return the page of each module, by its name."""
+    modules = [importlib.import_module(f"quorate{name}") for name in MODULES]
+    owners: dict[int, str] = {}
+    exported = {module: exports(module) for module in modules}
+    for module, values in exported.items():
+        for _name, value in values:
+            owners.setdefault(id(value), module.__name__)
+    found = {}
+    for module, values in exported.items():
+        parts, handles = [], blocking_classes() if module.__name__ == "quorate.sync" else []
+        for name, value in values:
+            if owners[id(value)] == module.__name__ and (inspect.isclass(value) or inspect.isroutine(value)):
+                parts += section(name, value, handles)
+        for kind in handles:  # grows meanwhile
+            if id(kind) not in owners:
+                owners[id(kind)] = module.__name__
+                parts += section(kind.__name__, kind, handles)
+        names = re.findall(r"^## (\w+)$", "\n".join(parts), re.MULTILINE)
+        contents = " · ".join(f"[{name}](#{name.lower()})" for name in names)
+        found[module.__name__] = "\n\n".join([f"# {module.__name__}", prose(module), contents, *parts]) + "\n"
+    return found
