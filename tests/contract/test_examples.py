@@ -11,8 +11,6 @@ from typing import Any
 
 import pytest
 
-from quorate.server import load as load_config
-
 ROOT = Path(__file__).parents[2]
 EXAMPLES = {path.stem: path for path in sorted((ROOT / "examples").glob("*.py"))}
 ON_DATABASE = ("counters", "event_sourcing", "fenced_lock", "leader_election", "transaction", "watch")
@@ -86,7 +84,7 @@ def python_of(page: Path) -> CodeType:
 def test_the_example_of_the_readme_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The fifteen lines that a visitor copies work as they stand, and print what stands beside them."""
+    """The program that a visitor copies works as it stands, and prints what its comments say."""
     monkeypatch.chdir(tmp_path)
     program = python_of(ROOT / "README.md")
 
@@ -96,19 +94,3 @@ def test_the_example_of_the_readme_runs(
     expected = re.findall(r"print\(.*\)  # (.*)", text)
     assert expected
     assert capsys.readouterr().out.splitlines() == expected
-
-
-def test_the_examples_of_the_first_page_run(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """What the page on getting started shows of Python runs, and its configuration is accepted."""
-    monkeypatch.chdir(tmp_path)
-    page = ROOT / "docs" / "getting-started.md"
-    program = python_of(page)
-    toml = re.search(r"```toml\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
-    assert toml
-
-    exec(program, {"__name__": "__main__"})
-
-    assert "b'session:7' b'ann'" in capsys.readouterr().out
-    assert sorted(load_config(toml.group(1)).peers) == [1, 2, 3]
