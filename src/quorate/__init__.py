@@ -1,4 +1,4 @@
-"""Quorate: a replicated store that speaks Redis, with a deterministic simulator and history checkers.
+"""Quorate: one cluster for the tables, keys, cache, locks, jobs and workflows of a Python application.
 
 Example:
     >>> import quorate.sync

@@ -95,8 +95,8 @@ def test_a_world_does_not_know_what_it_runs(world: str) -> None:
     assert found == []
 
 
-def test_the_picture_of_the_floors_shows_every_package() -> None:
-    """Who adds a package shows on which floor it stands."""
+def test_the_picture_of_the_layers_shows_every_package() -> None:
+    """A new package needs its layer in the picture."""
     picture = re.search(r"```text\n(.*?)```", (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8"), re.DOTALL)
     assert picture
     shown = set(re.findall(r"\w+", " ".join(line[:32] for line in picture.group(1).splitlines())))
