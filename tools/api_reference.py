@@ -91,11 +91,11 @@ def returned(function: Any) -> Iterator[type]:
                 yield kind
 
 
-def blocking_classes() -> list[type]:
+def blocking_classes() -> dict[str, type]:
     """Return the classes of the synchronous API. Its methods have the annotations of the asynchronous ones."""
     modules = [module for name, module in sorted(sys.modules.items()) if name.startswith("quorate.api.blocking.")]
     classes = [kind for module in modules for _name, kind in inspect.getmembers(module, inspect.isclass)]
-    return [kind for kind in classes if kind.__name__.startswith("Sync")]
+    return {kind.__name__: kind for kind in classes if kind.__name__.startswith("Sync")}
 
 
 def section(name: str, value: Any, handles: list[type]) -> Iterator[str]:
@@ -117,12 +117,14 @@ def pages() -> dict[str, str]:
     modules = [importlib.import_module(f"quorate{name}") for name in MODULES]
     owners: dict[int, str] = {}
     exported = {module: exports(module) for module in modules}
+    sync = sys.modules["quorate.sync"]
+    exported[sync] = sorted((dict(exported[sync]) | blocking_classes()).items())
     for module, values in exported.items():
         for _name, value in values:
             owners.setdefault(id(value), module.__name__)
     found = {}
     for module, values in exported.items():
-        parts, handles = [], blocking_classes() if module.__name__ == "quorate.sync" else []
+        parts, handles = [], []
         for name, value in values:
             if owners[id(value)] == module.__name__ and (inspect.isclass(value) or inspect.isroutine(value)):
                 parts += section(name, value, handles)
