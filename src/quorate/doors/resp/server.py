@@ -8,7 +8,7 @@ from typing import Final
 from quorate.deprecated import old_code
 from quorate.doors.access import Users, configured_users
 from quorate.doors.resp import commands
-from quorate.doors.resp.access import Accounts
+from quorate.doors.resp.accounts import Accounts
 from quorate.doors.resp.blocking import Blocking
 from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.connection import Connection
