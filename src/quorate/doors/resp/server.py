@@ -1,4 +1,4 @@
-"""The Redis server of a node: accepts connections and holds their shared state."""
+"""The Redis server of a node: accepts connections, closes idle ones, and stops them all."""
 
 import asyncio
 import ssl
@@ -6,37 +6,25 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.deprecated import old_code
-from quorate.doors.access import Users, configured_users
+from quorate.doors.access import Users
 from quorate.doors.resp import commands
-from quorate.doors.resp.accounts import Accounts
-from quorate.doors.resp.blocking import Blocking
 from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.connection import Connection
-from quorate.doors.resp.memory import ClientMemory
-from quorate.doors.resp.notifications import Notifications
-from quorate.doors.resp.pubsub import PubSub
-from quorate.doors.resp.sentinel import Sentinel
-from quorate.doors.resp.settings import Settings
-from quorate.doors.resp.tracking import Tracking
-from quorate.doors.resp.watches import Watches
-from quorate.env import Address, Env, Listener, Timer, Tracer
-from quorate.kernel import SECOND, Duration, seconds
+from quorate.doors.resp.shared import SharedState
+from quorate.env import Address, Env, Listener, Timer
+from quorate.kernel import SECOND, seconds
 from quorate.kernel.errors import UsageError
 from quorate.replication import Timings
-from quorate.store import Backend, ReplyError
+from quorate.store import Backend
 
 _HOUSEKEEPING_INTERVAL: Final = SECOND
 # Clients that wait for elements get an error when the node had no leader for this long, as other requests do.
 _LEADERLESS_MAX: Final = seconds(5)
-# The end of this event loop iteration.
-_SOON: Final = Duration(0)
-_STOPPING: Final = ReplyError("UNREACHABLE", "the node is stopping; connect to another one")
-_TOO_MANY: Final = ReplyError("ERR", "max number of clients reached")
 
 assert commands.__name__, "importing the package registers the commands"
 
 
-class RespServer:
+class RespServer(SharedState):
     """Serves the Redis protocol, versions 2 and 3, in front of a backend.
 
     Args:
@@ -58,57 +46,15 @@ class RespServer:
         timings: Timings | None = None,
         users: Users | None = None,
     ) -> None:
-        self.env = env
-        self.clock = env.clock
-        self.backend = backend
-        self.config = config or RespConfig()
-        passwords = {"default": self.config.password or "", **self.config.users}
-        self.users = users or Users(env, configured_users(passwords, {}))
-        self.accounts = Accounts(self, self.users)
-        self.pubsub = PubSub()
-        self.sentinel = Sentinel(self)
-        # Returns the address at which the configuration says that clients reach this node, if it does.
-        self.announced_address: Callable[[], str] = lambda: ""
-        self.watches = Watches(backend)
-        self.timings = timings or Timings(env.clock)
-        self.tracer: Tracer | None = None
-        # Returns the reply to QUORATE.REPORT; None if the backend is not a node.
-        self.report: Callable[[], bytes] | None = None
-        self.is_witness: Callable[[], bool] = lambda: False
-        # Whether the cluster has the format for long values.
-        self.allows_long_values: Callable[[], bool] = lambda: True
-        self.settings = Settings(self.config, Notifications(backend, self.pubsub), self.timings)
-        self.tracking = Tracking(self)
-        self.memory = ClientMemory(self.config)
-        self.blocking = Blocking(backend, self.clock)
-        self.address: Address | None = None
+        super().__init__(env, backend, config, timings, users)
         self.new_connection: Callable[[RespServer, int], Connection] = Connection
         if self.config.has_old_limits:
             old_code("resp").apply_limits(self)
-        # Open connections by id, oldest first / those that do not read their replies.
-        self.connections: dict[int, Connection] = {}
-        self.blocked: dict[int, Connection] = {}
-        # Monotonic time until which CLIENT PAUSE lasts (0: not paused), and whether it also holds reads.
-        self.pause_until_ns = 0
-        self.pause_holds_reads = False
-        self.started_ns = self.clock.now()
-        # Counters since the start, or since CONFIG RESETSTAT.
-        self.accepted_count = 0
-        self.refused_count = 0
-        self.command_count = 0
-        self.error_count = 0
-        self.overrun_count = 0
-        self.received_bytes = 0
-        self.sent_bytes = 0
         self._last_id = 0
-        self._unflushed: dict[Connection, None] = {}
         self._listeners: list[Listener] = []
-        self._pause_timer: Timer | None = None
         self._housekeeping_timer: Timer | None = None
         # When the node had a leader for the last time while clients waited for elements.
         self._led_at_ns = self.clock.now()
-        self._is_stopping = False
-        self._closed: asyncio.Event | None = None
 
     # -- lifecycle --------
 
@@ -157,76 +103,6 @@ class RespServer:
     def _make_connection(self) -> Connection:
         self._last_id += 1
         return self.new_connection(self, self._last_id)
-
-    def admit(self, connection: Connection) -> ReplyError | None:
-        """Register a new connection, or return why it is refused."""
-        room_count = self.config.connection_count_max - len(self.connections) + len(self.accounts.strangers.connections)
-        self.accounts.drop_strangers(min(self.config.stranger_count_max, room_count) - 1)
-        if len(self.connections) >= self.config.connection_count_max or self._is_stopping:
-            self.refused_count += 1
-            return _STOPPING if self._is_stopping else _TOO_MANY
-        self.accepted_count += 1
-        self.connections[connection.id] = connection
-        if self.pause_until_ns:
-            connection.update_plain()
-        return None
-
-    def forget(self, connection: Connection) -> None:
-        """Remove a closed connection."""
-        self.connections.pop(connection.id, None)
-        connection.account.connections.pop(connection, None)
-        self.blocked.pop(connection.id, None)
-        self._unflushed.pop(connection, None)
-        self.memory.update(connection, 0)
-        if self._closed is not None and not self.connections:
-            self._closed.set()
-
-    # -- shared by connections --------
-
-    def database_number(self, text: bytes) -> int | None:
-        """Parse a database number; return None if it is invalid."""
-        return int(text) if text.isdigit() and len(text) < 6 and int(text) < self.settings.database_count else None
-
-    def flush_soon(self, connection: Connection) -> None:
-        """Flush a connection at the end of this event loop iteration."""
-        if not self._unflushed:
-            self.clock.call_after(_SOON, self._flush_all)
-        self._unflushed[connection] = None
-
-    def _flush_all(self) -> None:
-        unflushed, self._unflushed = self._unflushed, {}
-        for connection in unflushed:
-            connection.flush()
-
-    # -- CLIENT PAUSE --------
-
-    def is_paused(self, *, is_write: bool) -> bool:
-        """Return whether CLIENT PAUSE holds store commands of this kind."""
-        return self.pause_until_ns > 0 and (is_write or self.pause_holds_reads)
-
-    def pause(self, span: Duration, *, holds_reads: bool) -> None:
-        """Hold commands of all clients. A pause in progress can only become longer and stricter."""
-        until_ns = self.clock.now() + span
-        if self.pause_until_ns:
-            until_ns = max(until_ns, self.pause_until_ns)
-            holds_reads = holds_reads or self.pause_holds_reads
-        self.pause_until_ns = until_ns
-        self.pause_holds_reads = holds_reads
-        if self._pause_timer is not None:
-            self._pause_timer.cancel()
-        self._pause_timer = self.clock.call_after(Duration(until_ns - self.clock.now()), self.unpause)
-        for connection in self.connections.values():
-            connection.update_plain()
-
-    def unpause(self) -> None:
-        """Resume commands held by `pause`."""
-        self.pause_until_ns = 0
-        if self._pause_timer is not None:
-            self._pause_timer.cancel()
-            self._pause_timer = None
-        for connection in list(self.connections.values()):
-            connection.update_plain()
-            connection.flush()
 
     # -- housekeeping --------
 
@@ -280,8 +156,3 @@ class RespServer:
             "command_errors": self.error_count,
             "messages_delivered_total": self.pubsub.delivered_count,
         }
-
-    def reset_counters(self) -> None:
-        """Reset the counters of CONFIG RESETSTAT."""
-        self.accepted_count = self.refused_count = self.command_count = self.error_count = 0
-        self.overrun_count = self.received_bytes = self.sent_bytes = self.pubsub.delivered_count = 0
