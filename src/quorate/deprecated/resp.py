@@ -5,6 +5,7 @@ from functools import partial
 from quorate.doors.resp import RespServer
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.parser import Request
+from quorate.doors.resp.shared import SharedState
 from quorate.doors.resp.waiters import Waiter
 from quorate.server import Limits
 from quorate.store import Command, ReplyError, find, keys_of, leaderless, transaction_parts
@@ -65,7 +66,7 @@ def apply_limits(server: RespServer, limits: Limits | None = None) -> None:
     server.new_connection = partial(_LimitedConnection, limits=limits)
 
 
-def output_limit(self: RespServer, connection: Connection) -> int:
+def output_limit(self: SharedState[Connection], connection: Connection) -> int:
     """Return how many bytes may wait for a client that does not read them."""
     is_subscriber = connection.session is not None and connection.session.is_subscriber
     return self.config.push_bytes_max if is_subscriber else self.config.output_bytes_max

@@ -3,13 +3,10 @@
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from quorate.env import Span
 from quorate.store import etcd
-
-if TYPE_CHECKING:
-    from quorate.doors.etcd.server import Connection
 
 REQUEST_BYTES_MAX: Final = 1536 << 10
 HEAD_BYTES_MAX: Final = 8 << 10
@@ -27,6 +24,43 @@ def too_large() -> etcd.EtcdError:
     return etcd.EtcdError(etcd.Code.INVALID_ARGUMENT, "request is too large")
 
 
+class Budget(Protocol):
+    """The memory and the processor time that all connections share."""
+
+    def note_bytes(self, size_bytes: int) -> None:
+        """Count memory that a connection may now hold."""
+
+    async def pace(self, size_bytes: int) -> None:
+        """Wait for a turn that has time to decode a request."""
+
+
+class Carrier(Protocol):
+    """A connection, as its calls and its HTTP session see it."""
+
+    host: str
+    running: "dict[Call, asyncio.Task[None]]"
+    is_writable: bool
+
+    @property
+    def server(self) -> Budget:
+        """The limits of the port."""
+
+    def data_received(self, data: bytes) -> None:
+        """Process bytes from the client."""
+
+    def hold_input(self, *, is_held: bool) -> None:
+        """Stop or continue reading."""
+
+    def begin(self, call: "Call") -> None:
+        """Start to answer a call."""
+
+    def write(self, data: bytes) -> None:
+        """Send bytes."""
+
+    def close(self) -> None:
+        """Close after the pending output."""
+
+
 class Call(ABC):
     """Requests from a client, and responses to it.
 
@@ -36,7 +70,7 @@ class Call(ABC):
         headers: By name in lower case.
     """
 
-    def __init__(self, connection: "Connection", name: str, headers: dict[bytes, bytes]) -> None:
+    def __init__(self, connection: Carrier, name: str, headers: dict[bytes, bytes]) -> None:
         self.connection = connection
         self.name = name
         self.headers = headers

@@ -1,19 +1,16 @@
 """The JSON gateway: the same methods as POST requests of HTTP/1.1, and `/version` and the probes of health."""
 
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import h11
 import msgspec
 
-from quorate.doors.etcd.call import BATCH_COUNT_MAX, REQUEST_BYTES_MAX, STREAMING, Call, too_large
+from quorate.doors.etcd.call import BATCH_COUNT_MAX, REQUEST_BYTES_MAX, STREAMING, Call, Carrier, too_large
 from quorate.doors.etcd.codec import Decoder, to_json
 from quorate.doors.etcd.probes import PROBES, Report
 from quorate.doors.http import BoundedHttp
 from quorate.store import etcd
-
-if TYPE_CHECKING:
-    from quorate.doors.etcd.server import Connection
 
 _BODY_BYTES_MAX: Final = REQUEST_BYTES_MAX * 4 // 3  # Base64
 _NAMES: Final = {
@@ -100,7 +97,7 @@ class _Exchange(Call):
 class GatewaySession:
     """One HTTP/1.1 connection. A call begins when its whole body has arrived."""
 
-    def __init__(self, connection: "Connection") -> None:
+    def __init__(self, connection: Carrier) -> None:
         self.connection = connection
         # At most one, with the key 0.
         self.calls: dict[int, _Exchange] = {}

@@ -6,17 +6,14 @@ validated, because they are never passed on; priorities and `grpc-timeout` are i
 
 import asyncio
 import struct
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 from urllib.parse import quote
 
 import hpack
 
-from quorate.doors.etcd.call import BATCH_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_BYTES_MAX, Call, too_large
+from quorate.doors.etcd.call import BATCH_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_BYTES_MAX, Call, Carrier, too_large
 from quorate.doors.etcd.codec import Decoder, to_protobuf
 from quorate.store import etcd
-
-if TYPE_CHECKING:
-    from quorate.doors.etcd.server import Connection
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, PRIORITY, RESET, SETTINGS, PUSH, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
@@ -141,7 +138,7 @@ class _Stream(Call):
 class GRPCSession:
     """One HTTP/2 connection, after its preface."""
 
-    def __init__(self, connection: "Connection") -> None:
+    def __init__(self, connection: Carrier) -> None:
         self.connection = connection
         self.calls: dict[int, _Stream] = {}
         self.credit = _CREDIT

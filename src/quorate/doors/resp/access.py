@@ -4,16 +4,14 @@ import asyncio
 import re
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from quorate.doors.resp.accounts import address_of
+from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.parser import Request
 from quorate.doors.resp.table import NOT_YET, DoorCommand, NoReply
 from quorate.kernel.errors import QuorateError
 from quorate.store import CommandError, CommandSpec, ReplyError, access
-
-if TYPE_CHECKING:
-    from quorate.doors.resp.connection import Connection
 
 T = TypeVar("T")
 
@@ -27,7 +25,7 @@ _PUBLIC_RULE: Final = re.compile(
 )
 
 
-def awaited(connection: "Connection", start: Callable[[], Coroutine[Any, Any, T]]) -> T | ReplyError | NoReply:
+def awaited(connection: Connection, start: Callable[[], Coroutine[Any, Any, T]]) -> T | ReplyError | NoReply:
     """Return the result of slow work for the current request. Until then return NOT_YET, so later requests wait."""
     session = connection.get_session()
 
@@ -47,7 +45,7 @@ def awaited(connection: "Connection", start: Callable[[], Coroutine[Any, Any, T]
     return result
 
 
-def authenticate(connection: "Connection", user: bytes, password: bytes) -> ReplyError | NoReply | None:
+def authenticate(connection: Connection, user: bytes, password: bytes) -> ReplyError | NoReply | None:
     """Log a client in; return None if that succeeded."""
     users, attempt = connection.server.users, (user[:65].decode(errors="replace"), password, address_of(connection))
     is_immediate = connection.get_session().task is None and users.is_immediate(attempt[0])
@@ -57,7 +55,7 @@ def authenticate(connection: "Connection", user: bytes, password: bytes) -> Repl
     return connection.server.accounts.assign(connection, login) if users.current(login) else _WRONG_PASSWORD
 
 
-def denial(connection: "Connection", request: Request, spec: CommandSpec) -> ReplyError | None:
+def denial(connection: Connection, request: Request, spec: CommandSpec) -> ReplyError | None:
     """Return why the user may not make a valid request; None if it may."""
     account, session, users = connection.account, connection.session, connection.server.users
     if account.user.is_unrestricted and (spec.name in access.WRAPPERS or not isinstance(spec, DoorCommand)):
@@ -78,12 +76,12 @@ def denial(connection: "Connection", request: Request, spec: CommandSpec) -> Rep
     return None
 
 
-def confine(connection: "Connection", request: Request, spec: CommandSpec) -> Request:
+def confine(connection: Connection, request: Request, spec: CommandSpec) -> Request:
     """Return a request whose scripts carry the permissions of the user. Raise CommandError."""
     return access.confined(request, connection.account.guard) if spec.name in _MAY_HOLD_SCRIPTS else request
 
 
-def record(connection: "Connection", request: Request, spec: CommandSpec) -> None:
+def record(connection: Connection, request: Request, spec: CommandSpec) -> None:
     """Write an administrative request to the trail, once, before it runs."""
     name, session = access.name_of(spec, request), connection.get_session()
     classes = access.classes_of(name)

@@ -1,35 +1,72 @@
 """The users of the Redis port on this node: their connections, their fast commands, and their rate limits."""
 
-from typing import TYPE_CHECKING, Final
+import asyncio
+from typing import Final, Protocol
 
 from quorate.doors.access import Login, Users
+from quorate.doors.resp.parser import RequestParser
+from quorate.doors.resp.session import Session
 from quorate.doors.resp.table import STORE_COMMANDS
+from quorate.env import Clock
 from quorate.kernel import MILLISECOND, SECOND, Duration
-from quorate.store import Change, ReplyError, User, access
-
-if TYPE_CHECKING:
-    from quorate.doors.resp.connection import Connection
-    from quorate.doors.resp.server import RespServer
+from quorate.store import Change, CommandSpec, ReplyError, User, access
 
 _COMPOUND: Final = frozenset((*access.LEVELS, *access.SCRIPTS, "script"))
+
+
+class AccountHolder(Protocol):
+    """A connection, which belongs to one account."""
+
+    account: "Account"
+    login: Login | None
+    commands: dict[bytes, CommandSpec]
+    parser: RequestParser
+    session: Session | None
+    transport: asyncio.Transport | None
+    is_waiting: bool
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether replies wait for the client to read."""
+
+    def flush(self) -> None:
+        """Write replies, and continue with waiting requests."""
+
+    def flush_soon(self) -> None:
+        """Flush at the end of this event loop iteration."""
+
+    def end_subscriptions(self) -> None:
+        """Send no further messages to the client."""
+
+    def close_after(self, last: bytes) -> None:
+        """Close after earlier replies and these last bytes."""
+
+    def abort(self) -> None:
+        """Close immediately."""
+
+
+class Refusals(Protocol):
+    """Counts the connections that were refused."""
+
+    refused_count: int
 
 
 class Account:
     """The connections of one user to this node, and their common rate limit."""
 
-    def __init__(self, server: "RespServer", user: User) -> None:
-        self._server = server
+    def __init__(self, clock: Clock, users: Users, user: User) -> None:
+        self._clock, self._users = clock, users
         # Oldest first.
-        self.connections: dict[Connection, None] = {}
-        self._throttled: dict[Connection, None] = {}
+        self.connections: dict[AccountHolder, None] = {}
+        self._throttled: dict[AccountHolder, None] = {}
         # When the requests so far are paid for. It may be a second in the past, which allows a burst.
-        self._paid_at_ns = server.clock.now() - SECOND
+        self._paid_at_ns = clock.now() - SECOND
         self._has_timer = False
         self.update(user)
 
     def update(self, user: User) -> None:
         """Adopt new rules."""
-        areas = self._server.users.areas
+        areas = self._users.areas
         self.user, self.guard, self.rate = user, access.Guard(user, areas), user.limits["maxrate"]
         self.confines_scripts = not user.is_unrestricted
         # The commands that need no further check, and so may take the fast path.
@@ -44,9 +81,9 @@ class Account:
         user, areas = self.user, self.guard.areas
         return user.has_all_keys or user.may("R", change.key, None, access.keyspace_of(areas, change.db, change.key))
 
-    def must_wait(self, connection: "Connection") -> bool:
+    def must_wait(self, connection: AccountHolder) -> bool:
         """Return whether the rate is used up. The connection then continues when it is its turn."""
-        early_ns = self._paid_at_ns - self._server.clock.now()
+        early_ns = self._paid_at_ns - self._clock.now()
         if early_ns < 0 and not self._has_timer:
             return False
         self._throttled[connection] = None
@@ -55,16 +92,16 @@ class Account:
 
     def charge(self) -> None:
         """Count one request."""
-        self._paid_at_ns = max(self._paid_at_ns, self._server.clock.now() - SECOND) + SECOND // max(self.rate, 1)
+        self._paid_at_ns = max(self._paid_at_ns, self._clock.now() - SECOND) + SECOND // max(self.rate, 1)
 
     def _resume_later(self, early_ns: int) -> None:
         if not self._has_timer:
             self._has_timer = True
-            self._server.clock.call_after(Duration(max(early_ns, 0) + MILLISECOND), self._resume)
+            self._clock.call_after(Duration(max(early_ns, 0) + MILLISECOND), self._resume)
 
     def _resume(self) -> None:
         self._has_timer = False
-        while self._throttled and (early_ns := self._paid_at_ns - self._server.clock.now()) < 0:
+        while self._throttled and (early_ns := self._paid_at_ns - self._clock.now()) < 0:
             connection = next(iter(self._throttled))
             del self._throttled[connection]
             connection.flush()
@@ -77,42 +114,33 @@ class Account:
 class Accounts:
     """Assigns each connection to the account of its user, or to `strangers` until it has logged in."""
 
-    def __init__(self, server: "RespServer", users: Users) -> None:
-        self._server, self._users = server, users
+    def __init__(self, clock: Clock, users: Users, refusals: Refusals) -> None:
+        self._clock, self._users, self._refusals = clock, users, refusals
         self._accounts: dict[str, Account] = {}
-        self.strangers = Account(server, User("default"))
+        self.strangers = Account(clock, users, User("default"))
         users.on_change[self._on_change] = None
 
-    def assign(self, connection: "Connection", login: Login | None) -> ReplyError | None:
+    def assign(self, connection: AccountHolder, login: Login | None) -> ReplyError | None:
         """Give a connection the permissions of a login. Return an error if the user has too many connections."""
         user, account = self._users.current(login), self.strangers
         if user is not None:
-            account = self._accounts[user.name] = self._accounts.get(user.name) or Account(self._server, user)
+            account = self._accounts.get(user.name) or Account(self._clock, self._users, user)
+            self._accounts[user.name] = account
             if account is not connection.account and 0 < user.limits["maxconnections"] <= len(account.connections):
-                self._server.refused_count += 1
+                self._refusals.refused_count += 1
                 return ReplyError("ERR", f"max number of clients reached for user {user.name}")
         if account is not connection.account:
             connection.account.connections.pop(connection, None)
-            if connection.session is not None:
-                connection.session.close()  # a later change of the old user would not find its subscriptions
+            connection.end_subscriptions()  # a later change of the old user would not find its subscriptions
         account.connections[connection] = None
         connection.account, connection.login, connection.commands = account, login, account.commands
         connection.parser.is_authenticated = user is not None
         return None
 
-    def log_out(self, connection: "Connection") -> None:
+    def log_out(self, connection: AccountHolder) -> None:
         """Give a connection the permissions of a client that has sent no password."""
         if self.assign(connection, self._users.anonymous()) is not None:
             self.assign(connection, None)
-
-    def drop_strangers(self, count_max: int) -> None:
-        """Close the oldest connections that have not logged in, so that they cannot keep others out."""
-        strangers = self.strangers.connections
-        while len(strangers) > max(count_max, 0):
-            oldest = next(iter(strangers))
-            self._server.refused_count += 1
-            self._server.forget(oldest)
-            oldest.abort()
 
     def _on_change(self) -> None:
         for name, account in list(self._accounts.items()):
@@ -126,21 +154,21 @@ class Accounts:
                 if not self._users.current(connection.login) or (is_standing and user.permissions != old.permissions):
                     self._users.record("disconnected", name, address_of(connection), is_frequent=True)
                     connection.close_after(b"")
-                    self._server.flush_soon(connection)  # requests in flight are answered first
+                    connection.flush_soon()  # requests in flight are answered first
                     if is_standing:
                         connection.abort()
             if not account.connections:
                 del self._accounts[name]
 
 
-def _has_standing_requests(connection: "Connection") -> bool:
+def _has_standing_requests(connection: AccountHolder) -> bool:
     """Return whether requests that were checked earlier still have effects to come."""
     session = connection.session
     has_state = bool(session and (session.is_subscriber or session.queue or session.is_tracking))
     return has_state or connection.is_waiting or connection.is_congested
 
 
-def address_of(connection: "Connection") -> str:
+def address_of(connection: AccountHolder) -> str:
     """Return the host of a client."""
     peer = connection.transport.get_extra_info("peername") if connection.transport is not None else None
     return str(peer[0]) if peer else "?"

@@ -14,17 +14,14 @@ import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from quorate.doors.resp.table import NO_REPLY, NoReply
-from quorate.doors.resp.waiters import XREADY, QueueKey, StreamWaiter, Waiter
+from quorate.doors.resp.waiters import XREADY, BlockedClient, QueueKey, StreamWaiter, Waiter
 from quorate.doors.resp.wire import DoorReply
 from quorate.env import Clock
 from quorate.kernel import Duration, milliseconds
 from quorate.store import COMMANDS, NIL_ARRAY, Answer, Backend, Change, Command, KeyspaceInfo, Reply, ReplyError
-
-if TYPE_CHECKING:
-    from quorate.doors.resp.connection import Connection
 
 log = logging.getLogger("quorate.resp")
 
@@ -65,7 +62,7 @@ class Blocking:
         self._clock = clock
         # Called with a keyspace in ranges and a key to wait for: returns whether the default keyspace still has it.
         self.has_yet_to_move: Callable[[str, bytes], bool] = lambda _keyspace, _key: False
-        self._by_connection: dict[Connection, Waiter] = {}
+        self._by_connection: dict[BlockedClient, Waiter] = {}
         # Clients in order of arrival.
         self._queues: dict[QueueKey, dict[Waiter, None]] = {}
         # Queues to check at the end of this event loop iteration, in the order of their changes.
@@ -122,7 +119,7 @@ class Blocking:
             if (refusal := self._refusal(waiter)) is not None:
                 self._end(waiter, refusal)
 
-    def release(self, connection: "Connection", *, is_error: bool) -> bool:
+    def release(self, connection: BlockedClient, *, is_error: bool) -> bool:
         """Unblock a client, for CLIENT UNBLOCK; return whether it was waiting."""
         waiter = self._by_connection.get(connection)
         if waiter is None:
@@ -135,7 +132,7 @@ class Blocking:
         for waiter in list(self._by_connection.values()):
             self._end(waiter, _NO_LEADER)
 
-    def leave(self, connection: "Connection") -> None:
+    def leave(self, connection: BlockedClient) -> None:
         """Remove a disconnected client. An element taken by its attempt in progress is put back."""
         waiter = self._by_connection.get(connection)
         if waiter is not None:

@@ -18,18 +18,17 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
-from quorate.doors.resp import dispatch
 from quorate.doors.resp.output import SHORT_BYTES, Output
 from quorate.doors.resp.parser import Request, RequestParser
 from quorate.doors.resp.pipeline import Hook, Pipeline
 from quorate.doors.resp.session import Session
+from quorate.doors.resp.shared import SharedState
 from quorate.doors.resp.wire import BULK_HEADERS, DoorReply, encode
 from quorate.kernel import Duration, milliseconds
 from quorate.store import OK, Command, CommandSpec, Reply, ReplyError
 
 if TYPE_CHECKING:
     from quorate.doors.access import Login
-    from quorate.doors.resp.server import RespServer
 
 _OK_BYTES: Final = b"+OK\r\n"
 # Memory use below this is not counted.
@@ -78,7 +77,7 @@ class Connection(asyncio.Protocol):
         "transport",
     )
 
-    def __init__(self, server: "RespServer", connection_id: int) -> None:
+    def __init__(self, server: "SharedState[Connection]", connection_id: int) -> None:
         config = server.config
         self.server = server
         self.id = connection_id
@@ -162,9 +161,8 @@ class Connection(asyncio.Protocol):
         self.output.drop_unsent()
         self._backlog = None
         self._is_unread = False
-        if self.session is not None:
-            self.session.close()
-            self.session = None
+        self.end_subscriptions()
+        self.session = None
 
     def eof_received(self) -> bool:
         """Answer the requests received so far, then close."""
@@ -254,13 +252,17 @@ class Connection(asyncio.Protocol):
             self.abort()
             self.server.clock.call_after(Duration(0), partial(_raise, cause))
 
+    def flush_soon(self) -> None:
+        """Flush at the end of this event loop iteration."""
+        self.server.flush_soon(self)
+
     # -- requests --------
 
     def _start(self, request: Request) -> bool:
         """Start a request; return False if it must wait for earlier ones."""
         spec = self.commands.get(request[0])
         if spec is None or not self._is_plain:
-            return dispatch.take(self, request, spec)
+            return self.server.dispatch(self, request, spec)
         if not spec.arity_min <= len(request) <= spec.arity_max:
             self.reply(spec.arity_error())
             return True
@@ -434,8 +436,15 @@ class Connection(asyncio.Protocol):
     def get_session(self) -> Session:
         """Return the session state; create it on first use."""
         if self.session is None:
-            self.session = Session(self)
+            self.session = Session(self.output)
         return self.session
+
+    def end_subscriptions(self) -> None:
+        """End all subscriptions, watches of prefixes, and tracking."""
+        if self.session is not None:
+            self.server.pubsub.leave(self)
+            self.server.watches.leave(self)
+            self.server.tracking.leave(self)
 
     def update_plain(self) -> None:
         """Recompute whether requests may take the fast path."""

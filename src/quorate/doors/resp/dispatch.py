@@ -1,9 +1,11 @@
 """Dispatches requests that cannot take the fast path of `Connection`."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.doors.resp import access
+from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.parser import Request, size_bytes
+from quorate.doors.resp.session import Session
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, DoorCommand, InMulti, find_command
 from quorate.doors.resp.tracing import TRACE, note_context, take_traced
 from quorate.doors.resp.waiters import StreamWaiter
@@ -24,17 +26,13 @@ from quorate.store import (
     commands as store_commands,
 )
 
-if TYPE_CHECKING:
-    from quorate.doors.resp.connection import Connection
-    from quorate.doors.resp.session import Session
-
 _NOAUTH: Final = ReplyError("NOAUTH", "Authentication required.")
 # Sent by a browser when a web page makes it connect to this port. The connection is closed without a reply.
 _WEB_WORDS: Final = (b"POST", b"HOST:")
 _BLOCK_MS_MAX: Final = 10**12
 
 
-def take(connection: "Connection", request: Request, spec: CommandSpec | None) -> bool:
+def take(connection: Connection, request: Request, spec: CommandSpec | None) -> bool:
     """Start a request; return False if it must wait.
 
     Args:
@@ -54,7 +52,7 @@ def take(connection: "Connection", request: Request, spec: CommandSpec | None) -
     return is_started
 
 
-def _take(connection: "Connection", request: Request, spec: CommandSpec | None) -> bool:
+def _take(connection: Connection, request: Request, spec: CommandSpec | None) -> bool:
     spec = spec or find_command(request[0])
     is_allowed = connection.parser.is_authenticated or (isinstance(spec, DoorCommand) and spec.is_before_auth)
     if (spec is None or not is_allowed) and request[0].upper() in _WEB_WORDS:
@@ -100,14 +98,14 @@ def _take(connection: "Connection", request: Request, spec: CommandSpec | None) 
     return _begin(connection, request, spec)
 
 
-def _begin_tracked(connection: "Connection", request: Request, spec: CommandSpec) -> bool:
+def _begin_tracked(connection: Connection, request: Request, spec: CommandSpec) -> bool:
     connection.server.tracking.note(connection, request, spec)
     if is_started := _begin(connection, request, spec):
         connection.server.tracking.note_started(connection, spec)
     return is_started
 
 
-def _refusal(connection: "Connection", request: Request, spec: CommandSpec | None) -> ReplyError | None:
+def _refusal(connection: Connection, request: Request, spec: CommandSpec | None) -> ReplyError | None:
     """Return why a request is refused; None if it is valid."""
     if spec is None:
         return unknown_command(request)
@@ -128,7 +126,7 @@ def _refusal(connection: "Connection", request: Request, spec: CommandSpec | Non
     )
 
 
-def _settle_skip(connection: "Connection", session: "Session") -> bool:
+def _settle_skip(connection: Connection, session: Session) -> bool:
     """Implement CLIENT REPLY SKIP: mute the next request. Return False if this request must wait."""
     if not (session.skips_next or session.is_skipping):
         return True
@@ -140,7 +138,7 @@ def _settle_skip(connection: "Connection", session: "Session") -> bool:
     return True
 
 
-def _queue(connection: "Connection", session: "Session", request: Request, spec: CommandSpec) -> bool:
+def _queue(connection: Connection, session: Session, request: Request, spec: CommandSpec) -> bool:
     """Queue a request until EXEC; return False if it must run immediately."""
     assert session.queue is not None, "only between MULTI and EXEC"
     if isinstance(spec, DoorCommand):
@@ -177,7 +175,7 @@ def _queue(connection: "Connection", session: "Session", request: Request, spec:
     return True
 
 
-def _begin(connection: "Connection", request: Request, spec: CommandSpec) -> bool:
+def _begin(connection: Connection, request: Request, spec: CommandSpec) -> bool:
     """Run a request; return False if it must wait."""
     if isinstance(spec, DoorCommand):
         if spec.is_barrier and connection.pipeline.count > 0:

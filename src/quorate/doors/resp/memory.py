@@ -1,14 +1,22 @@
 """The memory that clients use on this node, and its limits: per client and for all clients together."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
+from quorate.doors.resp.config import RespConfig
+from quorate.doors.resp.session import Session
 from quorate.store import ReplyError
 
-if TYPE_CHECKING:
-    from quorate.doors.resp.config import RespConfig
-    from quorate.doors.resp.connection import Connection
-
 _UNANSWERED_BYTES_MAX: Final = 4 * 1024 * 1024
+
+
+class Holder(Protocol):
+    """A connection that holds memory."""
+
+    def report_memory(self) -> None:
+        """Call `ClientMemory.update`."""
+
+    def end(self, error: ReplyError) -> None:
+        """Release everything and close with an error."""
 
 
 class ClientMemory:
@@ -18,9 +26,9 @@ class ClientMemory:
     messages.
     """
 
-    def __init__(self, config: "RespConfig") -> None:
+    def __init__(self, config: RespConfig) -> None:
         self.config = config
-        self._held: dict[Connection, int] = {}
+        self._held: dict[Holder, int] = {}
         self._is_making_room = False
         self.used_bytes = 0
         # Bytes of unanswered requests above which the server stops reading from a client.
@@ -31,7 +39,7 @@ class ClientMemory:
         # Requests refused because of the memory limits of their connection.
         self.refused_count = 0
 
-    def update(self, connection: "Connection", held_bytes: int) -> None:
+    def update(self, connection: Holder, held_bytes: int) -> None:
         """Record the memory use of a connection. Close it, or the largest ones, if a limit is exceeded.
 
         Complexity: O(1); O(connections that use memory) when the limit of the node is reached.
@@ -49,6 +57,14 @@ class ClientMemory:
         elif self.used_bytes > self.config.all_clients_bytes_max and not self._is_making_room:
             self._make_room()
 
+    def name_limit_error(self, session: Session) -> ReplyError | None:
+        """Return an error if watched keys and subscriptions exceed their memory limit, else None."""
+        limit = self.config.kept_name_bytes_max
+        if session.kept_name_bytes <= limit:
+            return None
+        self.refused_count += 1
+        return ReplyError("ERR", f"watched keys and subscriptions of this connection take more than {limit} bytes")
+
     def recount(self) -> None:
         """Update all memory counts, because connections do not report when they release memory."""
         for connection in list(self._held):
@@ -63,6 +79,6 @@ class ClientMemory:
             self._end(largest, "clients use too much of the node's memory, and this one uses the most")
         self._is_making_room = False
 
-    def _end(self, connection: "Connection", reason: str) -> None:
+    def _end(self, connection: Holder, reason: str) -> None:
         self.used_bytes -= self._held.pop(connection, 0)
         connection.end(ReplyError("OVERLOADED", reason + "; the connection is closed"))

@@ -4,18 +4,22 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator
 from sys import getsizeof
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from quorate.doors.resp.wire import ARRAYS, DoorReply, encode, encode_parts
 from quorate.store import ReplyError
-
-if TYPE_CHECKING:
-    from quorate.doors.resp.server import RespServer
 
 SHORT_BYTES: Final = 4096
 """Output of this size is written immediately, to detect a client that does not read before much is encoded."""
 # Bytes of long replies to encode and write before other connections get their turn.
 _SENT_BYTES_PER_TURN: Final = 1024 * 1024
+
+
+class Counters(Protocol):
+    """The totals of all connections."""
+
+    error_count: int
+    sent_bytes: int
 
 
 def discard(_data: bytes) -> None:
@@ -25,10 +29,10 @@ def discard(_data: bytes) -> None:
 class Output:
     """The replies of one connection on their way to the client. Short ones of a turn are sent in one write."""
 
-    __slots__ = ("_server", "_transport", "append", "is_writable", "parts", "protocol", "unsent", "unsent_bytes")
+    __slots__ = ("_counters", "_transport", "append", "is_writable", "parts", "protocol", "unsent", "unsent_bytes")
 
-    def __init__(self, server: "RespServer") -> None:
-        self._server = server
+    def __init__(self, counters: Counters) -> None:
+        self._counters = counters
         self._transport: asyncio.Transport | None = None
         # RESP version: 2 or 3.
         self.protocol = 2
@@ -73,7 +77,7 @@ class Output:
     def send(self, reply: DoorReply) -> None:
         """Add a reply of any size after those that wait. If `unsent` is not empty afterwards, the client must read."""
         if type(reply) is ReplyError:
-            self._server.error_count += 1
+            self._counters.error_count += 1
         if self.is_writable and not self.unsent and type(reply) not in ARRAYS:
             data = encode(reply, self.protocol)
             self.append(data)
@@ -109,5 +113,5 @@ class Output:
         data = parts[0] if len(parts) == 1 else b"".join(parts)
         parts.clear()
         if self._transport is not None:
-            self._server.sent_bytes += len(data)
+            self._counters.sent_bytes += len(data)
             self._transport.write(data)

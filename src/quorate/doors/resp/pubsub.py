@@ -1,17 +1,37 @@
 """The subscriptions on this node. Messages published on other nodes arrive through the backend."""
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+import asyncio
+from collections.abc import Callable, Collection
+from typing import Protocol, TypeVar
 
+from quorate.doors.resp.accounts import Account
+from quorate.doors.resp.output import Output
 from quorate.doors.resp.session import Name, Session
 from quorate.doors.resp.wire import DoorReply, Push, encode
 from quorate.store import SHARD_MARK, Change, Glob
 
-if TYPE_CHECKING:
-    from quorate.doors.resp.connection import Connection
+
+class Subscriber(Protocol):
+    """A connection that receives messages."""
+
+    account: Account
+    output: Output
+    transport: asyncio.Transport | None
+
+    def get_session(self) -> Session:
+        """Return the session, which lists the subscriptions."""
+
+    def flush_soon(self) -> None:
+        """Flush at the end of this event loop iteration."""
+
+    def abort(self) -> None:
+        """Close immediately."""
 
 
-class Subscribers(dict[Name, "dict[Connection, None]"]):
+S = TypeVar("S", bound=Subscriber)
+
+
+class Subscribers(dict[Name, dict[S, None]]):
     """Names of one kind, each with its subscribers in the order of subscription.
 
     Invariants: this registry and the sessions list the same names; every name has a subscriber.
@@ -22,13 +42,13 @@ class Subscribers(dict[Name, "dict[Connection, None]"]):
         super().__init__()
         self._names_of: Callable[[Session], dict[Name, None]] = names_of
 
-    def add(self, connection: "Connection", name: Name) -> None:
+    def add(self, connection: S, name: Name) -> None:
         """Add a subscriber to a name. Idempotent."""
         session = connection.get_session()
         session.add_name(self._names_of(session), name, None)
         self.setdefault(name, {})[connection] = None
 
-    def remove(self, connection: "Connection", name: Name) -> None:
+    def remove(self, connection: S, name: Name) -> None:
         """Remove a subscriber from a name. Idempotent."""
         session = connection.get_session()
         session.remove_name(self._names_of(session), name)
@@ -37,17 +57,17 @@ class Subscribers(dict[Name, "dict[Connection, None]"]):
         if not subscribers:
             self.pop(name, None)
 
-    def names(self, connection: "Connection") -> list[Name]:
+    def names(self, connection: S) -> list[Name]:
         """Return the names of a subscriber, in the order of subscription."""
         return list(self._names_of(connection.get_session()))
 
-    def leave(self, connection: "Connection") -> None:
+    def leave(self, connection: S) -> None:
         """Remove a subscriber from all names."""
         for name in self.names(connection):
             self.remove(connection, name)
 
 
-class Patterns(Subscribers[bytes]):
+class Patterns(Subscribers[bytes, Subscriber]):
     """Patterns, compiled when the first client subscribes."""
 
     def __init__(self) -> None:
@@ -56,14 +76,14 @@ class Patterns(Subscribers[bytes]):
         # The sum of their weights, which each message may cost.
         self.weight = 0
 
-    def add(self, connection: "Connection", name: bytes) -> None:
+    def add(self, connection: Subscriber, name: bytes) -> None:
         """Add a subscriber to a pattern. Idempotent."""
         if name not in self:
             self.globs[name] = Glob(name)
             self.weight += self.globs[name].weight
         super().add(connection, name)
 
-    def remove(self, connection: "Connection", name: bytes) -> None:
+    def remove(self, connection: Subscriber, name: bytes) -> None:
         """Remove a subscriber from a pattern. Idempotent."""
         super().remove(connection, name)
         if name not in self and name in self.globs:
@@ -74,13 +94,13 @@ class PubSub:
     """Channels, patterns and shard channels with their subscribers."""
 
     def __init__(self) -> None:
-        self.channels: Subscribers[bytes] = Subscribers(lambda session: session.channels)
+        self.channels: Subscribers[bytes, Subscriber] = Subscribers(lambda session: session.channels)
         self.patterns = Patterns()
-        self.shard_channels: Subscribers[bytes] = Subscribers(lambda session: session.shard_channels)
+        self.shard_channels: Subscribers[bytes, Subscriber] = Subscribers(lambda session: session.shard_channels)
         # Messages delivered to subscribers since the start.
         self.delivered_count = 0
 
-    def leave(self, connection: "Connection") -> None:
+    def leave(self, connection: Subscriber) -> None:
         """Remove all subscriptions of a connection."""
         for kind in (self.channels, self.patterns, self.shard_channels):
             kind.leave(connection)
@@ -104,7 +124,7 @@ class PubSub:
         return count
 
 
-def push(subscribers: "dict[Connection, None]", items: list[DoorReply], change: Change | None = None) -> int:
+def push(subscribers: Collection[Subscriber], items: list[DoorReply], change: Change | None = None) -> int:
     """Send a message to all given connections; return their number."""
     message = Push(items)
     encoded: dict[int, bytes] = {}
@@ -115,5 +135,5 @@ def push(subscribers: "dict[Connection, None]", items: list[DoorReply], change: 
         if protocol not in encoded:
             encoded[protocol] = encode(message, protocol)
         connection.output.push(encoded[protocol])
-        connection.server.flush_soon(connection)
+        connection.flush_soon()
     return len(subscribers)

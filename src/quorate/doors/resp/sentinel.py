@@ -1,13 +1,13 @@
 """What this node tells clients of Redis Sentinel: the leader is the master, and the other members are its replicas."""
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable
+from typing import Final, NamedTuple, Protocol
 
-from quorate.doors.resp.pubsub import push
+from quorate.doors.resp.config import RespConfig
+from quorate.doors.resp.pubsub import PubSub, Subscriber, push
+from quorate.env import Address
 from quorate.kernel import NodeId
-
-if TYPE_CHECKING:
-    from quorate.doors.resp.connection import Connection
-    from quorate.doors.resp.server import RespServer
+from quorate.store import Backend
 
 SWITCH_CHANNEL: Final = b"+switch-master"
 _ASKED_COUNT_MAX: Final = 64
@@ -38,10 +38,21 @@ class Topology(NamedTuple):
         return [one for one in self.nodes if one.node != self.master.node]
 
 
+class DescribedPort(Protocol):
+    """The Redis port of this node."""
+
+    backend: Backend
+    config: RespConfig
+    pubsub: PubSub
+    address: Address | None
+    announced_address: Callable[[], str]
+    is_witness: Callable[[], bool]
+
+
 class Sentinel:
     """Describes the cluster, and tells subscribers when the master changes."""
 
-    def __init__(self, server: "RespServer") -> None:
+    def __init__(self, server: DescribedPort) -> None:
         self._server = server
         # The latest service names in requests. Subscribers ignore the messages for other names than theirs.
         self._asked: dict[bytes, None] = {}
@@ -59,6 +70,11 @@ class Sentinel:
         master = usable[0] if is_led and usable else nodes[0]._replace(is_up=False)
         return Topology(master, nodes, info.term)
 
+    def own_address(self, connection: Subscriber) -> str:
+        """Return the address at which a client has reached this node. With a wildcard, only the socket knows it."""
+        found = connection.transport.get_extra_info("sockname") if connection.transport is not None else None
+        return f"{found[0]}:{found[1]}" if found else str(self._server.address or "")
+
     def note_answer(self, name: bytes, master: Endpoint) -> None:
         """Record that a client has learned the master of a service."""
         self._announce(master)
@@ -71,7 +87,7 @@ class Sentinel:
     def look(self) -> None:
         """Tell the subscribers if the master has changed. Call it regularly."""
         if subscribers := self._server.pubsub.channels.get(SWITCH_CHANNEL):
-            self._announce(self.topology(own_address(next(iter(subscribers)))).master)
+            self._announce(self.topology(self.own_address(next(iter(subscribers)))).master)
 
     def _announce(self, master: Endpoint) -> None:
         if not master.is_up:
@@ -86,12 +102,6 @@ class Sentinel:
                 subscribers,
                 [b"message", SWITCH_CHANNEL, b" ".join([name, old.host, old.port, master.host, master.port])],
             )
-
-
-def own_address(connection: "Connection") -> str:
-    """Return the address at which a client has reached this node. With a wildcard address, only the socket knows it."""
-    found = connection.transport.get_extra_info("sockname") if connection.transport is not None else None
-    return f"{found[0]}:{found[1]}" if found else str(connection.server.address or "")
 
 
 def _endpoint(node: NodeId, address: str, *, is_up: bool) -> Endpoint:

@@ -7,7 +7,7 @@ from typing import Final
 
 from quorate.deprecated import old_code
 from quorate.doors.access import Users
-from quorate.doors.resp import commands
+from quorate.doors.resp import commands, dispatch
 from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.shared import SharedState
@@ -24,7 +24,7 @@ _LEADERLESS_MAX: Final = seconds(5)
 assert commands.__name__, "importing the package registers the commands"
 
 
-class RespServer(SharedState):
+class RespServer(SharedState[Connection]):
     """Serves the Redis protocol, versions 2 and 3, in front of a backend.
 
     Args:
@@ -47,6 +47,7 @@ class RespServer(SharedState):
         users: Users | None = None,
     ) -> None:
         super().__init__(env, backend, config, timings, users)
+        self.dispatch = dispatch.take
         self.new_connection: Callable[[RespServer, int], Connection] = Connection
         if self.config.has_old_limits:
             old_code("resp").apply_limits(self)

@@ -2,14 +2,13 @@
 
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
+from quorate.doors.resp.output import Output
 from quorate.doors.resp.parser import Request
 from quorate.env import Span, TraceContext
-from quorate.store import CommandSpec, ReplyError
+from quorate.store import CommandSpec
 
 if TYPE_CHECKING:
     import asyncio
-
-    from quorate.doors.resp.connection import Connection
 
 QueuedCommand: TypeAlias = tuple[int, Request, CommandSpec]
 """Database, arguments and description of a queued command."""
@@ -28,8 +27,8 @@ class Session:
     """The names, transaction, watched keys, subscriptions and reply mode of a connection."""
 
     __slots__ = (
+        "_output",
         "channels",
-        "connection",
         "is_dirty",
         "is_executing",
         "is_muted",
@@ -56,8 +55,8 @@ class Session:
         "watches",
     )
 
-    def __init__(self, connection: "Connection") -> None:
-        self.connection = connection
+    def __init__(self, output: Output) -> None:
+        self._output = output
         self.name = b""
         self.library_name = b""
         self.library_version = b""
@@ -114,22 +113,13 @@ class Session:
     @property
     def is_resp2_subscriber(self) -> bool:
         """Whether the client may only change its subscriptions, because RESP2 has no type for messages."""
-        return self.connection.output.protocol == 2 and bool(self.subscription_count or self.shard_channels)
+        return self._output.protocol == 2 and bool(self.subscription_count or self.shard_channels)
 
     @property
     def is_plain(self) -> bool:
         """Whether commands behave as on a new connection."""
         is_special = self.queue is not None or self.skips_next or self.is_skipping or self.levels or self.is_tracking
         return not is_special and self.trace is None and not self.is_resp2_subscriber
-
-    def name_limit_error(self) -> ReplyError | None:
-        """Return an error if watched keys and subscriptions exceed their memory limit, else None."""
-        server = self.connection.server
-        limit = server.config.kept_name_bytes_max
-        if self.kept_name_bytes <= limit:
-            return None
-        server.memory.refused_count += 1
-        return ReplyError("ERR", f"watched keys and subscriptions of this connection take more than {limit} bytes")
 
     def add_name(self, names: dict[Name, V], name: Name, value: V) -> None:
         """Add a watched key or a subscription. Idempotent."""
@@ -155,9 +145,3 @@ class Session:
         self.queue_bytes = 0
         self.is_dirty = False
         self.forget_watches()
-
-    def close(self) -> None:
-        """End all subscriptions, after the connection was lost or reset."""
-        self.connection.server.pubsub.leave(self.connection)
-        self.connection.server.watches.leave(self.connection)
-        self.connection.server.tracking.leave(self.connection)

@@ -2,24 +2,24 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Generic, Protocol, TypeVar, cast
 
 from quorate.doors.access import Users, configured_users
-from quorate.doors.resp.accounts import Accounts
+from quorate.doors.resp.accounts import AccountHolder, Accounts
 from quorate.doors.resp.blocking import Blocking
 from quorate.doors.resp.config import RespConfig
-from quorate.doors.resp.connection import Connection
-from quorate.doors.resp.memory import ClientMemory
+from quorate.doors.resp.memory import ClientMemory, Holder
 from quorate.doors.resp.notifications import Notifications
+from quorate.doors.resp.parser import Request
 from quorate.doors.resp.pubsub import PubSub
 from quorate.doors.resp.sentinel import Sentinel
 from quorate.doors.resp.settings import Settings
-from quorate.doors.resp.tracking import Tracking
+from quorate.doors.resp.tracking import CachingClient, Tracking
 from quorate.doors.resp.watches import Watches
 from quorate.env import Address, Env, Timer, Tracer
 from quorate.kernel import Duration
 from quorate.replication import Timings
-from quorate.store import Backend, ReplyError
+from quorate.store import Backend, CommandSpec, ReplyError
 
 # The end of this event loop iteration.
 _SOON: Final = Duration(0)
@@ -27,8 +27,21 @@ _STOPPING: Final = ReplyError("UNREACHABLE", "the node is stopping; connect to a
 _TOO_MANY: Final = ReplyError("ERR", "max number of clients reached")
 
 
-class SharedState:
+class AnyConnection(AccountHolder, CachingClient, Holder, Protocol):
+    """A connection, as the shared parts together see it."""
+
+    def update_plain(self) -> None:
+        """Recompute whether requests may take the fast path."""
+
+
+C = TypeVar("C", bound=AnyConnection)
+
+
+class SharedState(Generic[C]):
     """The part of `RespServer` that connections and commands use. It has the same arguments."""
+
+    # Starts a request that cannot take the fast path; returns False if it must wait. Set by `RespServer`.
+    dispatch: Callable[[C, Request, CommandSpec | None], bool]
 
     def __init__(
         self, env: Env, backend: Backend, config: RespConfig | None, timings: Timings | None, users: Users | None
@@ -39,7 +52,7 @@ class SharedState:
         self.config = config or RespConfig()
         passwords = {"default": self.config.password or "", **self.config.users}
         self.users = users or Users(env, configured_users(passwords, {}))
-        self.accounts = Accounts(self, self.users)
+        self.accounts = Accounts(self.clock, self.users, self)
         self.pubsub = PubSub()
         self.sentinel = Sentinel(self)
         # Returns the address at which the configuration says that clients reach this node, if it does.
@@ -53,13 +66,13 @@ class SharedState:
         # Whether the cluster has the format for long values.
         self.allows_long_values: Callable[[], bool] = lambda: True
         self.settings = Settings(self.config, Notifications(backend, self.pubsub), self.timings)
-        self.tracking = Tracking(self)
         self.memory = ClientMemory(self.config)
         self.blocking = Blocking(backend, self.clock)
         self.address: Address | None = None
         # Open connections by id, oldest first / those that do not read their replies.
-        self.connections: dict[int, Connection] = {}
-        self.blocked: dict[int, Connection] = {}
+        self.connections: dict[int, C] = {}
+        self.blocked: dict[int, C] = {}
+        self.tracking = Tracking(backend, self.settings, self.connections)
         # Monotonic time until which CLIENT PAUSE lasts (0: not paused), and whether it also holds reads.
         self.pause_until_ns = 0
         self.pause_holds_reads = False
@@ -72,15 +85,15 @@ class SharedState:
         self.overrun_count = 0
         self.received_bytes = 0
         self.sent_bytes = 0
-        self._unflushed: dict[Connection, None] = {}
+        self._unflushed: dict[C, None] = {}
         self._pause_timer: Timer | None = None
         self._is_stopping = False
         self._closed: asyncio.Event | None = None
 
-    def admit(self, connection: Connection) -> ReplyError | None:
+    def admit(self, connection: C) -> ReplyError | None:
         """Register a new connection, or return why it is refused."""
         room_count = self.config.connection_count_max - len(self.connections) + len(self.accounts.strangers.connections)
-        self.accounts.drop_strangers(min(self.config.stranger_count_max, room_count) - 1)
+        self._drop_strangers(min(self.config.stranger_count_max, room_count) - 1)
         if len(self.connections) >= self.config.connection_count_max or self._is_stopping:
             self.refused_count += 1
             return _STOPPING if self._is_stopping else _TOO_MANY
@@ -90,7 +103,16 @@ class SharedState:
             connection.update_plain()
         return None
 
-    def forget(self, connection: Connection) -> None:
+    def _drop_strangers(self, count_max: int) -> None:
+        """Close the oldest connections that have not logged in, so that they cannot keep others out."""
+        strangers = self.accounts.strangers.connections
+        while len(strangers) > max(count_max, 0):
+            oldest = cast("C", next(iter(strangers)))
+            self.refused_count += 1
+            self.forget(oldest)
+            oldest.abort()
+
+    def forget(self, connection: C) -> None:
         """Remove a closed connection."""
         self.connections.pop(connection.id, None)
         connection.account.connections.pop(connection, None)
@@ -104,7 +126,7 @@ class SharedState:
         """Parse a database number; return None if it is invalid."""
         return int(text) if text.isdigit() and len(text) < 6 and int(text) < self.settings.database_count else None
 
-    def flush_soon(self, connection: Connection) -> None:
+    def flush_soon(self, connection: C) -> None:
         """Flush a connection at the end of this event loop iteration."""
         if not self._unflushed:
             self.clock.call_after(_SOON, self._flush_all)

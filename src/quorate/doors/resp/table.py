@@ -4,13 +4,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from quorate.doors.resp.wire import DoorReply
 from quorate.store import COMMANDS, CommandSpec, ReplyError, access
-
-if TYPE_CHECKING:
-    from quorate.doors.resp.connection import Connection
 
 
 class NoReply(Enum):
@@ -37,7 +34,8 @@ class InMulti(Enum):
     REFUSE = "refuse"
 
 
-DoorHandler: TypeAlias = "Callable[[Connection, list[bytes]], DoorReply | NoReply]"
+DoorHandler: TypeAlias = Callable[[Any, list[bytes]], DoorReply | NoReply]
+"""Takes the `Connection`, which the table only passes on, and the request."""
 H = TypeVar("H", bound=Callable[..., Any])
 
 
@@ -170,11 +168,11 @@ class Container:
             return ReplyError("ERR", f"unknown subcommand '{text}'. Try {self._name} HELP.")
         return None if found.accepts(max(len(args), 2)) else found.arity_error()
 
-    def _run(self, connection: "Connection", args: list[bytes]) -> "DoorReply | NoReply":
+    def _run(self, connection: object, args: list[bytes]) -> DoorReply | NoReply:
         found = self._subcommands[(args[1] if len(args) > 1 else self._default).upper()]
         return found.handler(connection, args)
 
-    def _help(self, _connection: "Connection", _args: list[bytes]) -> DoorReply:
+    def _help(self, _connection: object, _args: list[bytes]) -> DoorReply:
         lines: list[DoorReply] = [f"{self._name} <subcommand> [<arg> ...]. Subcommands are:".encode()]
         for word, spec in sorted(self._subcommands.items()):
             lines += [word, f"    {spec.summary}".encode()]

@@ -5,16 +5,14 @@ know it still executes the command.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.client import operation_name
+from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.parser import Request
 from quorate.doors.resp.table import DOOR_COMMANDS, always, door_command
 from quorate.env import Span, TraceContext, error_type
 from quorate.store import OK, CommandSpec
-
-if TYPE_CHECKING:
-    from quorate.doors.resp.connection import Connection
 
 door_command(
     "QUORATE.TRACE", -2, "Traces the next command: QUORATE.TRACE traceparent [tracestate].", "fast loading stale"
@@ -22,15 +20,13 @@ door_command(
 TRACE: Final = DOOR_COMMANDS[b"QUORATE.TRACE"]
 
 
-def note_context(connection: "Connection", request: Request) -> None:
+def note_context(connection: Connection, request: Request) -> None:
     """Keep the context of a QUORATE.TRACE. An invalid one is ignored, as W3C Trace Context requires."""
     if connection.server.tracer is not None and len(request) > 1:
         connection.get_session().trace = TraceContext.parse(*request[1:3])
 
 
-def take_traced(
-    connection: "Connection", request: Request, spec: CommandSpec | None, take: Callable[..., bool]
-) -> bool:
+def take_traced(connection: Connection, request: Request, spec: CommandSpec | None, take: Callable[..., bool]) -> bool:
     """Start a request with `take`, in a span that ends with its reply."""
     server, session, pipeline = connection.server, connection.get_session(), connection.pipeline
     assert server.tracer is not None, "only a node with a tracer keeps a context"

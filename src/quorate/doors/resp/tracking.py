@@ -5,21 +5,35 @@ client never receives an old value after the invalidation for it.
 """
 
 from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from quorate.doors.resp.parser import Request
-from quorate.doors.resp.pubsub import Subscribers, push
+from quorate.doors.resp.pipeline import Pipeline
+from quorate.doors.resp.pubsub import Subscriber, Subscribers, push
+from quorate.doors.resp.settings import Settings
 from quorate.doors.resp.wire import DoorReply, Push
-from quorate.store import GRANTED_PREFIX, Change, CommandSpec, keys_of
-
-if TYPE_CHECKING:
-    from quorate.doors.resp.connection import Connection
-    from quorate.doors.resp.server import RespServer
+from quorate.store import GRANTED_PREFIX, Backend, Change, CommandSpec, keys_of
 
 _CHANNEL: Final = b"__redis__:invalidate"
 # Invalidations that wait for the replies to one client. With more, it is disconnected.
 _WAITING_COUNT_MAX: Final = 100_000
+
+
+class CachingClient(Subscriber, Protocol):
+    """A connection that reads keys, or receives invalidations."""
+
+    id: int
+    db: int
+    pipeline: Pipeline
+
+    @property
+    def is_closing(self) -> bool:
+        """Whether the connection accepts no more requests."""
+
+    def reply(self, reply: DoorReply) -> None:
+        """Send a reply after those to the requests in flight."""
 
 
 @dataclass(slots=True)
@@ -37,24 +51,24 @@ class TrackingMode:
 class Tracking:
     """The tracking clients of a node. Subscribes to the backend only while there are any."""
 
-    def __init__(self, server: "RespServer") -> None:
-        self._server = server
-        self.modes: dict[Connection, TrackingMode] = {}
-        self.keys: Subscribers[bytes] = Subscribers(lambda session: session.tracked)
-        self.prefixes: Subscribers[bytes] = Subscribers(lambda session: session.tracked)
+    def __init__(self, backend: Backend, settings: Settings, connections: Mapping[int, CachingClient]) -> None:
+        self._backend, self._settings, self._connections = backend, settings, connections
+        self.modes: dict[CachingClient, TrackingMode] = {}
+        self.keys: Subscribers[bytes, CachingClient] = Subscribers(lambda session: session.tracked)
+        self.prefixes: Subscribers[bytes, CachingClient] = Subscribers(lambda session: session.tracked)
         self._prefix_lengths: Counter[int] = Counter()
 
-    def begin(self, connection: "Connection", mode: TrackingMode, prefixes: list[bytes]) -> None:
+    def begin(self, connection: CachingClient, mode: TrackingMode, prefixes: list[bytes]) -> None:
         """Start tracking, or add new prefixes."""
         self.modes[connection] = mode
         connection.get_session().is_tracking = True
         for prefix in prefixes:
             self.prefixes.add(connection, prefix)
         self._prefix_lengths.update(map(len, prefixes))
-        self._server.backend.watch(self._on_change)
-        self._server.backend.on_missed[self.invalidate_all] = None
+        self._backend.watch(self._on_change)
+        self._backend.on_missed[self.invalidate_all] = None
 
-    def leave(self, connection: "Connection") -> None:
+    def leave(self, connection: CachingClient) -> None:
         """Stop tracking. Idempotent."""
         mode = self.modes.pop(connection, None)
         if mode is None:
@@ -65,14 +79,14 @@ class Tracking:
             self.prefixes.leave(connection)
         self.keys.leave(connection)
         if not self.modes:
-            self._server.backend.unwatch(self._on_change)
+            self._backend.unwatch(self._on_change)
 
-    def note(self, connection: "Connection", request: Request, spec: CommandSpec) -> None:
+    def note(self, connection: CachingClient, request: Request, spec: CommandSpec) -> None:
         """Register the keys that a request is about to read."""
         mode, session = self.modes[connection], connection.get_session()
         if b"bcast" in mode.flags or (b"optin" in mode.flags) != mode.is_reversed:
             return
-        if session.tracked and session.kept_name_bytes > self._server.config.kept_name_bytes_max:
+        if session.tracked and session.kept_name_bytes > self._settings.config.kept_name_bytes_max:
             self.keys.leave(connection)
             self._invalidate(connection, None)
         for _, args, one in session.queue or [(connection.db, request, spec)]:
@@ -80,7 +94,7 @@ class Tracking:
                 for key in keys_of(one, args):
                     self.keys.add(connection, key)
 
-    def note_started(self, connection: "Connection", spec: CommandSpec) -> None:
+    def note_started(self, connection: CachingClient, spec: CommandSpec) -> None:
         """End the effect of CLIENT CACHING."""
         if connection in self.modes and spec.name not in ("client", "multi"):
             self.modes[connection].is_reversed = False
@@ -90,14 +104,14 @@ class Tracking:
         for connection in list(self.modes):
             self._invalidate(connection, None)
 
-    def target_of(self, connection: "Connection") -> "Connection | None":
+    def target_of(self, connection: CachingClient) -> CachingClient | None:
         """Return the connection that receives the invalidations of a client; None if it has ended."""
-        target = self._server.connections.get(self.modes[connection].redirect or connection.id)
+        target = self._connections.get(self.modes[connection].redirect or connection.id)
         return None if target is None or (target.is_closing and target is not connection) else target
 
     def _on_change(self, change: Change) -> None:
         key = change.key
-        if change.db >= self._server.settings.database_count or key.startswith(GRANTED_PREFIX):
+        if change.db >= self._settings.database_count or key.startswith(GRANTED_PREFIX):
             return
         if change.kind == "flush":
             self.invalidate_all()
@@ -111,7 +125,7 @@ class Tracking:
             if connection.account.may_see(change):
                 self._invalidate(connection, [key])
 
-    def _invalidate(self, connection: "Connection", keys: list[bytes] | None) -> None:
+    def _invalidate(self, connection: CachingClient, keys: list[bytes] | None) -> None:
         target = self.target_of(connection)
         is_redirected = target is not None and self.modes[connection].redirect != 0
         items: list[DoorReply] = [b"invalidate", keys]

@@ -2,14 +2,13 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import Any, Final, Protocol, TypeAlias, cast
 
+from quorate.doors.resp.pipeline import Pipeline
 from quorate.doors.resp.wire import DoorReply
 from quorate.env import Timer
-from quorate.store import NIL_ARRAY, Reply, ReplyError, StreamRead
-
-if TYPE_CHECKING:
-    from quorate.doors.resp.connection import Connection
+from quorate.kernel import Caller
+from quorate.store import NIL_ARRAY, Command, Reply, ReplyError, StreamRead
 
 XREADY: Final = b"QUORATE.XREADY"
 
@@ -17,12 +16,25 @@ QueueKey: TypeAlias = tuple[int, bytes, bytes]
 """Identifies a queue: the database, the command that tells whether to wait (LLEN, ZCARD or `XREADY`), and the key."""
 
 
+class BlockedClient(Caller[Reply | Command], Protocol):
+    """A connection that runs a blocking command."""
+
+    db: int
+    pipeline: Pipeline
+
+    def reply(self, reply: DoorReply) -> None:
+        """Send a reply after those to the requests in flight."""
+
+    def set_waiting(self, *, is_waiting: bool) -> None:
+        """Hold or resume further requests."""
+
+
 @dataclass(slots=True, eq=False)
 class Waiter:
     """One blocking command of one client."""
 
     # Holds its other requests while it waits.
-    connection: "Connection"
+    connection: BlockedClient
     # The keys to take an element from.
     keys: list[bytes]
     # LLEN or ZCARD, to count the elements of a key.
@@ -58,7 +70,7 @@ class Waiter:
 class StreamWaiter(Waiter):
     """XREAD or XREADGROUP with BLOCK. Every attempt reads all of its streams."""
 
-    def __init__(self, connection: "Connection", request: list[bytes], read: StreamRead) -> None:
+    def __init__(self, connection: BlockedClient, request: list[bytes], read: StreamRead) -> None:
         call = [b"QUORATE.XREAD" if read.group is None else b"XREADGROUP", *request[1 : -len(read.ids)]]
         self.group = read.group
         # For each key, the ID after which it reads, or `>`.

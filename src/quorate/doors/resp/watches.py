@@ -3,16 +3,12 @@
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
-from quorate.doors.resp.pubsub import Subscribers, push
+from quorate.doors.resp.pubsub import Subscriber, Subscribers, push
 from quorate.store import Backend, Change, ReplyError, subscriptions
 
-if TYPE_CHECKING:
-    from quorate.doors.resp.connection import Connection
 
-
-class Watches(Subscribers[tuple[int, bytes]]):
+class Watches(Subscribers[tuple[int, bytes], Subscriber]):
     """Databases and prefixes with their watchers. Subscribes to the backend only while there are any."""
 
     def __init__(self, backend: Backend) -> None:
@@ -23,7 +19,7 @@ class Watches(Subscribers[tuple[int, bytes]]):
         # For the prefixes that have keys in ranges.
         self.subscriptions: dict[tuple[int, bytes], list[subscriptions.Subscription]] = {}
 
-    def begin(self, connection: "Connection", db: int, prefix: bytes) -> int | ReplyError:
+    def begin(self, connection: Subscriber, db: int, prefix: bytes) -> int | ReplyError:
         """Push every change from now on to a connection; return the current revision of this node. Idempotent.
 
         If the prefix has `subscriptions`, the watch is complete only after `start`.
@@ -52,7 +48,7 @@ class Watches(Subscribers[tuple[int, bytes]]):
             self.remove(connection, name)  # now, so that a new watch does not join the failed subscription
             connection.abort()
 
-    def remove(self, connection: "Connection", name: tuple[int, bytes]) -> None:
+    def remove(self, connection: Subscriber, name: tuple[int, bytes]) -> None:
         """Stop pushing changes of a prefix to a connection. Idempotent."""
         was_watched = name in self
         super().remove(connection, name)

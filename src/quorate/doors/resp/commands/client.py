@@ -23,7 +23,7 @@ def _text(data: bytes) -> str:
 
 def _session(connection: Connection) -> Session:
     """Return the session state for reading, without storing it for connections that have none."""
-    return connection.session or Session(connection)
+    return connection.session or Session(connection.output)
 
 
 def type_of(connection: Connection) -> bytes:

@@ -6,7 +6,6 @@ Every node accepts commands for every key and forwards them to the leader if nec
 from typing import Final, NamedTuple
 
 from quorate.doors.resp.connection import Connection
-from quorate.doors.resp.sentinel import own_address
 from quorate.doors.resp.table import Container, always, door_command
 from quorate.doors.resp.wire import DoorReply, Verbatim
 from quorate.kernel import NodeId
@@ -40,7 +39,7 @@ def _member(node: NodeId, address: str, *, is_leader: bool, is_me: bool, is_reac
 def _members(connection: Connection) -> list[_Member]:
     """Return all members, the leader first, then by id."""
     info = connection.server.backend.info()
-    mine = own_address(connection)
+    mine = connection.server.sentinel.own_address(connection)
     members = [_member(info.node, mine, is_leader=info.leader == info.node, is_me=True, is_reachable=True)]
     for peer in info.peers:
         is_leader = peer.node == info.leader

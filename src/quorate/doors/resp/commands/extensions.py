@@ -102,7 +102,7 @@ def _watch(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     seen = _number(args[2], 0) if len(args) == 3 else None
     if len(args) > 3 or (len(args) == 3 and seen is None):
         return ReplyError("ERR", "revision is not an integer or out of range")
-    refusal = connection.get_session().name_limit_error()
+    refusal = connection.server.memory.name_limit_error(connection.get_session())
     if refusal is not None:
         return refusal
     watches, name = connection.server.watches, (connection.db, args[1])

@@ -119,7 +119,7 @@ def _quit(connection: Connection, _args: list[bytes]) -> NoReply:
 @_declare("RESET", 1, "Resets the connection to its initial state.", in_multi=InMulti.NOW, subscribers=True)
 def _reset(connection: Connection, _args: list[bytes]) -> DoorReply:
     if connection.session is not None:
-        connection.session.close()
+        connection.end_subscriptions()
         connection.session = None
     connection.output.mute(is_muted=False)
     connection.output.protocol = 2

@@ -1,7 +1,7 @@
 """SENTINEL: each node answers as a sentinel of its own cluster, so that clients of Redis Sentinel find a live node."""
 
 from quorate.doors.resp.connection import Connection
-from quorate.doors.resp.sentinel import Endpoint, Topology, own_address
+from quorate.doors.resp.sentinel import Endpoint, Topology
 from quorate.doors.resp.table import Container, always
 from quorate.doors.resp.wire import DoorReply
 from quorate.store import NIL_ARRAY, ReplyError, SimpleString
@@ -10,7 +10,7 @@ sentinel = Container("SENTINEL", "Describes the cluster to clients of Redis Sent
 
 
 def _topology(connection: Connection, name: bytes | None = None) -> Topology:
-    topology = connection.server.sentinel.topology(own_address(connection))
+    topology = connection.server.sentinel.topology(connection.server.sentinel.own_address(connection))
     if name is not None:
         connection.server.sentinel.note_answer(name, topology.master)
     return topology

@@ -4,7 +4,7 @@ from functools import partial
 from typing import Final, Literal, TypeAlias
 
 from quorate.doors.resp.connection import Connection
-from quorate.doors.resp.pubsub import Subscribers
+from quorate.doors.resp.pubsub import Subscriber, Subscribers
 from quorate.doors.resp.table import NO_REPLY, Container, InMulti, NoReply, door_command
 from quorate.doors.resp.wire import DoorReply, Push, encode
 from quorate.store import SHARD_MARK, CommandError, Glob, ReplyError
@@ -20,7 +20,7 @@ Kind: TypeAlias = Literal["", "p", "s"]
 """Channels, patterns or shard channels: the letter before SUBSCRIBE."""
 
 
-def _registry(connection: Connection, kind: Kind) -> Subscribers[bytes]:
+def _registry(connection: Connection, kind: Kind) -> Subscribers[bytes, Subscriber]:
     pubsub = connection.server.pubsub
     return {"": pubsub.channels, "p": pubsub.patterns, "s": pubsub.shard_channels}[kind]
 
@@ -47,7 +47,8 @@ def _subscribe(connection: Connection, args: list[bytes], *, kind: Kind) -> Repl
     is_full = kind == "p" and patterns.weight > _PATTERN_WEIGHT_MAX
     if is_full and any(name not in patterns and Glob(name).weight for name in args[1:]):
         return ReplyError("TOOLARGE", "this node has too many patterns that continue after a *; subscribe to a prefix")
-    refusal = _WITNESS if connection.server.is_witness() else connection.get_session().name_limit_error()
+    server = connection.server
+    refusal = _WITNESS if server.is_witness() else server.memory.name_limit_error(connection.get_session())
     if refusal is not None:
         return refusal
     for name in args[1:]:

@@ -42,7 +42,7 @@ def _watch(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     session = connection.get_session()
     if session.queue is not None:
         return ReplyError("ERR", "WATCH inside MULTI is not allowed")
-    refusal = session.name_limit_error()
+    refusal = connection.server.memory.name_limit_error(session)
     if refusal is not None:
         return refusal
     db, keys, generation = connection.db, args[1:], session.watch_generation
