@@ -3,7 +3,7 @@
 from typing import Final
 
 from quorate.doors.resp.pubsub import PubSub
-from quorate.store import GRANTED_PREFIX, Backend, Change, Limits, maxmemory
+from quorate.store import Backend, Change, Limits, maxmemory
 
 _ALL: Final = "g$lshzxetd"
 LETTERS: Final = _ALL + "AKE"
@@ -92,7 +92,7 @@ class Notifications:
     def _on_change(self, change: Change) -> None:
         if change.kind == "flush":  # as in Redis, it has no event
             return
-        if change.db >= self._database_count or change.key.startswith(GRANTED_PREFIX) or change == self._last:
+        if change.db >= self._database_count or change.is_signal or change == self._last:
             return
         self._last = change  # a command may change a key in several steps
         for letter, event in _events(change):

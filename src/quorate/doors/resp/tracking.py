@@ -14,7 +14,7 @@ from quorate.doors.resp.pipeline import Pipeline
 from quorate.doors.resp.pubsub import Subscriber, Subscribers, push
 from quorate.doors.resp.settings import Settings
 from quorate.doors.resp.wire import DoorReply, Push
-from quorate.store import GRANTED_PREFIX, Backend, Change, CommandSpec, keys_of
+from quorate.store import Backend, Change, CommandSpec, keys_of
 
 _CHANNEL: Final = b"__redis__:invalidate"
 # Invalidations that wait for the replies to one client. With more, it is disconnected.
@@ -111,7 +111,7 @@ class Tracking:
 
     def _on_change(self, change: Change) -> None:
         key = change.key
-        if change.db >= self._settings.database_count or key.startswith(GRANTED_PREFIX):
+        if change.db >= self._settings.database_count or change.is_signal:
             return
         if change.kind == "flush":
             self.invalidate_all()

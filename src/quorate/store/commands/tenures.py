@@ -25,7 +25,7 @@ from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.reply import OK, CommandError, Reply, printable
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end
-from quorate.store.state.space import Change, Space
+from quorate.store.state.space import Space
 
 command = partial(family("service"), names_tenure=True)
 
@@ -97,14 +97,12 @@ def _next_epoch(table: Space) -> int:
 
 def _grant(space: Space, name: bytes, tenure: _Tenure) -> None:
     """Give free places to the clients that have waited for the longest time."""
-    store = space.store
     while tenure.waiting and len(tenure.holders) < tenure.slot_count:
         holder = tenure.waiting.pop(0)
         holder.epoch = _next_epoch(_table(space))
         tenure.holders.append(holder)
         _note(space, name, holder)
-        if store.on_change is not None:
-            store.on_change(Change(store.revision + 1, 0, GRANTED_PREFIX + holder.name, "put"))
+        space.store.spaces[0].signal(GRANTED_PREFIX + holder.name)
 
 
 def _note(space: Space, name: bytes, holder: Holder) -> None:

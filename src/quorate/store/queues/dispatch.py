@@ -26,7 +26,6 @@ from quorate.store.queues.messages import (
     worker_tenure,
 )
 from quorate.store.reply import CommandError
-from quorate.store.state.space import Change
 
 WORKER_COUNT_MAX: Final = 1_000
 _CONFLICT_DELAY_MS: Final = 50
@@ -186,7 +185,7 @@ class Dispatch(Jobs):
             self.space.delete(self.prefix + b"key:" + job.given.key)
         job.given.key, job.error = b"", b"Cancelled: the job is removed when its handler has ended"
         self._write(job)
-        self._wake(job.worker)
+        self.space.signal(worker_tenure(self.key, job.worker))
 
     def is_cancelled(self, job: Record) -> bool:
         """Return whether a running job was cancelled."""
@@ -228,10 +227,5 @@ class Dispatch(Jobs):
                 ready_count -= seat.free_count
                 suspect_count -= not seat.suspect
                 seat.free_count = seat.alarm_ms = 0
-                self._wake(worker)
+                self.space.signal(worker_tenure(self.key, worker))
         super().save()
-
-    def _wake(self, worker: bytes) -> None:
-        store = self.space.store
-        if store.on_change is not None:
-            store.on_change(Change(store.revision + 1, self.space.db, worker_tenure(self.key, worker), "put"))

@@ -76,7 +76,7 @@ class MoveSource:
         """Handle a change that this node has applied."""
         if change.kind == "flush":
             self._is_flushed |= change.db == self._move.database
-        elif self._move.covers(change.db, change.key):
+        elif self._move.covers(change.db, change.key) and not change.is_signal:
             key = change.key[len(self._move.prefix) :]
             if self._why_misnamed(key):
                 self._suspect(key)

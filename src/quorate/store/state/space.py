@@ -51,6 +51,8 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     # Only for a flush, and valid only while it is reported: returns the removed keys with a prefix, or None if they are
     # too many.
     removed_keys: Callable[[bytes], list[bytes] | None] | None = None
+    # Whether nothing has changed, and `key` is only a name whose watchers must wake; see `Space.signal`.
+    is_signal: bool = False
 
 
 SERVICE_PREFIX: Final = b"quorate:"
@@ -377,6 +379,12 @@ class Space:
             self.ledger.changed[key] = None
         if store.on_change is not None and not (store.moves.hidden and store.moves.hides(self.db, key)):
             store.on_change(Change(store.revision + 1, self.db, key, kind, store.args))
+
+    def signal(self, name: bytes) -> None:
+        """Wake the clients that watch a name. It is not a key, but they receive a put, as in all releases."""
+        store = self.store
+        if store.on_change is not None:
+            store.on_change(Change(store.revision + 1, self.db, name, "put", is_signal=True))
 
     def delete(self, key: bytes) -> bool:
         """Remove a key; return whether it existed."""
