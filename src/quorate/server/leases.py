@@ -2,7 +2,7 @@
 
 import heapq
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Literal
 
 from quorate.env import Clock
 from quorate.kernel import Instant, milliseconds, seconds
@@ -10,19 +10,19 @@ from quorate.replication import Group
 from quorate.server.raft_recovery import SYSTEM_DB
 from quorate.store import ETCD_STATE, Answer, Command, KeyValueStore, all_tenures
 
-Key = tuple[bytes, bytes]
-"""Tenure and holder; for a lease of the etcd port, an empty name and its id."""
+Key = tuple[Literal["tenure"], bytes, bytes] | tuple[Literal["etcd"], int]
+"""A key of `KeyValueStore.renewals`."""
 
 _RETRY_DELAY: Final = seconds(1)
 
 
 def _ending(key: Key, index: int) -> Command:
     """Return the command that ends a lease, unless it was renewed after this index."""
-    if key[0]:
-        return Command(SYSTEM_DB, [b"QUORATE.RELEASE", *key, str(index).encode()])
+    if key[0] == "tenure":
+        return Command(SYSTEM_DB, [b"QUORATE.RELEASE", key[1], key[2], str(index).encode()])
     from quorate.store import etcd
 
-    return etcd.command_of(SYSTEM_DB, "Expire", etcd.messages.Expire(int(key[1]), index))
+    return etcd.command_of(SYSTEM_DB, "Expire", etcd.messages.Expire(key[1], index))
 
 
 class Leases:
@@ -51,7 +51,7 @@ class Leases:
             self._epoch = self._group.epoch
             self._ends, self._queue = {}, []
             for name, holder in all_tenures(self._state.spaces[SYSTEM_DB]):
-                renewals[name, holder.name] = (holder.lease_ms, holder.renewed_index)
+                renewals["tenure", name, holder.name] = (holder.lease_ms, holder.renewed_index)
             if self._state.spaces[SYSTEM_DB].find(ETCD_STATE):
                 from quorate.store import etcd
 
@@ -67,7 +67,7 @@ class Leases:
             if self._ends.get(key) == (end, index):
                 # The write may be refused, so try again until the state machine reports the end.
                 self._plan(key, Instant(now + _RETRY_DELAY), index)
-                if not is_relied_on(key[1]):
+                if key[0] != "tenure" or not is_relied_on(key[2]):
                     self._group.write(_ending(key, index), Answer())
         if len(self._queue) > 1024 + 4 * len(self._ends):  # long leases that are renewed often must not fill it
             self._queue = sorted((end, index, key) for key, (end, index) in self._ends.items())

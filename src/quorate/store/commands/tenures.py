@@ -106,7 +106,7 @@ def _grant(space: Space, name: bytes, tenure: _Tenure) -> None:
 
 
 def _note(space: Space, name: bytes, holder: Holder) -> None:
-    space.store.renewals[name, holder.name] = (holder.lease_ms, holder.renewed_index)
+    space.store.renewals["tenure", name, holder.name] = (holder.lease_ms, holder.renewed_index)
 
 
 def is_held(space: Space, name: bytes, epoch: int) -> bool:
@@ -189,7 +189,7 @@ def _release(space: Space, args: list[bytes]) -> Reply:
         for holder in holders:
             if holder.name == client and renewed_index in (None, holder.renewed_index):
                 holders.remove(holder)
-                space.store.renewals[name, client] = (0, 0)
+                space.store.renewals["tenure", name, client] = (0, 0)
                 _grant(space, name, tenure)
                 _save(space, name, tenure)
                 for cleanup in holder.cleanups:

@@ -13,10 +13,8 @@ from quorate.store.etcd.auth import Rights
 from quorate.store.etcd.errors import Code, EtcdError
 from quorate.store.etcd.history import History, Span
 from quorate.store.limits import ORDERED
-from quorate.store.state.space import Space
+from quorate.store.state.space import LeaseName, Space
 
-_NO_TENURE: Final = b""
-"""Takes the place of a tenure's name in `KeyValueStore.renewals`, where the holder is the id."""
 # A lease ends in one step, and a new leader reads all leases in one step.
 KEY_COUNT_MAX: Final = 5_000
 LEASE_COUNT_MAX: Final = 20_000
@@ -66,11 +64,11 @@ def _count(history: History, change: int) -> None:
     history.space.put(_COUNT, b"%d" % count)
 
 
-def all_leases(space: Space) -> dict[tuple[bytes, bytes], tuple[int, int]]:
+def all_leases(space: Space) -> dict[LeaseName, tuple[int, int]]:
     """Return all leases in the form of `KeyValueStore.renewals`."""
     history = History(space)
     found = (_get(history, lease_id) for lease_id in _ids(history))
-    return {(_NO_TENURE, b"%d" % lease.id): (1000 * lease.ttl_s, lease.renewed_index) for lease in found}
+    return {("etcd", lease.id): (1000 * lease.ttl_s, lease.renewed_index) for lease in found}
 
 
 def require(history: History, lease_id: int) -> None:
@@ -108,7 +106,7 @@ def _renew(history: History, lease: _Lease) -> m.LeaseResponse:
     store = history.space.store
     lease.renewed_index, lease.renewed_ms = store.applied_index, store.time_ms
     _save(history, lease)
-    store.renewals[_NO_TENURE, b"%d" % lease.id] = (1000 * lease.ttl_s, lease.renewed_index)
+    store.renewals["etcd", lease.id] = (1000 * lease.ttl_s, lease.renewed_index)
     return m.LeaseResponse(ID=lease.id, TTL=lease.ttl_s)
 
 
@@ -138,7 +136,7 @@ def revoke(history: History, rights: Rights, request: m.Lease) -> None:
         history.delete(key)
     history.space.delete(_name(_LEASE, lease.id))
     _count(history, -1)
-    history.space.store.renewals[_NO_TENURE, b"%d" % lease.id] = (0, 0)
+    history.space.store.renewals["etcd", lease.id] = (0, 0)
 
 
 def expire(history: History, rights: Rights, request: m.Expire) -> None:

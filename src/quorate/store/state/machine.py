@@ -30,7 +30,7 @@ from quorate.store.state.page_space import PageSpace
 from quorate.store.state.removals import Removals
 from quorate.store.state.scan_cursors import KEEP_PLAN, Plans, keep_plan
 from quorate.store.state.sessions import Sessions
-from quorate.store.state.space import Change, NeedsLogError, Space
+from quorate.store.state.space import Change, LeaseName, NeedsLogError, Space
 
 if TYPE_CHECKING:
     from quorate.storage import Base
@@ -150,9 +150,9 @@ class KeyValueStore:
         self.waste: list[dict[bytes, Any]] = []
         self.sessions = Sessions(self.limits.session_count_max, on_evict=partial(note_evicted, self))
         self.removals = Removals()
-        # (tenure, holder) → lease in ms (0: released) and index of the last renewal, since the host last took them. The
-        # host measures the leases.
-        self.renewals: dict[tuple[bytes, bytes], tuple[int, int]] = {}
+        # Lease → its length in ms (0: released) and index of its last renewal, since the host last took them. The host
+        # measures the leases.
+        self.renewals: dict[LeaseName, tuple[int, int]] = {}
         self.cursors = Cursors()
         self.plans = Plans(lambda key: self.system_space.value(key, bytes), self.limits.group_count)
         self.eviction = Eviction(self)

@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 ChangeKind: TypeAlias = Literal["put", "delete", "expire", "flush"]
+LeaseName: TypeAlias = tuple[Literal["tenure"], bytes, bytes] | tuple[Literal["etcd"], int]
+"""The lease of a tenure, by its name and holder; or one of the etcd port, by its id."""
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
