@@ -8,7 +8,7 @@ from typing import Final
 
 from quorate.kernel import NodeId
 from quorate.kernel.errors import TimedOut
-from quorate.protocols.raft import Raft
+from quorate.protocols.ordering import Replicator
 from quorate.server.part import Part, PartContext, Seat
 from quorate.store import OK, Reply
 
@@ -32,12 +32,12 @@ class Handover:
 
     def _seats(self) -> Iterator[Seat]:
         seats = (seat for part in self._parts() for seat in part.seats())
-        return (seat for seat in seats if seat.raft.configuration.is_voter(self._node))
+        return (seat for seat in seats if seat.machine.configuration.is_voter(self._node))
 
-    def _followers(self, raft: Raft) -> list[NodeId]:
+    def _followers(self, machine: Replicator) -> list[NodeId]:
         """Return the other voters that hold data, if this node leads them."""
-        voters = raft.configuration.voters if raft.leader == self._node else ()
-        return [node for node in voters if node != self._node and node not in raft.witnesses]
+        voters = machine.configuration.voters if machine.leader == self._node else ()
+        return [node for node in voters if node != self._node and node not in machine.witnesses]
 
     async def settle(self) -> Reply:
         """Wait until every group has a leader, and the followers of this node hold what is committed now.
@@ -53,18 +53,18 @@ class Handover:
                 raise TimedOut(problems[0])
             await asyncio.sleep(_INTERVAL_S)
         for seat in self._seats():
-            if len(seat.raft.configuration.voters) < 3:
+            if len(seat.machine.configuration.voters) < 3:
                 return seat.name.encode()
         design = config.design
         is_needed = not design.machine.CHANGES_MEMBERS and not design.promises(config.node_ids).crash_count
         return design.name.encode() if is_needed else None
 
     def _problems(self, targets: dict[str, int]) -> Iterator[str]:
-        for name, raft, _transfer in self._seats():
-            if raft.leader is None:
+        for name, machine, _transfer in self._seats():
+            if machine.leader is None:
                 yield f"{name} has no leader"
-            for node in self._followers(raft):
-                if raft.match_index_of(node) < targets.setdefault(name, raft.commit_index):
+            for node in self._followers(machine):
+                if machine.match_index_of(node) < targets.setdefault(name, machine.commit_index):
                     yield f"node {node} is behind in {name}"
 
     async def drain(self) -> Reply:
@@ -87,6 +87,6 @@ class Handover:
 
     def _successors(self) -> Iterator[tuple[Seat, NodeId]]:
         for seat in self._seats():
-            if nodes := [node for node in self._followers(seat.raft) if self._context.links.is_up(node)]:
+            if nodes := [node for node in self._followers(seat.machine) if self._context.links.is_up(node)]:
                 self._context.env.rng.shuffle(nodes)  # spreads the ranges, and avoids a node that has just hung
-                yield seat, max(nodes, key=seat.raft.match_index_of)
+                yield seat, max(nodes, key=seat.machine.match_index_of)

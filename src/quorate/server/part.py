@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from quorate.env import Env, Tracer
 from quorate.kernel import GroupId, NodeId, RequestKey
 from quorate.kernel.errors import QuorateError, TimedOut
-from quorate.protocols.raft import Raft
+from quorate.protocols.ordering import Replicator
 from quorate.replication import Host, Kind, Links, Timings, TrustedClock, Turn
 from quorate.server.config import DATABASE_COUNT, Config, Keyspace, group_of
 from quorate.server.memory import MemoryBudget
@@ -65,7 +65,7 @@ class Seat(NamedTuple):
     """The membership of this node in a group or range whose leadership can move."""
 
     name: str
-    raft: Raft
+    machine: Replicator
     # Begins to transfer the leadership to a node.
     transfer: Callable[[NodeId], None]
 

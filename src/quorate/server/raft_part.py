@@ -27,7 +27,6 @@ from quorate.protocols.ordering import (
     SnapshotMarker,
     TransferLeadership,
 )
-from quorate.protocols.raft import Raft
 from quorate.replication import (
     PIECES,
     STAMP,
@@ -282,9 +281,8 @@ class Replica(Part):
         self.host.call(PeerLost(peer))
 
     def peer_busy(self, peer: NodeId) -> None:
-        """Report to Raft that a long frame delays the messages of a peer."""
-        if isinstance(self.machine, Raft):
-            self.host.call(PeerBusy(peer))
+        """Report to the machine that a long frame delays the messages of a peer."""
+        self.host.call(PeerBusy(peer))
 
     def _on_output(self, output: Output) -> None:
         had_leader = self.group.leader is not None
@@ -316,12 +314,9 @@ class Replica(Part):
     def adapt_to_space(self) -> None:
         """Set which writes the group accepts on this node, and transfer leadership if another voter has space."""
         context, group, machine = self.context, self.group, self.machine
-        voters = machine.quorum.voters if isinstance(machine, Raft) else machine.configuration.voters
+        voters = sorted({*machine.configuration.voters, *machine.configuration.outgoing})
         with_space = [voter for voter in voters if not context.space.is_short_at(voter)]
-        if isinstance(machine, Raft):
-            is_short = voters != () and not machine.quorum.has(with_space)
-        else:
-            is_short = len(with_space) < self._promises.copy_count
+        is_short = not machine.can_commit_with(with_space, self._promises.copy_count)
         if context.wal.is_tight:
             self._catch_up.make_room()
         if self.is_witness:
@@ -476,7 +471,7 @@ class Replica(Part):
 
     def seats(self) -> Iterator[Seat]:
         """Yield this group, if its design can transfer leadership."""
-        if isinstance(self.machine, Raft):
+        if self.machine.HANDS_OVER:
             yield Seat(f"group {self.group_id}", self.machine, lambda to: self.host.call(TransferLeadership(to, 0)))
 
     async def transfer_leadership(self, to: NodeId) -> None:

@@ -69,7 +69,7 @@ class SnapshotSent(Call, frozen=True, gc=False, tag=True):
 
 
 class PeerBusy(Call, frozen=True, gc=False, tag=True):
-    """Report that a peer is busy with a long message, which may delay the others. Only Raft accepts it."""
+    """Report that a peer is busy with a long message, which may delay the others. A protocol may ignore it."""
 
     peer: NodeId
 

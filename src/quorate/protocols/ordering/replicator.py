@@ -25,6 +25,8 @@ class Replicator(Machine):
     USES_CLEAN_READS: ClassVar[bool] = False
     # Whether it accepts `Reconfigure`.
     CHANGES_MEMBERS: ClassVar[bool] = False
+    # Whether a node that stops first passes its leadership on, with `TransferLeadership`.
+    HANDS_OVER: ClassVar[bool] = False
     # Whether it signs with `Settings.keys`; a server then requires real keys.
     SIGNS: ClassVar[bool] = False
     # Whether the log of a new cluster must begin at index 1, even after a restore.
@@ -96,6 +98,10 @@ class Replicator(Machine):
     def lacks_quorum(self, _reachable: Sequence[NodeId], /) -> bool:
         """Return whether these nodes are too few, for the status. Not needed if a node then knows no leader."""
         return False
+
+    def can_commit_with(self, nodes: Sequence[NodeId], copy_count: int, /) -> bool:
+        """Return whether an entry commits if only these voters store it. `copy_count` is from the `Promises`."""
+        return len(nodes) >= copy_count
 
     def match_index_of(self, _peer: NodeId, /) -> LogIndex:
         """Return the highest index that a peer is known to have, for the status; 0 if it is not known."""

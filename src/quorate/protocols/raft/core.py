@@ -95,6 +95,7 @@ class Raft(Elections, Membership, Reads, Following):
     MESSAGES = MESSAGES
     RECORDS = RECORDS
     CHANGES_MEMBERS = True
+    HANDS_OVER = True
 
     # Handlers by name, so that subclasses can override them.
     _MESSAGE_HANDLERS: ClassVar[dict[type[Message], str]] = {

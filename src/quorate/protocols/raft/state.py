@@ -180,6 +180,10 @@ class RaftState(Replicator):
         """Return the entries in the log."""
         return self.log.entries
 
+    def can_commit_with(self, nodes: Sequence[NodeId], _copy_count: int, /) -> bool:
+        """Return whether these voters are a quorum, also during a change of members; True while none is known."""
+        return not self.quorum.voters or self.quorum.has(nodes)
+
     def match_index_of(self, peer: NodeId) -> LogIndex:
         """Return the highest index that a peer is known to have; 0 if this node is not the leader."""
         progress = self.role.progress.get(peer) if isinstance(self.role, Leader) else None
