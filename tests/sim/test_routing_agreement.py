@@ -193,3 +193,25 @@ def test_a_rollout_adds_a_keyspace_in_ranges(move_in, is_leader_first):
         assert await cluster.ask(1, "INCR order:1") == 1
 
     simulate(main)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (RANGES, {}),
+        pytest.param(RANGES, LEADERLESS, marks=pytest.mark.soak),
+        pytest.param(LEADERLESS, RANGES, marks=pytest.mark.soak),
+    ],
+)
+def test_a_rollout_removes_a_keyspace_or_changes_its_kind(before, after):
+    """Only some nodes run its ranges, which then have no leader, so the rollout must not wait for them."""
+
+    async def main(cluster):
+        assert await cluster.ask(1, "GET order:1") is None
+        admin = RemoteExecutor(make_env(cluster.world.lab), [cluster.address_of(0)], user="admin", password="simulated")
+        await Rollout(admin, print, seconds(15)).restart(lambda node, _address: cluster.restart(node, after))
+        await asyncio.sleep(3)
+        assert await cluster.ask(1, "SET order:1 again") == b"OK"
+        assert not cluster.refusals
+
+    simulate(main, before, before, before)

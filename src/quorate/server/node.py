@@ -212,9 +212,9 @@ class Node:
         self.on_look.append(self.moves.look)
 
     def _parts_in_use(self) -> list[Part]:
-        """Leave out the keyspaces that are being added: their copies catch up only after all nodes have restarted."""
-        added = [part for name, part in self.keyspaces.items() if self.routes.is_being_added(name)]
-        return [part for part in self.parts.values() if part not in added]
+        """Leave out the keyspaces that are being added or removed: only some nodes run their copies."""
+        left_out = [part for name, part in self.keyspaces.items() if self.routes.is_partial(name)]
+        return [part for part in self.parts.values() if part not in left_out]
 
     def _on_decided(self, keyspace: str, time: int) -> None:
         if keyspace in self.keyspaces:

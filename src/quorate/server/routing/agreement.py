@@ -205,9 +205,19 @@ class RouteAgreement:
         own, peers = self._declared.get(name), self._peers
         return [node for node in self._others() if node not in peers or peers[node].declared.get(name) != own]
 
-    def is_being_added(self, name: str) -> bool:
-        """Return whether a keyspace is new, and cannot be used until other members have started with it."""
-        return name not in self._record.served and bool(self.awaited(name))
+    def is_partial(self, name: str) -> bool:
+        """Return whether only some members run a keyspace of this node, because they are adding or removing it.
+
+        A change of its kind is both.
+        """
+
+        def has(table: Routes) -> bool:
+            return name in table and table[name].kind == self._declared[name].kind
+
+        if not has(self._record.served):
+            return bool(self.awaited(name))
+        peers = (self._peers[node] for node in self._others() if node in self._peers)
+        return any(has(one.served) and not has(one.declared) for one in peers)
 
     def _why_pending(self, name: str) -> str:
         if name in self._late_keys:
