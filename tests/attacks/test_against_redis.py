@@ -28,6 +28,10 @@ def test_classes_have_the_same_commands(redis):
         if "admin" in expected:
             expected.discard("connection")
         assert access.classes_of(name) & theirs.keys() == expected, name
+    for name in ("xgroup", "xinfo", "object"):  # rules cannot name their subcommands
+        for subcommand in (one for one in known if one.startswith(f"{name}|") and one != f"{name}|help"):
+            expected = {title for title in theirs if subcommand in theirs[title]}
+            assert access.classes_of(name) & theirs.keys() == expected, subcommand
 
 
 def test_calls_get_the_same_verdict(redis):

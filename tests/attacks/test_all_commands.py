@@ -27,13 +27,15 @@ def script_table():
     for spec in [*COMMANDS.values(), *(DOOR_COMMANDS[name] for name in (b"PUBLISH", b"SPUBLISH", b"SELECT"))]:
         if not spec.name.startswith("quorate."):
             modes = dict.fromkeys(need.modes for need in _needs(spec, [spec.upper_name, *[b"1"] * 4]))
-            rows.setdefault(" ".join([*sorted(access.classes_of(spec.name)), *modes]), []).append(spec.name)
+            rows.setdefault(" ".join([*sorted(access.classes_of(spec.name, 2)), *modes]), []).append(spec.name)
     return "".join(f"{head}: {' '.join(sorted(names))}\n" for head, names in sorted(rows.items()))
 
 
 def test_what_the_calls_of_scripts_need_does_not_change():
     """Replicas evaluate it. Add new commands to the table; changing an old one requires a new format."""
     assert script_table() == Path(__file__).with_name("classes.txt").read_text()
+    added = {name: access.classes_of(name) ^ access.classes_of(name, 2) for name in access.all_names()}
+    assert {name: one for name, one in added.items() if one} == {"xgroup": {"stream"}, "xinfo": {"stream"}}, "format 3"
 
 
 def test_a_user_without_rules_may_only_connect(secured):

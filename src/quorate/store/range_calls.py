@@ -164,7 +164,7 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: 
             )
         if Where.RANGES not in spec.works_in or command[0] == b"QUORATE.EXEC":
             return refusal(command[0], keyspace)
-        if ("stream" in spec.classes or spec.name in ("xgroup", "xinfo")) and cluster_format < rows.FORMAT:
+        if "stream" in spec.classes and cluster_format < rows.FORMAT:
             return ReplyError("ERR", f"keyspace {keyspace} can hold streams after `quorate rollout finalize`")
         if range_scripts.is_script(command) and cluster_format < range_scripts.FORMAT:
             return needs_format(f"a script in keyspace {keyspace}, which is in ranges,", range_scripts.FORMAT)

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Final
 
+from quorate.kernel import FORMAT
 from quorate.store.command import COMMANDS, CommandSpec
 
 PORT_FLAGS: Final[dict[str, tuple[str, ...]]] = {
@@ -49,14 +50,19 @@ def name_of(spec: CommandSpec, args: Sequence[bytes]) -> str:
 
 
 @cache
-def classes_of(name: str) -> frozenset[str]:
-    """Return the classes of a command or subcommand. One that was never declared is administrative."""
+def classes_of(name: str, store_format: int = FORMAT) -> frozenset[str]:
+    """Return the classes of a command or subcommand. One that was never declared is administrative.
+
+    The rules of a script are in the log, so they keep the meaning that they have in the format of the store.
+    """
     spec = COMMANDS.get(name.upper().encode())
     flags, labels = PORT_FLAGS.get(name, ("admin",)), {name, name.partition("|")[0]}
     if spec is not None:
         flags = spec.flags
     found = {_FLAGS[flag] for flag in flags if flag in _FLAGS} | set(spec.classes if spec else ())
     found |= {title for title, members in _MEMBERS.items() if labels.intersection(members.split())}
+    if store_format < 3 and name in ("xgroup", "xinfo"):
+        found.remove("stream")
     if "admin" in found:
         found = (found | {"dangerous"}) - {"read", "write", "connection"}
     if "scripting" in found:

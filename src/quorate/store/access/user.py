@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from quorate.kernel import FORMAT
 from quorate.kernel.errors import Refused
 from quorate.store.access.classes import CLASS_NAMES, classes_of
 from quorate.store.command import COMMANDS
@@ -62,8 +63,9 @@ class User:
         (True, False, True, False)
     """
 
-    def __init__(self, name: str, rules: Iterable[str] = ()) -> None:
+    def __init__(self, name: str, rules: Iterable[str] = (), *, store_format: int = FORMAT) -> None:
         self.name = name
+        self._store_format = store_format
         self.is_enabled = False
         # Hashes of passwords, or only NO_PASSWORD.
         self.hashes: list[str] = []
@@ -140,7 +142,8 @@ class User:
     def may_run(self, name: str) -> bool:
         """Return whether a command or subcommand is allowed."""
         if name not in self._verdicts:
-            labels = {name, name.partition("|")[0], "@all", *(f"@{title}" for title in classes_of(name))}
+            classes = classes_of(name, self._store_format)
+            labels = {name, name.partition("|")[0], "@all", *(f"@{title}" for title in classes)}
             self._verdicts[name] = next(self.commands[label] for label in reversed(self.commands) if label in labels)
         return self._verdicts[name]
 

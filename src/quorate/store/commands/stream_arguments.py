@@ -124,7 +124,9 @@ def container(name: str, flags: str, table: dict[bytes, Subcommand]) -> None:
         arity = table[args[1].upper()][0]
         return None if len(args) == arity or 0 < -arity <= len(args) else wrong_arity(b"|".join(args[:2]))
 
-    @command(f"{name} {b' | '.join(table).decode()} key …", -2, flags, (2, 2, 1), check=check, works_in=Where.ORDERED)
+    usage = f"{name} {b' | '.join(table).decode()} key …"
+
+    @command(usage, -2, flags, (2, 2, 1), check=check, works_in=Where.ORDERED, classes="stream")
     def _run(space: Space, args: list[bytes]) -> Reply:
         return check(args) or table[args[1].upper()][2](space, args)
 
