@@ -11,6 +11,7 @@ import weakref
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
+from urllib.parse import unquote
 
 from quorate.api.lease_keeper import LeaseKeeper, renew_remotely
 from quorate.api.process_client import ProcessClient
@@ -199,6 +200,7 @@ async def connect(
 
     Args:
         url: "quorate://host:port,host:port": Redis addresses of some nodes; the client gets the others from them.
+            "user:password@" may precede them, percent-encoded.
         user: The user that logs in; see docs/security.md.
         password: Password of this user, if the cluster has one.
         timeout: Time after which an operation fails. The error says whether it may have happened.
@@ -206,7 +208,11 @@ async def connect(
         key: PEM file with the certificate's key.
         authority: PEM file of the authority that signed the nodes' certificates; turns TLS on.
     """
-    addresses, timeout = parse_url(url), parse_span(timeout, "timeout")
+    (addresses, login), timeout = parse_url(url), parse_span(timeout, "timeout")
+    for word, given, default in (("user", user, "default"), ("password", password, "")):
+        if given != default and login.get(word, given) != given:
+            raise UsageError(f"the URL has another {word} than the argument `{word}`; give only one")
+    user, password = login.get("user", user), login.get("password", password)
     if timeout <= 0:
         raise UsageError(f"timeout must be positive, got {timeout}")
     if (certificate or key) and not all((certificate, key, authority)):
@@ -218,16 +224,23 @@ async def connect(
         yield database
 
 
-def parse_url(url: str) -> list[Address]:
-    """Return the addresses in the URL of a cluster. Raise UsageError if it is invalid."""
-    if not isinstance(url, str) or not url.startswith(SCHEME):
-        raise UsageError(f"the URL must begin with {SCHEME}, got {url!r}")
-    if "@" in url:
-        raise UsageError("the URL contains only addresses; pass user and password as arguments")
-    addresses = [parse_address(part.strip(), "url") for part in url[len(SCHEME) :].strip("/").split(",") if part]
+def parse_url(url: str) -> tuple[list[Address], dict[str, str]]:
+    """Return the addresses in the URL of a cluster, and its `user` and `password` if it has them.
+
+    Raises:
+        UsageError: The URL is invalid. The message omits the login.
+    """
+    if not isinstance(url, str):
+        raise UsageError(f"the URL must be a string that begins with {SCHEME}, got {type(url).__name__}")
+    login, mark, places = url.removeprefix(SCHEME).rpartition("@")
+    shown = f"…@{places}" if mark else url
+    if not url.startswith(SCHEME):
+        raise UsageError(f"the URL must begin with {SCHEME}, got {shown!r}")
+    addresses = [parse_address(part.strip(), "url") for part in places.strip("/").split(",") if part]
     if not addresses:
-        raise UsageError(f"the URL must contain host:port, got {url!r}")
-    return addresses
+        raise UsageError(f"the URL must contain host:port, got {shown!r}")
+    user, _, password = login.partition(":")
+    return addresses, {word: unquote(text) for word, text in (("user", user), ("password", password)) if text}
 
 
 def _names(names: Sequence[str]) -> tuple[str, ...]:

@@ -19,6 +19,11 @@ _LOGIN: Final = ("user", "password", "certificate", "key", "authority")
 _OPEN_OPTIONS: Final = ("keyspaces", "allow_hidden_keys")
 
 
+def _without(options: dict[str, Any], login: dict[str, str]) -> dict[str, Any]:
+    """Return the options that the login in a URL does not replace."""
+    return {name: value for name, value in options.items() if name not in login}
+
+
 class Connection:
     """Connects at the first use, in a thread of its own, unless a client is bound."""
 
@@ -39,9 +44,10 @@ class Connection:
 
     def use_url(self, url: str) -> None:
         """Connect to another cluster than the code says."""
-        parse_url(url)
+        _addresses, login = parse_url(url)
         self.close()
-        self.url, self.directory, self.options = url, None, self.options if self.directory is None else {}
+        options = _without(self.options, login) if self.directory is None else {}
+        self.url, self.directory, self.options = url, None, options
 
     def context(self) -> AbstractAsyncContextManager[Client]:
         """Return what opens a new client."""
@@ -49,7 +55,7 @@ class Connection:
             return open_(self.directory, **self.options)
         login = {name: value for name in _LOGIN if (value := os.environ.get(f"QUORATE_{name.upper()}"))}
         url = self.url or "quorate://" + os.environ.get("QUORATE_AT", "127.0.0.1:6380")
-        return connect(url, **login | self.options)
+        return connect(url, **_without(login, parse_url(url)[1]) | self.options)
 
     @property
     def is_bound(self) -> bool:
