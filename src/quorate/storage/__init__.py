@@ -1,6 +1,16 @@
 """Durable storage of a node: one write-ahead log for all its groups, bases for applied state, snapshots."""
 
-from quorate.storage.base import REMEDY, Base, Changes, Erasure, Restorer, Snapshot, Usage, restore_chunks
+from quorate.storage.base import (
+    REMEDY,
+    Base,
+    Changes,
+    Erasure,
+    Restorer,
+    Snapshot,
+    Usage,
+    checkpoint_any,
+    restore_chunks,
+)
 from quorate.storage.chunks import ChunkReader, chunks_of, next_stream, read_stream, split_chunks, split_streams
 from quorate.storage.diskbase import DiskBase
 from quorate.storage.doctor import inspect, inspect_lmdb
@@ -35,6 +45,7 @@ __all__ = [
     "Usage",
     "WriteAheadLog",
     "can_map",
+    "checkpoint_any",
     "chunks_of",
     "first_state",
     "inspect",

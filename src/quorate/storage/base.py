@@ -1,5 +1,7 @@
 """The interface of a base, which stores applied state on disk."""
 
+import asyncio
+import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
@@ -100,6 +102,36 @@ class Base(Protocol):
 
     def close(self) -> None:
         """Wait for writes in progress, then release all resources."""
+
+
+def erased_pairs(base: Base, erasures: Sequence[Erasure]) -> Iterator[tuple[bytes, None]]:
+    """Yield the changes that have the same effect as erasures."""
+    for start, end, covers, dependent in erasures:
+        for key, value in base.scan(start, end):
+            if covers is None or covers(key):
+                yield key, None
+                if dependent is not None and (other := dependent(key, value)) is not None:
+                    yield other, None
+
+
+async def checkpoint_any(base: Base, changes: dict[bytes, bytes | None], meta: bytes, erasures: list[Erasure]) -> None:
+    """Call `checkpoint`. A subclass that does not know the argument `erasures` gets their keys among the changes."""
+    if erasures and _accepts_erasures(base):
+        await base.checkpoint(changes, meta, erasures=erasures)
+        return
+    for place, (key, _none) in enumerate(erased_pairs(base, erasures), 1):
+        changes.setdefault(key, None)
+        if place % 2_000 == 0:
+            await asyncio.sleep(0)
+    await base.checkpoint(changes, meta)
+
+
+def _accepts_erasures(base: Base) -> bool:
+    try:
+        inspect.signature(base.checkpoint).bind({}, b"", erasures=())
+    except TypeError:
+        return False
+    return True
 
 
 async def restore_chunks(base: Base, chunks: Iterable[bytes]) -> None:

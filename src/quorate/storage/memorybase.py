@@ -6,7 +6,7 @@ from itertools import chain
 
 from sortedcontainers import SortedDict
 
-from quorate.storage.base import Changes, Erasure, Usage, pairs_of
+from quorate.storage.base import Changes, Erasure, Usage, erased_pairs, pairs_of
 from quorate.storage.chunks import ChunkReader, chunks_of
 
 # Changes applied before yielding to the event loop.
@@ -91,7 +91,7 @@ class MemoryBase:
         """
         async with self._lock:
             pairs: dict[bytes, bytes] = dict(self._pairs)
-            for place, (key, value) in enumerate(chain(self._erased(erasures), pairs_of(changes)), 1):
+            for place, (key, value) in enumerate(chain(erased_pairs(self, erasures), pairs_of(changes)), 1):
                 if value is None:
                     pairs.pop(key, None)
                 else:
@@ -99,14 +99,6 @@ class MemoryBase:
                 if place % SLICE_COUNT == 0:
                     await asyncio.sleep(0)
             await self._write(meta, SortedDict(pairs))
-
-    def _erased(self, erasures: Sequence[Erasure]) -> Iterator[tuple[bytes, None]]:
-        for start, end, covers, dependent in erasures:
-            for key, value in self.scan(start, end):
-                if covers is None or covers(key):
-                    yield key, None
-                    if dependent is not None and (other := dependent(key, value)) is not None:
-                        yield other, None
 
     async def _write(self, meta: bytes | None, pairs: "SortedDict[bytes, bytes]") -> None:
         """Replace the whole state."""

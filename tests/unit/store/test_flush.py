@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import random
+from itertools import product
 
 import pytest
 
@@ -27,6 +28,13 @@ class FailingBase(MemoryBase):
         await super().checkpoint(changes, meta, erasures)
 
 
+class OldBase(FailingBase):
+    """Overrides `checkpoint` with the arguments of earlier releases."""
+
+    async def checkpoint(self, changes, meta):
+        await super().checkpoint(changes, meta)
+
+
 def content(store):
     space = store.spaces[0]
     keys = list(keys_in_order(space))
@@ -37,11 +45,11 @@ def content(store):
     return keys, [(list(entry.value), entry.expires_ms) for entry in entries], counts, store.next_expiry_ms()
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_sparing_services_equals_deleting_all_other_keys(drive, seed):
+@pytest.mark.parametrize(("base", "seed"), [*product([FailingBase], range(12)), *product([OldBase], range(4))])
+def test_sparing_services_equals_deleting_all_other_keys(drive, base, seed):
     """Also during checkpoints that succeed or fail, in undone transactions, and after restarts."""
     rng, model, driven = random.Random(seed), drive(), drive(Limits(cache_bytes_max=1 if seed % 2 else 1 << 20))
-    driven.base = FailingBase()
+    driven.base = base()
     driven.restart()
 
     def step():
@@ -138,14 +146,3 @@ def test_a_large_flush_reads_no_keys_and_is_reported_once(drive, monkeypatch):
     monkeypatch.setattr(driven.base, "scan", lambda start, end: iter(()) if start > b"\x20" else pytest.fail("a scan"))
     assert (driven.do("FLUSHDB KEEPSERVICES"), driven.ask("DBSIZE")) == (OK, 1_001)
     assert [(change.db, change.kind) for change in changes] == [(0, "flush")]
-
-
-def test_a_base_that_knows_no_erasures_gets_ordinary_checkpoints():
-    class PlainBase(MemoryBase):
-        async def checkpoint(self, changes, meta):
-            await super().checkpoint(changes, meta)
-
-    store = KeyValueStore(base := PlainBase())
-    store.apply(1, 1_000, [Command(0, [b"SET", b"key", b"value"])])
-    asyncio.run(store.checkpoint())
-    assert KeyValueStore(base).apply(2, 1_000, [Command(0, [b"GET", b"key"])]) == [b"value"]

@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.kernel import LogIndex, errors
-from quorate.storage import Erasure
+from quorate.storage import Erasure, checkpoint_any
 from quorate.store.runs import Runs
 from quorate.store.state.checkpoint_format import Meta, decode_meta, encode_meta, pack_reply, unpack_reply
 from quorate.store.state.expiry_index import EXPIRY_PREFIX, cell_of, row_of
@@ -189,10 +189,7 @@ async def write_checkpoint(store: "KeyValueStore") -> LogIndex:
             if len(packed) % SLICE_KEY_COUNT == 0:
                 await asyncio.sleep(0)
         meta.sessions = packed
-        if erasures := _erasures(store):
-            await store.base.checkpoint(changes, encode_meta(meta), erasures=erasures)
-        else:  # a subclass of a base may not know the argument
-            await store.base.checkpoint(changes, encode_meta(meta))
+        await checkpoint_any(store.base, changes, encode_meta(meta), _erasures(store))
     except BaseException:
         for space in store.all_spaces:
             _unfreeze(space)
