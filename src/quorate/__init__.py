@@ -17,7 +17,7 @@ if sys.flags.optimize:  # assertions check invariants in production too
 if TYPE_CHECKING:
     from quorate.api import App, connect, create_backup, join, restore_backup, save_backup
     from quorate.api import open_ as open  # noqa: A004  (quorate.open is named after the builtin)
-    from quorate.client import SessionForgotten, move_keys, transactional
+    from quorate.client import ClosedError, SessionForgotten, move_keys, transactional
     from quorate.kernel.errors import (
         BadPayload,
         ConfigError,
@@ -72,6 +72,7 @@ __all__ = [
     "App",
     "BadPayload",
     "CallCycle",
+    "ClosedError",
     "ConfigError",
     "Conflict",
     "ConnectionLost",
@@ -128,7 +129,7 @@ __all__ = [
 # The other names of `__all__` are in `kernel.errors`.
 _PACKAGES = {
     "api": ("App", "connect", "create_backup", "join", "open", "restore_backup", "save_backup"),
-    "client": ("SessionForgotten", "move_keys", "transactional"),
+    "client": ("ClosedError", "SessionForgotten", "move_keys", "transactional"),
     "resilience": ("Rejected",),
     "services": (
         "CallCycle",

@@ -3,6 +3,7 @@
 from quorate import (
     BadPayload,
     CallCycle,
+    ClosedError,
     ConfigError,
     Conflict,
     ConnectionLost,
@@ -58,6 +59,7 @@ from quorate.api import save_backup_sync as save_backup
 __all__ = [
     "BadPayload",
     "CallCycle",
+    "ClosedError",
     "ConfigError",
     "Conflict",
     "ConnectionLost",

@@ -4,7 +4,7 @@ from quorate.client import signatures
 from quorate.client.audit import AuditLog
 from quorate.client.binding import abandon, fork_count
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, back_off
-from quorate.client.database import CLOSE_GRACE_S, Database
+from quorate.client.database import CLOSE_GRACE_S, ClosedError, Database
 from quorate.client.executor import Consistency, Executor, KeyChange
 from quorate.client.items import Item, Siblings, Versioned
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level
@@ -32,6 +32,7 @@ __all__ = [
     "ISOLATIONS",
     "AuditLog",
     "Catalog",
+    "ClosedError",
     "Connection",
     "Consistency",
     "Contender",

@@ -39,6 +39,10 @@ CLOSE_GRACE_S = 10.0
 _FOLLOW_AGAIN_S = 0.2
 
 
+class ClosedError(UsageError):
+    """The database was closed before the call."""
+
+
 class Database:
     """The keys and values of a cluster.
 
@@ -303,7 +307,7 @@ class Database:
         """Run background work of a service. `close` cancels it, and waits for it while the cluster is still usable."""
         if self._is_closed:
             work.close()
-            raise UsageError("this database is closed")
+            raise ClosedError("this database is closed")
         # An empty context: the work must not inherit the deadline or the trace of its first caller.
         task = asyncio.create_task(work, name=name, context=contextvars.Context())
         self._tasks[task] = None

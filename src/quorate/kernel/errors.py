@@ -15,13 +15,11 @@
 `code` identifies the error on the wire (first word of a Redis error reply); `from_code` converts it back.
 """
 
-from typing import ClassVar
-
 
 class QuorateError(Exception):
     """The base of all errors raised on purpose."""
 
-    code: ClassVar[str] = "ERR"
+    code: str = "ERR"
     # Exit status of a command that fails with this error; commands that define other statuses override it.
     exit_status = 1
 
@@ -218,6 +216,10 @@ OUTAGE_CODES = frozenset(kind.code for kind in (Overloaded, NotLeader, Unreachab
 """Errors that are not caused by the request. They use the error budget."""
 
 
+FINAL_CODES = frozenset(("CROSSKEYSPACE", "CROSSSLOT", "UNSUPPORTED"))
+"""A `Refused` with one of these as its `code` concerns the request itself, whatever the data is."""
+
+
 def from_code(code: str, text: str) -> QuorateError:
     """Return the error for a wire code; an unknown code gives `Refused`.
 
@@ -226,4 +228,7 @@ def from_code(code: str, text: str) -> QuorateError:
     kind = _leaves(QuorateError).get(code, Refused)
     if code == "ERR":
         kind = Refused
-    return kind(text)
+    error = kind(text)
+    if code in FINAL_CODES:
+        error.code = code
+    return error

@@ -6,14 +6,23 @@ import functools
 import inspect
 import logging
 import os
-import re
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, cast
 
-from quorate.client import Consistency, Database, Executor, Held, Transaction, enclosing_blocks, set_enclosing_blocks
+from quorate.client import (
+    ClosedError,
+    Consistency,
+    Database,
+    Executor,
+    Held,
+    Transaction,
+    enclosing_blocks,
+    set_enclosing_blocks,
+)
 from quorate.kernel.errors import (
+    FINAL_CODES,
     DiskFull,
     IndefiniteError,
     NotLeader,
@@ -29,16 +38,12 @@ OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
 """Errors that end when the cluster recovers. The request may have been applied, so it must be safe to repeat."""
 RETRY_S: Final = 0.5
 
-# The protocol of Redis gives these the same code as refusals that depend on the data, or that end with an upgrade.
-# tests/sim/services/test_refusals.py provokes them.
-_FINAL_TEXT: Final = re.compile(
-    r"Keys in request |unknown command|unknown subcommand|wrong number of arguments|syntax error|scripts are disabled"
-    r"|is not available|is refused in keyspace|are reserved for indexes|cannot be nested|scripts cannot access"
-    r"|cannot run this call of|can use only its KEYS|apply only to leaderless keyspaces|has reached another group"
-    r"|does not access the store"
+# Other refusals have a code of their own. These cannot: Redis fixes the replies, or scripts in old logs have seen them.
+_FINAL_STARTS: Final = (
+    *("unknown command", "unknown subcommand", "wrong number of arguments", "syntax error", "Error compiling script"),
+    *("scripts are disabled", "transactions cannot be nested"),
 )
 _UPGRADE_TEXT: Final = "`quorate rollout finalize`"
-_CLOSED_TEXT: Final = "this database is closed"
 _UPGRADE_RETRY_S: Final = 2.0
 
 log = logging.getLogger("quorate.services")
@@ -54,9 +59,9 @@ _waiting_loop: Final[contextvars.ContextVar[asyncio.AbstractEventLoop | None]] =
 
 def is_final(error: BaseException) -> bool:
     """Return whether an error refuses the request itself, so that running the same handler again cannot help."""
-    if isinstance(error, UsageError):
-        return _CLOSED_TEXT not in str(error)  # the next attempt may have another client
-    return isinstance(error, TooLarge) or (isinstance(error, Refused) and _FINAL_TEXT.search(str(error)) is not None)
+    if isinstance(error, Refused):
+        return error.code in FINAL_CODES or str(error).startswith(_FINAL_STARTS)
+    return isinstance(error, UsageError | TooLarge) and not isinstance(error, ClosedError)  # the next may be open
 
 
 class _PatientExecutor:

@@ -138,7 +138,9 @@ def refusal(name: bytes, keyspace: str) -> ReplyError:
     spec = COMMANDS[name]
     reasons = (_REASONS[word] for word in (spec.name, *spec.classes) if word in _REASONS)
     reason = next(reasons, "it belongs to another kind of keyspace; use it on a key there")
-    return ReplyError("ERR", f"'{spec.name}' is not available in keyspace {keyspace}, which is in ranges: {reason}")
+    return ReplyError(
+        "UNSUPPORTED", f"'{spec.name}' is not available in keyspace {keyspace}, which is in ranges: {reason}"
+    )
 
 
 def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: int = FORMAT) -> Call | ReplyError:
@@ -160,7 +162,7 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: 
             return unknown_command(command or [b""])
         if command[0] in _LISTINGS:
             return ReplyError(
-                "ERR", f"'{spec.name}' is not available inside MULTI in keyspace {keyspace}; send it alone"
+                "UNSUPPORTED", f"'{spec.name}' is not available inside MULTI in keyspace {keyspace}; send it alone"
             )
         if Where.RANGES not in spec.works_in or command[0] == b"QUORATE.EXEC":
             return refusal(command[0], keyspace)
@@ -172,7 +174,7 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: 
     if len(keys) > KEY_COUNT_MAX or any(len(key) > KEY_BYTES_MAX for key in keys):
         return ReplyError("TOOLARGE", f"a request may have {KEY_COUNT_MAX:,} keys of at most {KEY_BYTES_MAX} bytes")
     if any(key.startswith(RESERVED, len(prefix)) for key in keys):
-        return ReplyError("ERR", f"keys that begin with {len(RESERVED)} bytes 0xff are reserved for indexes")
+        return ReplyError("UNSUPPORTED", f"keys that begin with {len(RESERVED)} bytes 0xff are reserved for indexes")
     return Call(commands, [key[len(prefix) :] for key in keys], watches, body is not None and body.is_atomic)
 
 

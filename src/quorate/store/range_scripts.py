@@ -48,7 +48,9 @@ class DeclaredKeys:
         keys = keys_of(spec, args) if spec is not None and Where.RANGES in spec.works_in else []
         has_pattern = args[0].startswith(b"SORT") and any(b"*" in word for word in args[2:])
         if not keys or has_pattern or (args[0] == b"COPY" and b"DB" in map(bytes.upper, args[3:])):
-            return ReplyError("ERR", f"{place} cannot run this call of {printable(args[0])}; use it outside the script")
+            return ReplyError(
+                "UNSUPPORTED", f"{place} cannot run this call of {printable(args[0])}; use it outside the script"
+            )
         if (key := next((key for key in keys if key not in self._keys), None)) is not None:
             return ReplyError("CROSSKEYSPACE", f"{place} can use only its KEYS; add '{printable(key)}' to them")
         return None

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorate.client import RemoteExecutor
-from quorate.kernel.errors import QuorateError, UsageError
+from quorate.kernel.errors import QuorateError, Refused, UsageError
 from quorate.lab.campaigns import Fleet
 from quorate.server import Keyspace, Placement, Replication
 from quorate.server.ranges.clients import Clients
@@ -126,11 +126,12 @@ FINAL = {
     "unknown command": [["SETT", "s:a", 1]],
     "wrong number of arguments": [["SET", "s:a"]],
     "syntax error": [["SET", "s:a", 1, "SOON"]],
+    "Error compiling script": ["EVAL", "return (", 0],
 }
 
 
 def test_each_final_refusal_is_recognized():
-    """Workers know these by their text, so a new wording must not make them repeat handlers."""
+    """Each must reach the worker with its code, or with the words of Redis."""
 
     async def send(db, request):
         if isinstance(request[0], str):
@@ -151,6 +152,9 @@ def test_each_final_refusal_is_recognized():
         with pytest.raises(QuorateError, match="have no sessions") as refusal:
             await db.executor.ask_node(fleet.cluster.address_of(0), b"QUORATE.ONCE 7 1 SET c:a 1".split())
         assert is_final(refusal.value)
+        with pytest.raises(Refused, match="is not available") as refusal:
+            await send(db, ["EVAL", "return redis.error_reply('ERR seat 7 is not available')", 1, "a"])
+        assert not is_final(refusal.value), "the words of an application decide nothing"
 
     with World(1) as world:
         carts = Keyspace(prefix="c:", replication=Replication(by="leaderless"))

@@ -306,7 +306,7 @@ class TestExtensions:
             b":1\r\n:1\r\n:2\r\n"
         )
         assert desk.ask(client, "QUORATE.ONCE x 1 INCR n").startswith(b"-ERR client and sequence must be")
-        assert desk.ask(client, "QUORATE.ONCE 7 3 PING").startswith(b"-ERR 'ping' does not access the store")
+        assert desk.ask(client, "QUORATE.ONCE 7 3 PING").startswith(b"-UNSUPPORTED 'ping' does not access the store")
 
     def test_a_local_read_does_not_write(self, desk):
         client = desk.connect()

@@ -5,8 +5,8 @@ import contextlib
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from quorate.client import Consistency, KeyChange
-from quorate.kernel.errors import Stopped, UsageError
+from quorate.client import ClosedError, Consistency, KeyChange
+from quorate.kernel.errors import Stopped
 from quorate.services import Client
 
 T = TypeVar("T")
@@ -24,7 +24,7 @@ class ForwardingExecutor:
     async def _forward(self, work: Coroutine[Any, Any, T]) -> T:
         if self._client.is_closed or self._loop.is_closed():
             work.close()
-            raise UsageError("this database is closed; get the current one from the app")
+            raise ClosedError("this database is closed; get the current one from the app")
         caller = asyncio.current_task()
         assert caller is not None, "a coroutine runs in a task"
         cancel_count = caller.cancelling()

@@ -10,7 +10,7 @@ from concurrent.futures import CancelledError, Future, wait
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from quorate.api.process_client import after_fork
-from quorate.client import abandon, enclosing_blocks, fork_count, set_enclosing_blocks
+from quorate.client import ClosedError, abandon, enclosing_blocks, fork_count, set_enclosing_blocks
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.runtime import no_thread
 from quorate.services import refuse_in_workflow, running_loop
@@ -98,7 +98,7 @@ class Loop:
         with self._lock:
             if self.is_closed:
                 work.close()
-                raise UsageError("this database is closed")
+                raise ClosedError("this database is closed")
             future = asyncio.run_coroutine_threadsafe(_inside_own_blocks(work), self._started())
             self._calls[future] = None
         try:

@@ -32,7 +32,7 @@ def crossing(name: bytes, owners: Iterable[Chosen | None]) -> ReplyError:
 def in_transaction(name: bytes, chosen: Chosen) -> ReplyError:
     """Return the error for a listing inside a transaction."""
     return ReplyError(
-        "ERR",
+        "UNSUPPORTED",
         f"'{name.decode().lower()}' is not available inside MULTI, because it reaches keyspace {chosen.name}; "
         "send it alone",
     )
@@ -65,12 +65,13 @@ def indirect(command: Command, keyspaces: KeyspaceMap) -> ReplyError | None:
 def deduplication(name: str) -> ReplyError:
     """Return the error for QUORATE.ONCE in a leaderless keyspace."""
     return ReplyError(
-        "ERR", f"QUORATE.ONCE is refused in keyspace {name}: leaderless keyspaces have no sessions; send it without"
+        "UNSUPPORTED",
+        f"QUORATE.ONCE is refused in keyspace {name}: leaderless keyspaces have no sessions; send it without",
     )
 
 
 def options(what: str) -> ReplyError:
     """Return the error for options of leaderless keyspaces in another one."""
     return ReplyError(
-        "ERR", f"{what} is on Raft: LEVEL, CONTEXT, ATLEAST, NOTE and TOKEN apply only to leaderless keyspaces"
+        "UNSUPPORTED", f"{what} is on Raft: LEVEL, CONTEXT, ATLEAST, NOTE and TOKEN apply only to leaderless keyspaces"
     )

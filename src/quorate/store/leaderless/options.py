@@ -90,7 +90,7 @@ def _unwrap(args: list[bytes]) -> tuple[Options, list[bytes]]:
         if word not in _NAMES:
             command = [word, *args[place + 1 :]]
             if word in WRAPPERS:
-                raise CommandError("ERR", "options cannot be nested")
+                raise CommandError("UNSUPPORTED", "options cannot be nested")
             return options, command
         if place + 1 == len(args):
             raise CommandError("ERR", f"option {word.decode()} has no value")

@@ -38,5 +38,5 @@ def refusal(name: bytes, keyspace: str) -> ReplyError:
         reason = _KIND if is_other_kind else "leaderless keyspaces do not support it"
     shown = _SHOWN.get(name) or printable(name)
     return ReplyError(
-        "ERR", f"{shown} is refused in keyspace {keyspace}: {reason}{'' if ';' in reason else _ELSEWHERE}"
+        "UNSUPPORTED", f"{shown} is refused in keyspace {keyspace}: {reason}{'' if ';' in reason else _ELSEWHERE}"
     )

@@ -22,7 +22,7 @@ def _inner(call: list[bytes]) -> CommandSpec | ReplyError:
     if spec is None:
         return unknown_command(call)
     if isinstance(spec, DoorCommand):
-        return ReplyError("ERR", f"'{spec.name}' does not access the store and cannot be used here")
+        return ReplyError("UNSUPPORTED", f"'{spec.name}' does not access the store and cannot be used here")
     if not spec.accepts(len(call)):
         return spec.arity_error()
     call[0] = spec.upper_name
