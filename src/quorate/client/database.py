@@ -13,9 +13,9 @@ from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, Turns
 from quorate.client.executor import Consistency, Executor
 from quorate.client.items import Item, Versioned, items_in, to_bounds
 from quorate.client.keyspace import Keyspace, to_ttl_ms
-from quorate.client.locks import Held, Keeper, Lock
+from quorate.client.locks import Held, Keeper, Lock, check_held
 from quorate.client.ranges.keyspace import RangeKeyspace
-from quorate.client.transaction import Transaction, check_held, read_each, to_command
+from quorate.client.transaction import Transaction, read_each, to_command
 from quorate.client.values import Key, Value, check_limit, encode_value, to_bytes, to_names, value_reader
 from quorate.client.watch import Watch
 from quorate.kernel import TimeSpan, parse_span

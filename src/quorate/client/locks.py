@@ -338,3 +338,9 @@ class Lock:
                 self._release_later()
                 raise
         self.report_loss(error)
+
+
+def check_held(value: object) -> None:
+    """Raise UsageError unless a value is a lock that was acquired."""
+    if not isinstance(value, Held):
+        raise UsageError(f"while_held must be what `async with db.lock(…) as held` returns, got {value!r}")

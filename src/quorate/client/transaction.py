@@ -10,7 +10,7 @@ from quorate.client import signatures
 from quorate.client.executor import Consistency, Executor
 from quorate.client.items import items_in, to_bounds
 from quorate.client.keyspace import to_ttl_ms
-from quorate.client.locks import Held
+from quorate.client.locks import Held, check_held
 from quorate.client.participants import Participant
 from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.inner import InnerTransaction
@@ -35,12 +35,6 @@ def to_command(args: tuple[Key | int, ...]) -> list[bytes]:
     if not args:
         raise UsageError("execute() needs a command")
     return [to_bytes(args[0]).upper(), *map(to_bytes, args[1:])]
-
-
-def check_held(value: object) -> None:
-    """Raise UsageError unless a value is a lock that was acquired."""
-    if not isinstance(value, Held):
-        raise UsageError(f"while_held must be what `async with db.lock(…) as held` returns, got {value!r}")
 
 
 async def read_each(executor: Executor, keys: list[bytes], consistency: Consistency) -> list[Any]:

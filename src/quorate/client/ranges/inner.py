@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Self, cast
 from quorate.client.locks import Held
 from quorate.client.ranges.channel import Channel
 from quorate.client.ranges.transaction import RangeTransaction
-from quorate.kernel.errors import OperationError, UsageError
-from quorate.protocols.transactions import Check, Claim
+from quorate.kernel.errors import UsageError
+from quorate.protocols.transactions import Check
 
 if TYPE_CHECKING:
     from quorate.client.ranges.keyspace import RangeKeyspace
@@ -104,18 +104,12 @@ class InnerTransaction(RangeTransaction):
         """End it, and release its advisory locks in the background."""
         self._stage = "ended"
         if is_applied and self._part is not None and self._writes:
-            self.commit_time = self._part.replies[-1]
-            self._shared_channel.seen = max(self._shared_channel.seen, self.commit_time)
-            self._claimed.difference_update(self._compared().points, self._writes)
+            self._note_joint_commit(self._shared_channel, self._part.replies[-1])
         renewal, self._renewal = self._renewal, None
         if renewal is not None and self._claimed:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 renewal.get_loop().call_soon_threadsafe(self._release)
 
     def _release(self) -> None:
-        async def release() -> None:
-            with contextlib.suppress(OperationError):  # their lease ends them
-                await self._shared_channel.ask(Claim(self._owner, sorted(self._claimed), is_release=True))
-
         if self.db is not None and not self.db.is_closed:
-            self.db.spawn(release(), "release advisory locks")
+            self.db.spawn(self._unlock(self._shared_channel), "release advisory locks")

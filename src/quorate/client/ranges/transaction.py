@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self, TypeAlias
 
 from quorate.client import signatures
 from quorate.client.keyspace import to_ttl_ms
-from quorate.client.locks import Held
+from quorate.client.locks import Held, check_held
 from quorate.client.participants import add_command
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
 from quorate.client.ranges.indexes import Catalog, Term, entry_of, entry_span, to_terms
@@ -31,6 +31,7 @@ from quorate.protocols.transactions import (
     Describe,
     Get,
     Keys,
+    Row,
     Scan,
     Span,
     Vote,
@@ -153,8 +154,7 @@ class RangeTransaction:
                 await self._commit()
         finally:
             if self._claimed and kind is not asyncio.CancelledError:
-                with contextlib.suppress(OperationError):  # their lease ends them
-                    await self._channel.ask(Claim(self._owner, sorted(self._claimed), is_release=True))
+                await self._unlock(self._channel)
 
     async def commit(self) -> list[Any]:
         """Commit before the end of the block, and return `replies`. Raise Conflict."""
@@ -298,16 +298,16 @@ class RangeTransaction:
         async for page in self._pages(entry_span(field, *terms), row_count, own, read.at):
             listed = [(entry, stored[1:]) for entry, stored in page if span[0] <= stored[1:] < span[1]]
             keys = [key for entry, key in listed if entry in own or key not in self._writes]
-            values = await self._fetch(sorted(keys), read.at) | self._writes
+            self._reads.update(keys)
+            values = {key: value for key, _time, value in await self._fetch(sorted(keys), read.at)} | self._writes
             yield [(key, one) for key in keys if (one := values[key]) and terms[0] <= term_of(one, field) <= terms[1]]
 
-    async def _fetch(self, keys: list[bytes], at: int) -> dict[bytes, bytes | None]:
+    async def _fetch(self, keys: list[bytes], at: int) -> list[Row]:
         """Read sorted keys, with several requests if their values are large."""
-        self._reads.update(keys)
         try:
-            return {key: value for key, _time, value in (await self._channel.ask(Get(keys, at))).rows} if keys else {}
+            return (await self._channel.ask(Get(keys, at))).rows if keys else []
         except TooLarge:
-            return await self._fetch(keys[::2], at) | await self._fetch(keys[1::2], at)
+            return await self._fetch(keys[::2], at) + await self._fetch(keys[1::2], at)
 
     async def _fix_time(self) -> int:
         async with self._first_read:
@@ -341,8 +341,7 @@ class RangeTransaction:
 
     def require(self, held: Held) -> None:
         """Commit only while this client holds a lock; otherwise the commit raises Fenced."""
-        if not isinstance(held, Held):
-            raise UsageError(f"while_held must be what `async with db.lock(…) as held` returns, got {held!r}")
+        check_held(held)
 
         async def require(tx: "Transaction") -> None:
             tx.require(held)
@@ -397,6 +396,10 @@ class RangeTransaction:
         if self._renewal is None and self._stage != "ended":
             self._renewal = asyncio.create_task(self._renew(), name="renew advisory locks")
 
+    async def _unlock(self, channel: Channel) -> None:
+        with contextlib.suppress(OperationError):  # their lease ends them
+            await channel.ask(Claim(self._owner, sorted(self._claimed), is_release=True))
+
     async def _renew(self) -> None:
         with contextlib.suppress(OperationError):
             while True:
@@ -428,8 +431,9 @@ class RangeTransaction:
         earlier._require_small(earlier._compared())
         at, (points, spans) = await self._fix_time(), earlier._reads_outside(ignored)
         # `Check` would miss a commit in progress that gets a time before `at`. A read at that time waits for it.
-        if changed := await self._changed(points, earlier.read_time):
-            earlier.raise_conflict(changed[0])
+        for key, time, _value in await self._fetch(points, at):
+            if time > earlier.read_time:
+                earlier.raise_conflict(key)
         for span in joined_spans(spans):
             async for page in self._channel.pages(Scan(*span, at, 1, earlier.read_time)):
                 if page.rows:
@@ -443,13 +447,6 @@ class RangeTransaction:
         points = [key for key in self._reads if not first <= key < last]
         spans = {(start, end) for start, end in self._spans if start < end and not first <= start < end <= last}
         return sorted(points), sorted(spans)
-
-    async def _changed(self, keys: list[bytes], since: int) -> list[bytes]:
-        try:
-            rows = (await self._channel.ask(Get(keys, self.read_time))).rows if keys else []
-        except TooLarge:
-            return await self._changed(keys[::2], since) + await self._changed(keys[1::2], since)
-        return [key for key, time, _value in rows if time > since]
 
     def raise_conflict(self, key: bytes | None) -> NoReturn:
         """Raise a Conflict on a key, after which `run` makes another attempt."""
@@ -507,9 +504,11 @@ class RangeTransaction:
             self.raise_conflict(None)
         self.replies = replies[:-1] if self._writes or self._compared() else replies
         if self._writes:
-            self.commit_time = replies[-1]
-            self._channel.seen = max(self._channel.seen, self.commit_time)
-            self._claimed.difference_update(self._compared().points, self._writes)
+            self._note_joint_commit(self._channel, replies[-1])
+
+    def _note_joint_commit(self, channel: Channel, time: int) -> None:
+        self.commit_time, channel.seen = time, max(channel.seen, time)
+        self._claimed.difference_update(self._compared().points, self._writes)  # the ranges have released them
 
     async def _commit(self) -> None:
         if self._steps:

@@ -32,7 +32,6 @@ INLINE_BYTES_MAX: Final = 64 * 1024
 UNAUTHENTICATED_BULK_BYTES_MAX: Final = 16 * 1024
 UNAUTHENTICATED_COUNT_MAX: Final = 10
 
-_CR: Final = 13
 _STAR: Final = 42
 _DOLLAR: Final = 36
 # The shortest argument on the wire is "$0\r\n\r\n".
