@@ -5,7 +5,7 @@ The isolation level only decides which keys the commit compares.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self, TypeAlias, get_args
@@ -14,29 +14,24 @@ from quorate.client import signatures
 from quorate.client.keyspace import to_ttl_ms
 from quorate.client.locks import Held, check_held
 from quorate.client.participants import add_command
-from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
-from quorate.client.ranges.indexes import Catalog, Term, entry_of, entry_span, to_terms
-from quorate.client.values import Key, Value, ValueReader, value_reader
+from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, to_key, to_keys, to_value
+from quorate.client.ranges.reads import RangeReads
+from quorate.client.values import Key, Value, value_reader
 from quorate.kernel import TimeSpan, seconds
-from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, Refused, TimedOut, TooLarge, UsageError
+from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, TimedOut, TooLarge, UsageError
 from quorate.protocols.transactions import (
-    CATALOG,
     DONE,
     KEY_COUNT_MAX,
     SCANNED_COUNT_MAX,
-    STRING,
     Check,
     Claim,
     Commit,
-    Describe,
     Get,
     Keys,
-    Row,
     Scan,
     Span,
     Vote,
     joined_spans,
-    term_of,
 )
 from quorate.store import range_calls
 
@@ -48,14 +43,12 @@ if TYPE_CHECKING:
 Isolation: TypeAlias = Literal["read-committed", "snapshot", "serializable", "strict-serializable"]
 ISOLATIONS: Final[tuple[Isolation, ...]] = get_args(Isolation)
 
-Page: TypeAlias = list[tuple[bytes, bytes]]
-
 _LOCK_WAIT: Final = seconds(10)
 _RENEW_S: Final = 0.5
 _CHECKED_SPAN_COUNT: Final = SCANNED_COUNT_MAX // PAGE_ROW_COUNT
 
 
-class RangeTransaction:
+class RangeTransaction(RangeReads):
     """One attempt of a transaction. Leaving its block commits it; an exception in the block cancels it.
 
     The commit raises Conflict or another DefiniteError if nothing was written, and IndefiniteError if that is unknown.
@@ -72,27 +65,19 @@ class RangeTransaction:
     ) -> None:
         if isolation is not None and isolation not in ISOLATIONS:
             raise UsageError(f"isolation must be one of {', '.join(ISOLATIONS)}, got {isolation!r}")
-        self.isolation: str = isolation or ""
-        # The time of its reads, and that of its writes: microseconds since 1970; 0 until they are known.
-        self.read_time = self.commit_time = 0
+        super().__init__(channel, isolation or "")
+        # The time of its writes: microseconds since 1970; 0 until it is known.
+        self.commit_time = 0
         # The conflict that ended it, after which another attempt may succeed.
         self.conflict: Conflict | None = None
         self.conflict_key: bytes | None = None
         self.attempt: int = previous.attempt + 1 if previous else 1
-        self._channel = channel
-        self._stage: Literal["new", "open", "ended"] = "new"
-        self._reads: set[bytes] = set()
-        self._spans: list[Span] = []
-        self._scanned_count = 0
-        self._writes: dict[bytes, bytes | None] = {}
-        # Keys that were read with `lock=True`, and all keys with advisory locks.
-        self._guarded: set[bytes] = set()
+        # The keys with advisory locks.
         self._claimed: set[bytes] = set()
         # Later attempts keep the age of the first one, and lock their keys before they read.
         self._owner: bytes = previous._owner if previous else b""
         self._contended: set[bytes] = previous._keys_to_lock() if previous else set()
         self._renewal: asyncio.Task[None] | None = None
-        self._first_read = asyncio.Lock()
         self.db = db
         # After the commit: the replies to `execute` and to the commands of services.
         self.replies: list[Any] = []
@@ -162,10 +147,6 @@ class RangeTransaction:
         await self.__aexit__(None, None, None)
         return self.replies
 
-    def _require_open(self) -> None:
-        if self._stage != "open":
-            raise UsageError("a transaction can be used only inside its `with` block")
-
     # -- reads and writes --------
 
     @signatures.get
@@ -191,130 +172,6 @@ class RangeTransaction:
                 await self._lock(missing)
             found |= await self._read(sorted(missing), is_guarded=lock)
         return [read(name, value and to_value(name, value)) for name in names for value in [found[name]]]
-
-    async def _read(self, keys: list[bytes], *, is_guarded: bool) -> dict[bytes, bytes | None]:
-        is_fresh = self.isolation == "read-committed"
-        async with contextlib.nullcontext() if self.read_time else self._first_read:
-            page = await self._channel.ask(Get(keys, 0 if is_fresh else self.read_time))
-            if is_guarded or not is_fresh:
-                self.read_time = min(self.read_time or page.at, page.at)
-        self._reads.update(keys)
-        if is_guarded:
-            self._guarded.update(keys)
-        return {key: value for key, _time, value in page.rows}
-
-    @signatures.scan_pairs
-    def scan(
-        self, prefix: Key = b"", kind: Any = None, *, start: Key = b"", end: Key | None = None, limit: int | None = None
-    ) -> AsyncIterator[tuple[bytes, Any]]:
-        """Yield keys and values in order, including earlier writes of this transaction; `end` is not included.
-
-        At the serializable levels, the commit fails if a key was added, changed or removed in the part that was read.
-        """
-        pages = self._pages(to_span(prefix, start, end), page_size(limit), self._writes)
-        return _rows_of(pages, limit, value_reader(kind))
-
-    async def _pages(
-        self,
-        span: Span,
-        row_count: int,
-        own: dict[bytes, bytes | None],
-        at: int = 0,
-        where: tuple[str, bytes] | None = None,
-    ) -> AsyncIterator[Page]:
-        """Yield the stored values of a span with own writes applied, and record how far it was read."""
-        self._require_open()
-        at = at if self.isolation == "read-committed" else await self._fix_time()
-        (first, last), place = span, len(self._spans)
-        own, reached = {key: value for key, value in own.items() if first <= key < last}, first
-        self._spans.append((first, first))
-        async for page in self._channel.pages(Scan(first, last, at, row_count, where=where)):
-            self._require_open()
-            pairs = [(key, value) for key, _time, value in page.rows if value]
-            if written := {key: value for key, value in own.items() if reached <= key < page.resume[0]}:
-                pairs = [(key, value) for key, value in sorted((dict(pairs) | written).items()) if value]
-            reached = page.resume[0]
-            self._spans[place] = (first, reached)
-            self._scanned_count += len(page.rows)
-            yield pairs
-
-    async def reverse_page(self, start: Key, end: Key, limit: int) -> Page | None:
-        """Return the last rows of a `scan`, the last one first; None if a node is too old to read in reverse."""
-        self._require_open()
-        (first, reached), row_count = to_span(b"", start, end), page_size(limit)
-        at = 0 if self.isolation == "read-committed" else await self._fix_time()
-        rows: Page = []
-        while first < reached and len(rows) < limit:
-            page = await self._channel.ask(Scan(first, reached, at, row_count, knows_pages=True, is_reverse=True))
-            if not page.is_reverse:
-                return None
-            at, last, reached = page.at, reached, page.resume[0]
-            self._spans.append((reached, last))
-            self._scanned_count += len(page.rows)
-            found = {key: value for key, _time, value in page.rows}
-            found |= {key: value for key, value in self._writes.items() if reached <= key < last}
-            rows += [(key, value) for key, value in sorted(found.items(), reverse=True) if value]
-        return [(key, to_value(key, stored)) for key, stored in rows[:limit]]
-
-    @signatures.find
-    async def find(
-        self,
-        index: str,
-        value: Term = None,
-        kind: Any = None,
-        *,
-        low: Term = None,
-        high: Term = None,
-        prefix: Key = b"",
-        limit: int | None = None,
-    ) -> list[tuple[bytes, Any]]:
-        """Search an index, including earlier writes of this transaction; see `RangeKeyspace.find`.
-
-        At the serializable levels, the commit fails if the result has changed; with a local index, if any key with the
-        prefix has changed.
-        """
-        self._require_open()
-        terms, span, row_count = to_terms(value, low, high), to_span(prefix, b"", None), page_size(limit)
-        field, is_global = await self._channel.find_index(index)
-        if is_global:
-            pages = self._indexed_pages(field, terms, span, row_count)
-        elif terms[0] == terms[1]:
-            own = {key: one if term_of(one, field) == terms[0] else None for key, one in self._writes.items()}
-            pages = self._pages(span, row_count, own, where=(field, terms[0]))
-        else:
-            raise UsageError(f'the local index {index} finds only equal values; low and high need kind = "global"')
-        return [row async for row in _rows_of(pages, limit, value_reader(kind))]
-
-    async def _indexed_pages(
-        self, field: str, terms: tuple[bytes, bytes], span: Span, row_count: int
-    ) -> AsyncIterator[Page]:
-        read = await self._channel.ask(
-            Get([CATALOG], 0 if self.isolation == "read-committed" else await self._fix_time())
-        )
-        if field not in Catalog.from_stored(read.rows[0][2]).ready:
-            raise Refused(f"the global index on {field!r} is not complete at the time of this read; try again later")
-        self._reads.add(CATALOG)  # after a drop, writers no longer change the entries that this commit compares
-        own: dict[bytes, bytes | None] = {entry_of(field, *write): STRING + write[0] for write in self._writes.items()}
-        async for page in self._pages(entry_span(field, *terms), row_count, own, read.at):
-            listed = [(entry, stored[1:]) for entry, stored in page if span[0] <= stored[1:] < span[1]]
-            keys = [key for entry, key in listed if entry in own or key not in self._writes]
-            self._reads.update(keys)
-            values = {key: value for key, _time, value in await self._fetch(sorted(keys), read.at)} | self._writes
-            yield [(key, one) for key in keys if (one := values[key]) and terms[0] <= term_of(one, field) <= terms[1]]
-
-    async def _fetch(self, keys: list[bytes], at: int) -> list[Row]:
-        """Read sorted keys, with several requests if their values are large."""
-        try:
-            return (await self._channel.ask(Get(keys, at))).rows if keys else []
-        except TooLarge:
-            return await self._fetch(keys[::2], at) + await self._fetch(keys[1::2], at)
-
-    async def _fix_time(self) -> int:
-        async with self._first_read:
-            if not self.read_time:
-                await self._channel.ask(Describe())
-                self.read_time = self._channel.time
-        return self.read_time
 
     def put(self, key: Key, value: Value, *, ttl: TimeSpan | None = None) -> None:
         """Set a key when the transaction commits. It expires `ttl` after this call; without `ttl`, never."""
@@ -547,16 +404,3 @@ class RangeTransaction:
                 raise HistoryCollected("the transaction did not commit, because it took longer than history_s")
             case "forgotten":
                 raise TimedOut("the outcome is no longer known; the transaction may have committed")
-
-
-async def _rows_of(
-    pages: AsyncIterator[Page], limit: int | None, read: ValueReader
-) -> AsyncIterator[tuple[bytes, Any]]:
-    """Yield the keys and values of pages, up to a limit."""
-    yielded_count = 0
-    async for page in pages:
-        for key, stored in page:
-            yield key, read(key, to_value(key, stored))
-            yielded_count += 1
-            if yielded_count == limit:
-                return
