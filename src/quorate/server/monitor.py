@@ -47,7 +47,7 @@ def overview_of(
     totals |= {
         **request_totals(node),
         "drill_remaining_seconds": drills.remaining_s,
-        "leader_changes": sum(replica.leader_change_count for replica in node.replicas.values()),
+        "leader_changes": sum(replica.news.leader_change_count for replica in node.replicas.values()),
         "slow_batches": node.timings.slow_count,
         "state_bytes": sum(part.base.usage.used_bytes for part in node.parts.values()),
         "start_time_ms": node.started_ms,

@@ -20,10 +20,7 @@ from quorate.protocols.ordering import (
     Entry,
     PeerBusy,
     PeerLost,
-    Reconfigured,
     Replicator,
-    Revoked,
-    RoleChanged,
     SnapshotMarker,
     TransferLeadership,
 )
@@ -45,6 +42,7 @@ from quorate.replication import (
 from quorate.server.catch_up import CatchUp
 from quorate.server.checkpoints import Throttle
 from quorate.server.eviction import Evictor
+from quorate.server.group_news import GroupNews
 from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
 from quorate.server.memory import PAGE_BYTES, cache_bytes_max
@@ -98,9 +96,6 @@ class Replica(Part):
         self.state = self.make_state(base)
         self.state.on_slow = context.links.announce_busy
         self._lock = asyncio.Lock()
-        # The last leader written to the program's log, and its term.
-        self._seen_leadership: tuple[NodeId, int] | None = None
-        self.leader_change_count = 0
         self._first_entry: Answer | None = None
         # Set while a backup program follows the log.
         self.on_committed: Callable[[Sequence[Entry]], None] | None = None
@@ -110,6 +105,7 @@ class Replica(Part):
         self._checkpointed_index = self.state.applied_index
         self._promises = context.config.design.promises(context.config.node_ids)
         self.group = self._make_group()
+        self.news = GroupNews(self.group)
         self.state.on_query_write = self.group.reads.writes.add
         self._throttle = Throttle(self)
         self.group.applying.is_held = self._throttle.is_held
@@ -290,23 +286,8 @@ class Replica(Part):
         if isinstance(output, Committed):
             if self.on_committed is not None:
                 self.on_committed(output.entries)
-        elif isinstance(output, Revoked):
-            log.warning("group %d: %d acknowledged batches of writes may be lost", self.group_id, output.entry_count)
-        elif isinstance(output, Reconfigured) and output.configuration.view is not None and self.group.is_leader:
-            log.info("group %d: nodes %s are in sync", self.group_id, list(output.configuration.view.replicas))
-        elif isinstance(output, Reconfigured) and not output.configuration.outgoing:
-            voters, learners = list(output.configuration.voters), list(output.configuration.learners)
-            log.info("group %d: the voters are %s, the learners %s", self.group_id, voters, learners)
-        elif isinstance(output, RoleChanged) and output.leader is None and had_leader:
-            log.info("group %d: no leader is known in term %d", self.group_id, output.epoch)
-        elif isinstance(output, RoleChanged) and output.leader is not None:
-            leadership = (output.leader, output.epoch)
-            if leadership != self._seen_leadership:
-                self._seen_leadership = leadership
-                self.leader_change_count += 1
-                log.info("group %d: node %d leads in term %d", self.group_id, *leadership)
-            elif not had_leader:
-                log.info("group %d: node %d is still the leader of term %d", self.group_id, *leadership)
+        else:
+            self.news.note(output, had_leader=had_leader)
 
     def _on_persist(self, records: tuple[Record, ...], ordinal: int) -> None:
         self._journal.note(records, ordinal)
