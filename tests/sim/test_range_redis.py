@@ -4,10 +4,12 @@ import asyncio
 
 import pytest
 
+from quorate.doors.resp.notifications import silent_channel_error
 from quorate.kernel.errors import Refused, TooLarge
 from quorate.protocols.transactions import Rows
 from quorate.server.ranges import key_listing
 from quorate.store import range_calls
+from quorate.store.access import Area
 from tests.sim.test_ranges import Bed, simulated
 
 
@@ -55,6 +57,19 @@ async def test_keys_are_listed_across_ranges(bed: Bed, monkeypatch) -> None:
     for line, text in {"KEYS *": "use SCAN", "SCAN x": "invalid cursor", "RANDOMKEY": "in ranges"}.items():
         with pytest.raises((Refused, TooLarge), match=text):
             await ask(line)
+
+
+@simulated()
+async def test_a_subscription_to_notifications_that_would_never_come_is_refused(bed: Bed) -> None:
+    ask = await bed.redis()
+    for line in ("SUBSCRIBE news __keyspace@0__:s:a", "PSUBSCRIBE __keyspace@0__:s:*"):
+        with pytest.raises(Refused, match=r"keyspace shop sends no .* QUORATE\.WATCH"):
+            await ask(line)
+    assert await ask("PUBSUB CHANNELS") == []
+    shop, cache = Area("shop", 0, b"s:", is_raft=False), Area("cache", 1, b"", is_raft=False)
+    served = [b"__keyspace@0__:s*", b"__keyevent@0__:s:", b"__keyspace@*__:s:a", b"__keyspace@2__:s:a"]
+    assert silent_channel_error(served, [shop, cache]) is None
+    assert "keyspace cache" in silent_channel_error([b"__keyevent@1__:expired"], [shop, cache]).text
 
 
 @simulated()

@@ -1,13 +1,16 @@
 """Keyspace notifications: publishes the changes that this node applies to its own subscribers."""
 
+import re
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from quorate.doors.resp.pubsub import PubSub
-from quorate.store import Backend, Change, Limits, maxmemory
+from quorate.store import Backend, Change, Limits, ReplyError, access, maxmemory
 
 _ALL: Final = "g$lshzxetd"
 LETTERS: Final = _ALL + "AKE"
 """The valid letters of `notify-keyspace-events`."""
+_CHANNEL: Final = re.compile(rb"__key(space|event)@(\d{1,2})__:(.*)", re.DOTALL)
 
 # Class → its events. An event has the name of its command; further commands follow after slashes.
 _TABLE: Final = {
@@ -68,6 +71,17 @@ def _events(change: Change) -> list[tuple[str, bytes]]:
         return events
     removals = [(letter, name) for letter, name in events if letter in "lshz" and not name.endswith(b"store")]
     return [*removals, _EVENTS[b"del"]]
+
+
+def silent_channel_error(names: Iterable[bytes], areas: Sequence[access.Area]) -> ReplyError | None:
+    """Return an error if a channel or pattern covers only keys that have no notifications."""
+    for found in filter(None, map(_CHANNEL.match, names)):
+        db, start = int(found[2]), found[3] if found[1] == b"space" else b""
+        for area in areas:
+            if not area.is_raft and area.db == db and start.startswith(area.prefix):
+                text = f"keyspace {area.name} sends no keyspace notifications; in ranges, use QUORATE.WATCH"
+                return ReplyError("UNSUPPORTED", text)
+    return None
 
 
 class Notifications:
