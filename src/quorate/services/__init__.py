@@ -26,6 +26,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.queues.worker import Drop, Job, Worker, check_handler, payload_type, result_type, running_job
     from quorate.services.rates import ClusterRate
     from quorate.services.registry.catalog import Catalog
+    from quorate.services.registry.gateways import GatewayMeter
     from quorate.services.registry.health import health_check
     from quorate.services.registry.instance import Instance, check_label
     from quorate.services.registry.registration import Registration
@@ -82,6 +83,7 @@ __all__ = [
     "FencingMiddleware",
     "FlagRule",
     "Flags",
+    "GatewayMeter",
     "GroupCounts",
     "IdempotencyMiddleware",
     "InDoubt",

@@ -13,7 +13,8 @@ from quorate.doors.dns.zone import SRV, Zone
 from quorate.doors.http.discovery import _assignment
 from quorate.kernel.errors import Conflict, QuorateError, UsageError
 from quorate.lab.campaigns import Fleet
-from quorate.services import Instance, ReleaseState
+from quorate.services import GatewayMeter, Instance, ReleaseState
+from quorate.services.registry.gateways import Roster
 from quorate.services.registry.release import judge
 from quorate.services.registry.traffic import Tally, divide, release_keys
 from quorate.sim import World
@@ -199,3 +200,48 @@ def test_every_step_needs_its_own_time_and_a_healthy_instance(fleet):
             await asyncio.sleep(1)
         assert percents >= Counter({0: 9, 25: 5, 100: 5})
         assert (running.result().status, running.result().baseline.rate) == ("done", 0.2)
+
+
+@pytest.mark.parametrize(
+    ("event", "outcome"),
+    [
+        ("errors", "at 25 %, too many errors"),
+        ("crash", "at 25 %, the gateway far has stopped reporting"),
+        ("partition", "at 25 %, the gateway far has stopped reporting"),
+        ("restart", "done"),
+        ("leave", "done"),
+    ],
+)
+def test_a_step_needs_the_reports_of_every_gateway(fleet, event, outcome):
+    """One gateway sees only successes. What the other one sees, or could have seen, must decide."""
+    happened = []
+
+    async def gateway(db, name="far"):
+        meter = GatewayMeter(db, "shop", name)
+        while await asyncio.sleep(0.25, name == "near" or "leave" not in happened):
+            for port in [1, 2] * 5:
+                meter.record_at(f"10.0.0.1:{port}", has_failed=(name, port, happened) == ("far", 2, ["errors"]))
+        await meter.leave()
+
+    @fleet.run
+    async def _(db):
+        await register(db, "7", "8")
+        (far,), _ = fleet.start(gateway), db.spawn(gateway(db, "near"), "")
+        await db.release("shop").start(**PLAN | {"every": 2, "patience": 6})
+        async for state in db.release("shop").steps():
+            if state.percent == 25:
+                happened.append(event)
+                if event == "crash":
+                    far.crash()
+                elif event in ("partition", "restart"):
+                    db.spawn(
+                        fleet.strike(event.replace("restart", "crash"), far, length_s=6 if event == "restart" else 60),
+                        "",
+                    )
+        assert outcome in str(state)
+
+
+def test_a_gateway_that_falls_silent_late_in_a_step_is_missed():
+    roster = Roster(STATE)
+    heard = [roster.silent({b"gateway:a": b"%d" % min(now, 3), b"old_calls": b"1"}, now) for now in range(10)]
+    assert heard == [["a"], *[[]] * 8, ["a"]]

@@ -15,7 +15,7 @@ from quorate.services.values import check_integer
 
 log = logging.getLogger("quorate.registry")
 
-_REPORT_INTERVAL_S: Final = 1.0
+REPORT_INTERVAL_S: Final = 1.0
 
 
 class Meter:
@@ -32,7 +32,7 @@ class Meter:
         self._lock = threading.Lock()
         self._counts: dict[ReleaseState, Counter[str]] = {}
         self._has_counts = asyncio.Event()
-        self._db.spawn(self._report(), "report calls")
+        self._reporting = self._db.spawn(self._report(), "report calls")
 
     def record(self, version: str, *, calls: int = 1, errors: int = 0) -> None:
         """Count calls to a version, and those of them that failed, if a release is running. Any thread may do this."""
@@ -50,12 +50,15 @@ class Meter:
 
     async def _report(self) -> None:
         while await self._has_counts.wait():
-            await asyncio.sleep(_REPORT_INTERVAL_S)
-            self._has_counts.clear()
-            with self._lock:
-                taken, self._counts = self._counts, {}
-            for release, counts in taken.items():
-                await self._add(release, counts)
+            await asyncio.sleep(REPORT_INTERVAL_S)
+            await self._flush()
+
+    async def _flush(self) -> None:
+        self._has_counts.clear()
+        with self._lock:
+            taken, self._counts = self._counts, {}
+        for release, counts in taken.items():
+            await self._add(release, counts)
 
     async def _add(self, release: ReleaseState, counts: Counter[str]) -> None:
         key, counts_key = release_keys(self._service)

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import Conflict, UsageError
 from quorate.services.registry.catalog import Catalog
+from quorate.services.registry.gateways import Roster
 from quorate.services.registry.traffic import ReleaseState, Tally, read_release, release_keys
 from quorate.services.running import OUTAGES
 from quorate.services.values import Span, to_seconds
@@ -22,10 +23,16 @@ from quorate.services.values import Span, to_seconds
 _CHECK_INTERVAL_S: Final = 1.0
 # A difference of this many standard errors is not chance (two-proportion z-test).
 _SIGNIFICANCE: Final = 3
+_COUNTS: Final = (b"old_calls", b"old_errors", b"new_calls", b"new_errors")
 
 
-def judge(state: ReleaseState, old: Tally, new: Tally, *, healthy_count: int, elapsed_s: float) -> ReleaseState:
-    """Return the next state of a running release; the same state while its step continues."""
+def judge(
+    state: ReleaseState, old: Tally, new: Tally, *, healthy_count: int, elapsed_s: float, silent: Sequence[str] = ()
+) -> ReleaseState:
+    """Return the next state of a running release; the same state while its step continues.
+
+    `silent` names the gateways whose counts are missing.
+    """
     if state.percent == 100:
         old = state.baseline
     measured = f"{new.errors} of {new.calls} new and {old.errors} of {old.calls} old calls failed"
@@ -34,6 +41,8 @@ def judge(state: ReleaseState, old: Tally, new: Tally, *, healthy_count: int, el
     if excess > state.tolerance:
         problem = "too many errors"
         is_hopeless |= min(old.calls, new.calls) >= state.calls and excess > _SIGNIFICANCE * _standard_error(old, new)
+    elif silent:
+        problem = f"the gateway {silent[0]:.200} has stopped reporting"
     elif healthy_count < state.instances:
         problem = f"{healthy_count} of {state.instances} new instances are healthy"
     elif any(side.calls - side.errors < state.calls for side in sides):
@@ -64,6 +73,7 @@ class Release:
         self._db, self._service = db, service
         self._key, self._counts_key = release_keys(service)
         self._catalog = Catalog(db.executor, service)
+        self._roster = Roster(None)
 
     async def start(
         self,
@@ -148,9 +158,14 @@ class Release:
         await self._catalog.load()
         instances = self._catalog.services.get(self._service, {}).values()
         healthy_count = sum(one.version == state.new and one.health == "healthy" for one in instances)
-        judged = judge(state, *await self.counts(), healthy_count=healthy_count, elapsed_s=elapsed_s)
+        if self._roster.step != state:
+            self._roster = Roster(state)
+        # Before the counts, so that these include the reports that it has seen.
+        fields = await self._db.executor.read([b"HGETALL", self._counts_key.encode()], "linearizable")
+        silent = self._roster.silent(fields, asyncio.get_running_loop().time())
+        judged = judge(state, *await self.counts(), healthy_count=healthy_count, elapsed_s=elapsed_s, silent=silent)
         if judged != state:
-            self._store(tx, judged)
+            self._store(tx, judged, keeps_gateways=judged.status == "running")
             await tx.commit()
         return judged
 
@@ -160,7 +175,7 @@ class Release:
 
     async def counts(self) -> tuple[Tally, Tally]:
         """Return the calls to the old and to the new version in the current step."""
-        args = [b"HMGET", self._counts_key.encode(), b"old_calls", b"old_errors", b"new_calls", b"new_errors"]
+        args = [b"HMGET", self._counts_key.encode(), *_COUNTS]
         counts = [int(count or 0) for count in await self._db.executor.read(args, "linearizable")]
         return Tally(*counts[:2]), Tally(*counts[2:])
 
@@ -182,7 +197,10 @@ class Release:
             return state
         raise UsageError(f"the service {self._service!r} has no release; start one first")
 
-    def _store(self, tx: Transaction, state: ReleaseState) -> ReleaseState:
+    def _store(self, tx: Transaction, state: ReleaseState, *, keeps_gateways: bool = False) -> ReleaseState:
         tx.put(self._key, msgspec.json.encode(state))
-        tx.delete(self._counts_key)
+        if keeps_gateways:
+            tx.execute("HDEL", self._counts_key, *_COUNTS)
+        else:
+            tx.delete(self._counts_key)
         return state
