@@ -4,13 +4,17 @@ docs/services/discovery.md states what these settings, and the defaults that rem
 """
 
 import os
+import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeAlias
+from urllib.parse import urlsplit
 
+from quorate.cli.envoy_entrance import KEYS_CLUSTER, Entrance
 from quorate.env import Address
 from quorate.kernel import hash_key
+from quorate.kernel.errors import UsageError
 
 Json: TypeAlias = dict[str, Any]
 
@@ -28,6 +32,8 @@ _HEADER_COUNT_MAX: Final = 1_000
 # Envoy's default is 1,024. Every WebSocket and every stream counts.
 _CAPACITY: Final = dict.fromkeys(("max_connections", "max_pending_requests", "max_requests"), 1_000_000)
 _HTTP_1: Final = {"enable_trailers": True}
+# A service may decode these, and so leave a public prefix: /static/..%2Fadmin, /static/..;/admin.
+_AMBIGUOUS_PATH: Final = r"(?i)[^?]*(%2f|%5c|%2e|%25|\\|\.\.).*"
 
 
 def _extension(kind: str, **fields: object) -> Json:
@@ -77,6 +83,39 @@ def _security(side: str, files: tuple[str, str, str] | None, names: Sequence[str
     return {"transport_socket": _extension(f"transport_sockets.tls.v3.{side}TlsContext", **fields)}
 
 
+def _for_clients(certificate: str, key: str) -> Json:
+    """Return the TLS settings of a listener for browsers and other clients without certificates."""
+    context = {
+        "tls_params": {"tls_minimum_protocol_version": "TLSv1_2"},
+        "tls_certificates": [{"certificate_chain": _pem_source(certificate), "private_key": _pem_source(key)}],
+        "alpn_protocols": ["h2", "http/1.1"],
+    }
+    socket = _extension("transport_sockets.tls.v3.DownstreamTlsContext", common_tls_context=context)
+    return {"transport_socket": socket, "transport_socket_connect_timeout": "10s"}
+
+
+def _keys_cluster(url: str) -> Json:
+    """Return the server with the keys of a login. Its certificate is checked with the authorities of the system."""
+    try:
+        address = Address((parts := urlsplit(url)).hostname or "", parts.port or 443)
+    except ValueError as cause:
+        raise UsageError(f"--jwks is not a valid URL: {cause}") from cause
+    if not (authorities := ssl.get_default_verify_paths().cafile):
+        raise UsageError("this system has no file of trusted authorities for --jwks; name one in SSL_CERT_FILE")
+    security = _security("Upstream", ("", "", authorities), [address.host], sni=address.host)
+    return _fixed_cluster(KEYS_CLUSTER, [address]) | security
+
+
+def _without_login(route: Json, login_filter: str) -> Json:
+    plain = {"name": ":path", "string_match": {"safe_regex": {"regex": _AMBIGUOUS_PATH}}, "invert_match": True}
+    off = {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": True}
+    return route | {"match": route["match"] | {"headers": [plain]}, "typed_per_filter_config": {login_filter: off}}
+
+
+def _contains(prefix: str, path: str) -> bool:
+    return f"{path.rstrip('/')}/".startswith(f"{prefix.rstrip('/')}/")
+
+
 class Bootstrap:
     """The listeners and clusters of one Envoy.
 
@@ -88,6 +127,8 @@ class Bootstrap:
     def __init__(self, nodes: Sequence[Address], tls: tuple[str, str, str] | None) -> None:
         self._nodes, self._tls = nodes, tls
         self._listeners: list[Json] = []
+        # The settings of the routers that call services.
+        self._routers: list[Json] = []
         # A node that is cut off answers from an old state, so prefer those that know a leader.
         check = {
             "timeout": "1s",
@@ -113,15 +154,27 @@ class Bootstrap:
         ]
         self._clusters[_NODES] |= _protocol(explicit_http_config={"http_protocol_options": {}}, http_filters=filters)
 
-    def route_by_path(self, address: Address, services: dict[str, str], proxy_count: int = 0) -> None:
+    def route_by_path(self, address: Address, services: dict[str, str], entrance: Entrance, proxy_count: int) -> None:
         """Listen, and send each request to the service with the longest matching prefix of its path.
 
         `proxy_count` proxies stand before this Envoy. If there are any, their X-Forwarded-Proto is believed.
         """
-        prefixes = sorted(services, key=len, reverse=True)
-        routes = [route for prefix in prefixes for route in self._to_service(prefix, services[prefix])]
+        routes = []
+        for prefix in sorted(dict.fromkeys([*services, *entrance.public]), key=len, reverse=True):
+            if not (owner := max((one for one in services if _contains(one, prefix)), key=len, default="")):
+                raise UsageError(f"no route leads to --public {prefix}; the routes are {', '.join(services)}")
+            found = self._to_service(prefix, services[owner])
+            # A longer route below a public prefix is not public unless it is named too.
+            if prefix.rstrip("/") in [one.rstrip("/") for one in entrance.public]:
+                routes += [_without_login(route, entrance.login_filter) for route in found]
+            routes += found
+        if entrance.jwks.startswith("https://"):
+            self._clusters[KEYS_CLUSTER] = _keys_cluster(entrance.jwks)
+        chain = _for_clients(*entrance.tls) if entrance.tls else {}
+        filters = [_extension(kind, **fields) for kind, fields in entrance.filters()]
         # Without `normalize_path`, /public/../private would reach the service of /public.
-        self._listen(address, INBOUND, {"*": routes}, {}, xff_num_trusted_hops=proxy_count, normalize_path=True)
+        more = {"xff_num_trusted_hops": proxy_count, "normalize_path": True}
+        self._routers.append(self._listen(address, INBOUND, {"*": routes}, chain, *filters, **more))
 
     def route_by_host(self, address: Address, services: Sequence[str]) -> None:
         """Listen, and send each request to the service that its Host header names."""
@@ -130,7 +183,7 @@ class Bootstrap:
             # Clients of gRPC and WebSockets ask a proxy for a tunnel.
             tunnel = routes[-1]["route"] | {"upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}]}
             routes.append({"match": {"connect_matcher": {}}, "route": tunnel})
-        self._listen(address, "outbound", hosts, {}, skip_xff_append=True)
+        self._routers.append(self._listen(address, "outbound", hosts, {}, skip_xff_append=True))
 
     def forward(self, address: Address, program: Address) -> None:
         """Listen for other Envoys, and send all requests to the local program, as if it had been called directly."""
@@ -138,12 +191,23 @@ class Bootstrap:
         security = _security("Downstream", self._tls, [], require_client_certificate=True)
         self._listen(address, INBOUND, {"*": routes}, security, xff_num_trusted_hops=1, skip_xff_append=True)
 
+    def log_attempts(self, path: str, line_format: str, interval_s: float) -> None:
+        """Write a line to a file when an attempt to call a service ends, and at intervals until then."""
+        text = {"text_format_source": {"inline_string": line_format}}
+        for router in self._routers:
+            router["upstream_log"] = [_extension("access_loggers.file.v3.FileAccessLog", path=path, log_format=text)]
+            router["upstream_log_options"] = {"upstream_log_flush_interval": f"{interval_s:.3f}s"}
+
     def to_json(self) -> Json:
         """Return the configuration."""
         resources = {"listeners": self._listeners, "clusters": list(self._clusters.values())}
         return {"node": {"id": "quorate", "cluster": "quorate"}, "static_resources": resources}
 
-    def _listen(self, address: Address, side: str, routes: dict[str, list[Json]], chain: Json, **more: object) -> None:
+    def _listen(
+        self, address: Address, side: str, routes: dict[str, list[Json]], chain: Json, *filters: Json, **more: object
+    ) -> Json:
+        """Add a listener, and return the settings of its router."""
+        router = _extension("filters.http.router.v3.Router", suppress_envoy_headers=True)
         hosts = [{"name": host, "domains": [host], "routes": found} for host, found in routes.items()]
         http_1 = {
             "accept_http_10": True,
@@ -155,7 +219,7 @@ class Bootstrap:
             "filters.network.http_connection_manager.v3.HttpConnectionManager",
             stat_prefix=side,
             route_config={"virtual_hosts": hosts, "ignore_port_in_host_matching": True},
-            http_filters=[_extension("filters.http.router.v3.Router", suppress_envoy_headers=True)],
+            http_filters=[*filters, router],
             use_remote_address=True,
             request_headers_timeout="10s",
             stream_idle_timeout="3600s",
@@ -173,6 +237,8 @@ class Bootstrap:
             "filter_chains": [{"filters": [manager], **chain}],
         }
         self._listeners.append(listener)
+        settings: Json = router["typed_config"]
+        return settings
 
     def _to_service(self, prefix: str, service: str) -> list[Json]:
         source = {"api_type": "REST", "transport_api_version": "V3", "cluster_names": [_NODES], "refresh_delay": "0.5s"}

@@ -13,6 +13,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from quorate.cli.envoy import INBOUND, Bootstrap
+from quorate.cli.envoy_reports import FLUSH_S, LINE_FORMAT, Reports
 
 _PR_SET_PDEATHSIG: Final = 1
 _POLL_S: Final = 0.1
@@ -53,13 +54,19 @@ class Program:
 class Envoy(Program):
     """Envoy drops all requests on SIGTERM, so it first gets up to `grace_s` seconds to finish them."""
 
-    def __init__(self, path: str, bootstrap: Bootstrap, grace_s: float) -> None:
+    def __init__(
+        self, path: str, bootstrap: Bootstrap, grace_s: float, reports: Reports | None, overdue_s: float
+    ) -> None:
         # Only this user can enter the directory, and so reach Envoy's administration interface.
         self._directory = TemporaryDirectory(prefix="quorate-")
         self._socket = str(Path(self._directory.name, "envoy"))
+        self._reports, self._log = reports, str(Path(self._directory.name, "attempts"))
+        self._reading = contextlib.AsyncExitStack()
+        bootstrap.log_attempts(self._log, LINE_FORMAT, overdue_s)
         config = json.dumps(bootstrap.to_json() | {"admin": {"address": {"pipe": {"path": self._socket}}}})
         Path(self._directory.name, "envoy.json").write_text(config, "utf-8")
         options = ["--disable-hot-restart", "--log-level", "warning", "--drain-strategy", "immediate"]
+        options += ["--file-flush-interval-msec", f"{FLUSH_S * 1000:.0f}"]
         super().__init__([path, *options, "--config-path", f"{self._directory.name}/envoy.json"])
         self._grace_s = grace_s
         # Each request needs two sockets, and the usual soft limit is 1,024.
@@ -69,10 +76,17 @@ class Envoy(Program):
             prctl = ctypes.CDLL(None).prctl
             self._prepare = lambda: prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
+    async def run_until(self, stop: asyncio.Event) -> None:
+        """Start Envoy, and count its requests until `stop` has returned."""
+        if self._reports is not None:
+            await self._reading.enter_async_context(self._reports.reading(self._log))
+        await super().run_until(stop)
+
     async def stop(self) -> int:
         """Refuse new connections, finish the requests, stop Envoy, and return its exit status."""
         with self._directory:
-            return await super().stop()
+            async with self._reading:
+                return await super().stop()
 
     async def _finish(self) -> None:
         # OSError: the time is over, or Envoy has not started yet or has ended.

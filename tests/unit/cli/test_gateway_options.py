@@ -1,0 +1,57 @@
+"""The options of `quorate gateway`, and how it reads Envoy's log."""
+
+import pytest
+from typer.testing import CliRunner
+
+from quorate.cli import app
+from quorate.cli.envoy_entrance import Entrance
+from quorate.cli.envoy_reports import Attempts
+from quorate.kernel.errors import UsageError
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ("--users a --jwks b", "one kind of login"),
+        ("--jwks keys.json --issuer a", "needed together"),
+        ("--jwks http://keys --issuer a --audience b", "https:// URL"),
+        ("--user-rate 5/s", "need a login"),
+        ("--users a --public static", "must be a prefix"),
+        ("--users a --public /shopping", "no route leads to --public /shopping"),
+        ("--users a --listen 0.0.0.0:80", "unencrypted"),
+        ("--rate 0/s", "--rate must be like 100/s"),
+    ],
+)
+def test_a_mistake_is_named(options, text):
+    with pytest.raises(UsageError, match=text):
+        CliRunner().invoke(app, f"gateway /shop=shop --print {options}", catch_exceptions=False)
+
+
+def test_a_wrong_file_is_named_without_its_content(tmp_path):
+    (path := tmp_path / "file").write_text("# users\nann:secret\n")
+    for options, text in [
+        ({"users": str(path)}, "line 2 of .* `htpasswd -s`"),
+        ({"jwks": str(path), "issuer": "a", "audience": "b"}, "JSON Web Key Set"),
+        ({"tls": (str(path), str(tmp_path / "missing"))}, "--tls: .*missing cannot be read"),
+    ]:
+        with pytest.raises(UsageError, match=text) as caught:
+            Entrance(**options).check_files()
+        assert "secret" not in str(caught.value)
+
+
+def test_each_attempt_counts_once():
+    attempts = Attempts()
+    for line, has_failed in [
+        ("UpstreamEnd a shop h:1 404 - 12", False),
+        ("UpstreamEnd a shop h:1 0 UF -", True),
+        ("UpstreamEnd a shop h:1 200 DC,UC -", True),
+        ("UpstreamEnd a shop h:1 101 UC -", False),
+        ("UpstreamEnd a shop_grpc h:1 200 - 13", True),
+        ("UpstreamEnd a shop_grpc h:1 200 - 5", False),
+        ("UpstreamPeriodic stream shop h:1 200 - -", None),
+        ("UpstreamPeriodic slow shop h:1 0 - -", True),
+        ("UpstreamPeriodic slow shop h:1 0 - -", None),
+        ("UpstreamEnd slow shop h:1 200 - -", None),
+        ("UpstreamEnd slow shop h:1 200 - -", False),
+    ]:
+        assert attempts.judge(line) == (None if has_failed is None else ("shop", "h:1", has_failed)), line
