@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -32,6 +33,22 @@ def handle(job):
         time.sleep(0.01)
     print("finished", flush=True)
     return job.attempt
+"""
+
+SCALED = """
+import asyncio, os
+import quorate
+
+app = quorate.App()
+
+@app.queue("worker-scaled", keep_results="1h").worker(concurrency=1)
+async def handle(job):
+    print("working on", job.payload, flush=True)
+    with open(f"{job.payload}.starts", "a") as starts:
+        starts.write("x")
+    while not os.path.exists(job.payload):
+        await asyncio.sleep(0.02)
+    return os.path.getsize(f"{job.payload}.starts")
 """
 
 
@@ -93,6 +110,31 @@ def test_a_reload_survives_a_syntax_error_and_a_killed_supervisor_leaves_nothing
         assert "finished" in command.rest()
 
 
+def test_processes_follow_the_backlog_and_one_that_is_retired_finishes_its_job(tmp_path, shared_cluster):
+    (tmp_path / "shop.py").write_text(SCALED)
+    options = ["--processes", "2", "--min-processes", "0", "--idle", "1", "--grace", "0", "--url", shared_cluster.url]
+    with (
+        contextlib.closing(Command(tmp_path, "shop", *options)) as command,
+        quorate.sync.connect(shared_cluster.url) as db,
+    ):
+        command.until("scaling from 1 to 0")
+        command.until("has exited with status 0")
+        queue = db.queue("worker-scaled")
+        ids = [queue.put(name, delay=0.1) for name in ("first", "second")]
+        command.until("scaling from 0 to 1")
+        command.until("scaling from 1 to 2")
+        command.until("working on second")
+        (tmp_path / "first").touch()
+        command.until("scaling from 2 to 1")  # the newer process, which has the job
+        time.sleep(0.5)
+        (tmp_path / "second").touch()
+        assert [queue.result(one) for one in ids] == [1, 1], "each job was started once"
+        command.until("has exited with status 0")
+        command.process.terminate()
+        assert command.process.wait() == 0
+        queue.delete()
+
+
 def test_a_failed_first_start_ends_the_command_with_its_cause(tmp_path):
     with contextlib.closing(Command(tmp_path, "missing:app")) as command:
         assert "there is no module 'missing'" in command.rest()
@@ -119,6 +161,25 @@ def test_a_mistake_is_named(options, text, tmp_path, monkeypatch):
     with pytest.raises((UsageError, _ImportFailed), match=text):
         _prepare(options)
     sys.modules.pop("shop_of_test", None)
+
+
+def test_the_minimum_cannot_exceed_the_maximum():
+    with pytest.raises(UsageError, match=r"from 0 to --processes \(1\), got 2"):
+        run_workers(WorkerOptions("shop", 1, 0, process_count_min=2))
+
+
+@pytest.mark.parametrize("cause", ["embedded store", pytest.param("actors (Cart)", marks=pytest.mark.soak)])
+def test_what_cannot_scale_to_zero_keeps_a_process_and_says_so(cause, tmp_path, shared_cluster):
+    (tmp_path / "shop.py").write_text(
+        SHOP
+        + "from quorate.services import Actor\nclass Cart(Actor):\n async def add(self): ...\napp.actors(Cart, drain=0)"
+    )
+    url = ["--url", shared_cluster.url] if "actors" in cause else []
+    with contextlib.closing(Command(tmp_path, "shop", "--min-processes", "0", "--idle", "1", *url)) as command:
+        assert cause in command.until("one process keeps running")
+        time.sleep(2.5)
+        command.process.terminate()
+        assert "scaling" not in command.rest()
 
 
 def test_a_file_name_is_not_a_module():

@@ -8,7 +8,7 @@ import typer
 
 def worker(
     target: Annotated[str, typer.Argument(metavar="MODULE:APP", help="The quorate.App, such as shop.tasks:app.")],
-    processes: Annotated[int, typer.Option(min=1, max=1_000, help="How many processes run it.")] = 1,
+    processes: Annotated[int, typer.Option(min=1, max=1_000, help="How many processes run it, at most.")] = 1,
     grace: Annotated[float, typer.Option(min=0, max=86_400, help="Seconds that running work gets at a stop.")] = 20,
     only: Annotated[
         list[str] | None,
@@ -18,10 +18,17 @@ def worker(
     reload: Annotated[
         bool, typer.Option("--reload", help="Restart when a Python file below this directory changes.")
     ] = False,
+    min_processes: Annotated[
+        int | None, typer.Option(min=0, help="Scale with the backlog, from this number to --processes; may be 0.")
+    ] = None,
+    idle: Annotated[
+        float, typer.Option(min=1, max=86_400, help="Seconds after which a process that is not needed stops.")
+    ] = 60,
 ) -> None:
     """Run the queue workers, workflows, schedules, consumers and actors of an application."""
     from quorate.api import WorkerOptions, run_workers
 
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     logging.getLogger("quorate").setLevel(logging.INFO)
-    raise typer.Exit(run_workers(WorkerOptions(target, processes, grace, url, tuple(only or ()), reload)))
+    options = WorkerOptions(target, processes, grace, url, tuple(only or ()), reload, min_processes, idle)
+    raise typer.Exit(run_workers(options))

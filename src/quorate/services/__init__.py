@@ -12,6 +12,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.payloads import decode_for_display
     from quorate.services import workflows
     from quorate.services.actors.actor import Actor, CallCycle
+    from quorate.services.backlog import Backlog, WorkSource, read_backlogs, work_sources
     from quorate.services.cache import Cached
     from quorate.services.cells import Cells, CustomerTransaction
     from quorate.services.client import Client
@@ -65,6 +66,7 @@ __all__ = [
     "RETRY_S",
     "Actor",
     "AnyWorkflow",
+    "Backlog",
     "Cached",
     "CallCycle",
     "Catalog",
@@ -111,6 +113,7 @@ __all__ = [
     "Timeline",
     "TimelineItem",
     "Undo",
+    "WorkSource",
     "Worker",
     "Workflow",
     "WorkflowWorker",
@@ -125,6 +128,7 @@ __all__ = [
     "is_final",
     "leaving_on_sigterm",
     "payload_type",
+    "read_backlogs",
     "refuse_in_workflow",
     "result_type",
     "run_counts_key",
@@ -136,6 +140,7 @@ __all__ = [
     "stored_job",
     "stored_jobs",
     "to_seconds",
+    "work_sources",
     "workflow",
     "workflow_counts",
     "workflow_page",

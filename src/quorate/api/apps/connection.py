@@ -53,9 +53,19 @@ class Connection:
         """Return what opens a new client."""
         if self.directory is not None:
             return open_(self.directory, **self.options)
+        return connect(self.cluster_url, **self.options | self.login)
+
+    @property
+    def cluster_url(self) -> str:
+        """The URL of the cluster, unless the store is embedded."""
+        return self.url or "quorate://" + os.environ.get("QUORATE_AT", "127.0.0.1:6380")
+
+    @property
+    def login(self) -> dict[str, Any]:
+        """The login for the cluster, from the options or the environment."""
         login = {name: value for name in _LOGIN if (value := os.environ.get(f"QUORATE_{name.upper()}"))}
-        url = self.url or "quorate://" + os.environ.get("QUORATE_AT", "127.0.0.1:6380")
-        return connect(url, **_without(login, parse_url(url)[1]) | self.options)
+        given = {name: value for name, value in self.options.items() if name in _LOGIN}
+        return _without(login, parse_url(self.cluster_url)[1]) | given
 
     @property
     def is_bound(self) -> bool:

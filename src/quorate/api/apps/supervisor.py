@@ -2,6 +2,8 @@
 
 Each process leads a process group. So Ctrl-C reaches only the supervisor, and the programs that a job has started end
 with its process. A process learns from the end of its socket that the supervisor is gone.
+
+A process that is no longer needed gets a byte through that socket. It then finishes its work without a time limit.
 """
 
 import asyncio
@@ -11,14 +13,19 @@ import os
 import signal
 import socket
 import sys
+from collections.abc import AsyncGenerator
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from quorate.api.apps.reloading import SourceFiles
-from quorate.kernel.errors import UsageError, from_code
+from quorate.api.apps.scaling import Scaling
+from quorate.api.asynchronous import connect
+from quorate.kernel.errors import QuorateError, UsageError, from_code
 from quorate.runtime import report_ready
+from quorate.services import Backlog, WorkSource, read_backlogs
 
 log = logging.getLogger("quorate.worker")
 
@@ -26,6 +33,7 @@ KILL_AFTER_S: Final = 5.0
 """A process has this time after the grace time to return its jobs and to leave the registry."""
 _BACKOFF_S_MIN: Final = 0.25
 _BACKOFF_S_MAX: Final = 30.0
+_POLL_S: Final = 1.0
 
 
 class WorkerOptions(msgspec.Struct, frozen=True):
@@ -37,6 +45,25 @@ class WorkerOptions(msgspec.Struct, frozen=True):
     url: str = ""
     only: tuple[str, ...] = ()
     is_reloading: bool = False
+    # With a number, `process_count` is the maximum, and the backlog decides.
+    process_count_min: int | None = None
+    idle_s: float = 60.0
+
+    @property
+    def is_scaling(self) -> bool:
+        """Whether the number of processes follows the backlog."""
+        return self.process_count_min not in (None, self.process_count)
+
+
+class Workload(msgspec.Struct):
+    """What the supervisor needs to read the backlog of an app."""
+
+    # Empty for an embedded store.
+    url: str
+    login: dict[str, Any]
+    sources: list[WorkSource]
+    # Why one process must always run; empty if none must.
+    anchor: str = ""
 
 
 class Report(msgspec.Struct):
@@ -47,12 +74,25 @@ class Report(msgspec.Struct):
     # The code of an error of Quorate, and the traceback of an error of the app.
     code: str = "ERR"
     details: str = ""
+    workload: Workload | None = None
+
+
+@dataclass(eq=False)
+class _Slot:
+    """The place of one process, which is replaced if it dies."""
+
+    keeper: asyncio.Task[None] = field(init=False)
+    retired: asyncio.Event = field(default_factory=asyncio.Event)
+    is_ready: bool = False
 
 
 class _Supervisor:
     def __init__(self, options: WorkerOptions) -> None:
         self._options = options
         self._processes: dict[asyncio.subprocess.Process, None] = {}
+        self._slots: list[_Slot] = []
+        # From the process that has started last.
+        self._workload: Workload | None = None
         # Ends the current processes, for good or for a reload.
         self._ending = asyncio.Event()
         self._is_stopping = self._has_been_ready = self._has_killed = False
@@ -69,14 +109,69 @@ class _Supervisor:
             while not self._is_stopping:
                 self._ending.clear()
                 self._failure, self._has_killed = None, False
-                keepers = [tasks.create_task(self._keep()) for _ in range(self._options.process_count)]
+                self._slots, self._workload = [], None
+                scaler = tasks.create_task(self._scale(tasks))
                 await self._ending.wait()
-                await self._end(keepers)
+                scaler.cancel()
+                await self._end([scaler, *(slot.keeper for slot in self._slots)])
             if watcher is not None:
                 watcher.cancel()
         if self._fatal is not None:
             raise from_code(self._fatal.code, self._fatal.text)
         return int(self._has_killed)
+
+    async def _scale(self, tasks: asyncio.TaskGroup) -> None:
+        """Start the processes, and keep their number at what the backlog needs."""
+        options, now = self._options, asyncio.get_running_loop().time
+        if not options.is_scaling:
+            self._resize(tasks, options.process_count)
+            return
+        # Even with a minimum of 0: only a process can check the app, store its schedules and name its queues.
+        self._resize(tasks, max(1, options.process_count_min or 0))
+        while self._workload is None:  # noqa: ASYNC110
+            await asyncio.sleep(_BACKOFF_S_MIN)
+        if not self._workload.url:
+            return
+        needed_at: tuple[float, ...] = (now(),) * len(self._slots)
+        async with contextlib.aclosing(self._backlogs()) as readings:
+            async for backlogs in readings:
+                count_min = max(options.process_count_min or 0, bool(self._workload.anchor))
+                # Retired processes count against the maximum, but a long job must not keep new work waiting.
+                retired_count = sum(slot.retired.is_set() and not slot.keeper.done() for slot in self._slots)
+                rule = Scaling(count_min, max(1, options.process_count - retired_count), options.idle_s)
+                ready_count = sum(slot.is_ready and not slot.retired.is_set() for slot in self._slots)
+                count = len(needed_at)
+                needed_at = rule.next(needed_at, backlogs, ready_count=ready_count, now_s=now())
+                if len(needed_at) != count:
+                    log.info("scaling from %d to %d processes", count, len(needed_at))
+                    self._resize(tasks, len(needed_at))
+
+    async def _backlogs(self) -> AsyncGenerator[list[Backlog] | None, None]:
+        """Yield the backlogs once a second; None while they cannot be read."""
+        has_warned = False
+        while workload := self._workload:
+            try:
+                async with connect(workload.url, **workload.login) as db:
+                    while self._workload == workload:
+                        yield await read_backlogs(db, workload.sources)
+                        has_warned = False
+                        await asyncio.sleep(_POLL_S)
+            except (QuorateError, OSError) as cause:
+                if not has_warned:
+                    log.warning("the backlog cannot be read, so at least one process runs: %s", cause)
+                has_warned = True
+                yield None
+                await asyncio.sleep(_POLL_S)
+
+    def _resize(self, tasks: asyncio.TaskGroup, count: int) -> None:
+        """Start processes, or retire the newest ones."""
+        self._slots = [slot for slot in self._slots if not (slot.retired.is_set() and slot.keeper.done())]
+        active = [slot for slot in self._slots if not slot.retired.is_set()]
+        for slot in active[count:]:
+            slot.retired.set()
+        for _ in range(count - len(active)):
+            self._slots.append(slot := _Slot())
+            slot.keeper = tasks.create_task(self._keep(slot))
 
     def _on_signal(self) -> None:
         if self._is_stopping:
@@ -111,13 +206,17 @@ class _Supervisor:
         """Return whether to give up: the first start has failed, and not for an error that an edit may correct."""
         return not self._has_been_ready and not (self._options.is_reloading and failure.details)
 
-    async def _keep(self) -> None:
-        """Keep one process running."""
+    async def _keep(self, slot: _Slot) -> None:
+        """Keep one process running until its slot is retired."""
         backoff_s, now = _BACKOFF_S_MIN, asyncio.get_running_loop().time
-        while not self._ending.is_set():
+        while not self._ending.is_set() and not slot.retired.is_set():
             started_at = now()
-            report, ending = await self._run_process()
+            report, ending = await self._run_process(slot)
+            slot.is_ready = False
             if self._ending.is_set():
+                return
+            if slot.retired.is_set():
+                log.info("%s", ending)
                 return
             if not report.is_ready:
                 is_new, self._failure = report != self._failure, report
@@ -138,7 +237,7 @@ class _Supervisor:
                 await asyncio.wait_for(self._ending.wait(), backoff_s)
             backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
 
-    async def _run_process(self) -> tuple[Report, str]:
+    async def _run_process(self, slot: _Slot) -> tuple[Report, str]:
         """Run a process; return its report, and a sentence about its end."""
         ours, theirs = socket.socketpair()
         reader, writer = await asyncio.open_connection(sock=ours, limit=1 << 24)
@@ -155,8 +254,10 @@ class _Supervisor:
             self._processes[process] = None
             if self._ending.is_set():
                 _send(process, signal.SIGTERM)
-            reading = asyncio.create_task(self._read_report(reader, process.pid))
+            reading = asyncio.create_task(self._read_report(reader, process.pid, slot))
+            retiring = asyncio.create_task(_retire(slot, writer))
             status = await process.wait()
+            retiring.cancel()
             del self._processes[process]
             with contextlib.suppress(OSError):
                 os.killpg(process.pid, signal.SIGKILL)
@@ -166,16 +267,29 @@ class _Supervisor:
         report = report or Report(f"a process {how} while it started")
         return report, f"process {process.pid} " + (how if report.is_ready else f"did not start: {report.text}")
 
-    async def _read_report(self, reader: asyncio.StreamReader, process_id: int) -> Report | None:
+    async def _read_report(self, reader: asyncio.StreamReader, process_id: int, slot: _Slot) -> Report | None:
         if not (line := await reader.readline()).endswith(b"\n"):
             return None
         report = msgspec.json.decode(line, type=Report)
         if report.is_ready:
             log.info("process %d runs %s", process_id, report.text)
+            if (
+                report.workload
+                and report.workload.anchor
+                and not self._workload
+                and not self._options.process_count_min
+            ):
+                log.warning("one process keeps running, because %s", report.workload.anchor)
+            slot.is_ready, self._workload = True, report.workload
             if not self._has_been_ready:
                 self._has_been_ready = True
                 report_ready()
         return report
+
+
+async def _retire(slot: _Slot, writer: asyncio.StreamWriter) -> None:
+    await slot.retired.wait()
+    writer.write(b"\n")
 
 
 def _send(process: asyncio.subprocess.Process, number: int) -> None:
@@ -190,4 +304,6 @@ def run_workers(options: WorkerOptions) -> int:
     module, _, attribute = options.target.partition(":")
     if module.endswith(".py") or not all(name.isidentifier() for name in f"{module}.{attribute or 'app'}".split(".")):
         raise UsageError(f"the app must be given as module:attribute, such as shop.tasks:app, got {options.target!r}")
+    if not 0 <= (count_min := options.process_count_min or 0) <= options.process_count:
+        raise UsageError(f"--min-processes must be from 0 to --processes ({options.process_count}), got {count_min}")
     return asyncio.run(_Supervisor(options).run())

@@ -12,13 +12,19 @@ import sys
 import threading
 import time
 import traceback
+from concurrent.futures import Future
+from typing import Final
 
 import msgspec
 
 from quorate.api.apps.app import App
-from quorate.api.apps.supervisor import KILL_AFTER_S, Report, WorkerOptions
+from quorate.api.apps.supervisor import KILL_AFTER_S, Report, WorkerOptions, Workload
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 from quorate.runtime import new_loop
+from quorate.services import Client, work_sources
+
+# The grace time of a process that is no longer needed. Nothing waits for it, so its jobs need not be interrupted.
+_UNLIMITED: Final = "3650d"
 
 
 class _ImportFailed(Exception):
@@ -62,7 +68,30 @@ def _prepare(options: WorkerOptions) -> App:
     return app
 
 
-async def _serve(app: App, options: WorkerOptions, supervisor: socket.socket) -> None:
+async def _describe(app: App, db: Client, options: WorkerOptions) -> Workload:
+    connection = app._connection
+    if connection.directory is not None:
+        return Workload("", {}, [], "only that process can read the embedded store")
+    actors = [name for kind, name in app._select(options.only) if kind == "actor"]
+    anchor = f"calls to actors ({', '.join(actors)}) go directly to a process, and cannot start one" if actors else ""
+    login = {name: str(value) for name, value in connection.login.items() if value}
+    return Workload(connection.cluster_url, login, await work_sources(db), anchor)
+
+
+async def _follow_supervisor(
+    app: App, db: Client, options: WorkerOptions, supervisor: socket.socket, retired: Future[None]
+) -> None:
+    """Report the start. When the process is no longer needed, finish its work, and then end it."""
+    workload = await _describe(app, db, options) if options.is_scaling else None
+    text = ", ".join(name for _, name in app._select(options.only))
+    _report(supervisor, Report(text, is_ready=True, workload=workload))
+    await asyncio.shield(asyncio.wrap_future(retired))
+    await db.stop_workers(_UNLIMITED)
+    with contextlib.suppress(OSError):
+        supervisor.shutdown(socket.SHUT_RD)  # `_outlive` does the rest
+
+
+async def _serve(app: App, options: WorkerOptions, supervisor: socket.socket, retired: Future[None]) -> None:
     stop = asyncio.Event()
     async with app.open() as db:
         try:
@@ -74,7 +103,7 @@ async def _serve(app: App, options: WorkerOptions, supervisor: socket.socket) ->
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
         async with app.work(only=options.only, grace=options.grace_s):
-            _report(supervisor, Report(", ".join(name for _, name in app._select(options.only)), is_ready=True))
+            db.spawn(_follow_supervisor(app, db, options, supervisor, retired), "report to the supervisor")
             await stop.wait()
 
 
@@ -83,10 +112,11 @@ def _report(supervisor: socket.socket, report: Report) -> None:
         supervisor.sendall(msgspec.json.encode(report) + b"\n")
 
 
-def _outlive(supervisor: socket.socket, grace_s: float) -> None:
+def _outlive(supervisor: socket.socket, grace_s: float, retired: Future[None]) -> None:
     """Wait until the supervisor is gone, and then do what it would have done to stop this process."""
     with contextlib.suppress(OSError):
-        supervisor.recv(1)
+        while supervisor.recv(1):
+            retired.set_result(None)
     os.kill(os.getpid(), signal.SIGTERM)
     time.sleep(grace_s + KILL_AFTER_S)
     os.killpg(0, signal.SIGKILL)
@@ -107,11 +137,14 @@ def main() -> int:
     options = msgspec.json.decode(sys.argv[2], type=WorkerOptions)
     del sys.argv[1:]
     atexit.register(_end_children, os.getppid())  # before those of the app, so it runs after them
-    threading.Thread(target=_outlive, args=(supervisor, options.grace_s), name="supervisor", daemon=True).start()
+    retired = Future[None]()
+    threading.Thread(
+        target=_outlive, args=(supervisor, options.grace_s, retired), name="supervisor", daemon=True
+    ).start()
     try:
         app = _prepare(options)
         with asyncio.Runner(loop_factory=new_loop) as runner:
-            runner.run(_serve(app, options, supervisor))
+            runner.run(_serve(app, options, supervisor, retired))
     except _ImportFailed as error:
         _report(supervisor, Report(str(error), details="".join(traceback.format_exception(error.__cause__))))
     except (QuorateError, OSError) as error:

@@ -23,11 +23,12 @@ class Command(BaseCommand):
         parser.add_argument("--backend", default="default", help="The alias in TASKS.")
         parser.add_argument("--queue", action="append", default=[], help="Run only this queue; may be repeated.")
         parser.add_argument("--processes", type=int, default=1, help="How many processes run tasks.")
+        parser.add_argument("--min-processes", type=int, help="Scale with the backlog, from this number; may be 0.")
         parser.add_argument("--grace", type=float, default=20, help="Seconds that running tasks get at a stop.")
         parser.add_argument("--reload", action="store_true", help="Restart when a Python file below here changes.")
 
     def handle(
-        self, *, backend: str, queue: list[str], processes: int, grace: float, reload: bool, **_options: Any
+        self, *, backend: str, queue: list[str], processes: int, grace: float, reload: bool, **options: Any
     ) -> None:
         """Supervise the worker processes."""
         from quorate.django.tasks.runner import create_app
@@ -42,7 +43,10 @@ class Command(BaseCommand):
         os.environ["PYTHONPATH"] = os.pathsep.join(sys.path)  # manage.py may be in another directory, or extend it
         try:
             create_app(backend, queue)  # reports wrong settings without a traceback
-            status = run_workers(WorkerOptions("quorate.django.worker:app", processes, grace, is_reloading=reload))
+            target, count_min = "quorate.django.worker:app", options.get("min_processes")
+            status = run_workers(
+                WorkerOptions(target, processes, grace, is_reloading=reload, process_count_min=count_min)
+            )
         except QuorateError as cause:
             raise CommandError(str(cause)) from cause
         if status:
