@@ -205,6 +205,33 @@ def ranges(topic: Literal["reshaping", "sql", "compression"], rounds: int = 5, r
 
 
 @app.command()
+def scaling(
+    nodes: Annotated[list[int] | None, typer.Argument(min=3, max=64, help="Cluster sizes; none: 3 6 12.")] = None,
+    share: Annotated[float, typer.Option(min=0.01, max=1, help="Share of one processor for each node.")] = 0.1,
+    seconds: Annotated[float, typer.Option(min=1, help="Measured time for each size and workload.")] = 10,
+    *,
+    cgroups: Annotated[bool, typer.Option(help="Use control groups if possible; otherwise signals.")] = True,
+) -> None:
+    """Measure transfers in ranges on real nodes with equal processor shares, beside the simulated curve. Linux."""
+    import os
+
+    from benchmarks.scaling import measure_cluster, scaling_table
+    from quorate.lab.compare.scaling import WORKLOADS, measure_packet_ns, measure_scaling
+    from quorate.runtime import run
+
+    sizes, real = sorted(set(nodes or (3, 6, 12))), []
+    if sizes[-1] * share > 0.7 * (core_count := len(os.sched_getaffinity(0))):
+        raise typer.BadParameter(
+            f"{sizes[-1]} nodes with {share:g} each leave the clients too little of {core_count} cores"
+        )
+    simulated = list(measure_scaling(sizes, measure_packet_ns()))
+    for size in sizes:
+        real += run(measure_cluster(size, share, seconds, may_use_cgroups=cgroups, log=typer.echo)) or []
+    Console().print(*(scaling_table(real, simulated, workload) for workload in WORKLOADS))
+    typer.echo(f"Each node has {share:.0%} of a core. If the nodes are not busy, something else sets the pace.")
+
+
+@app.command()
 def sql(
     rounds: int = 5,
     seconds: float = 0.4,
