@@ -122,6 +122,7 @@ FIGURES = {
     "zookeeper": "start ann ann, epoch 1 ann loses power…epoch 2 store-1 loses power…epoch 2",
     "kafka": "bob1 bob2 billing starts with 8…audit starts with 8",
     "stellar": "2 of (a b c) all overlap…2 of (x y) a b ‖ x y",
+    "netflix": "well 2…drops calls…a crashes 1 0 100 0 0 0 b crashes too 0 0 0 0 1…rolled back, 0 % (at 25 %, too many",
     "discovery": "0 s 2 …2 s 2 …4 s 1 ",
     "s3": "linearizable invalid",
 }

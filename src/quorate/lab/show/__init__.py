@@ -98,6 +98,7 @@ DEMONSTRATIONS: Final = {
     "trace": ("deployment:trace", "the spans of one write on three nodes"),
     "blue-green": ("deployment:blue_green", "all calls switch to a new version at once"),
     "canary": ("deployment:canary", "a faulty version gets few calls, and is rolled back"),
+    "netflix": ("netflix:netflix", "registry, balancer, breaker and canary analysis together"),
     "client-server": ("architectures:client_server", "three clients and a server that crashes"),
     "peer-to-peer": ("architectures:peer_to_peer", "peers share a file without its origin"),
     "microservices": ("architectures:microservices", "a gateway, three services, three databases"),
