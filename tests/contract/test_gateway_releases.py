@@ -17,16 +17,18 @@ from quorate.runtime import free_address
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 QUORATE = (sys.executable, "-m", "quorate")
 HEAD = b"HTTP/1.1 %d X\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
-# What every second request to the new version gets, before its connection is closed. None: nothing, until the end.
+# What every second request to the new version gets, before its connection is closed or, for OPEN, left open.
 FAULTS = {
     "reset": b"",
     "cut": HEAD % (200, 10) + b"half",
     "status": HEAD % (500, 0),
-    "hang": None,
-    "abandoned": None,
+    "hang": b"",
+    "abandoned": b"",
     "refused": b"",
-    "healthy": HEAD % (404, 0),
+    "missing": HEAD % (404, 0),
+    "stream": HEAD % (200, 10),
 }
+OPEN, HARMLESS = ("hang", "abandoned", "stream"), ("missing", "stream")
 
 
 @pytest.fixture(scope="module")
@@ -52,10 +54,10 @@ async def start_instance(stack, db, name, version, fault):
             if not next(faults):
                 db.service(name).record(version)
                 writer.write(HEAD % (200, 0))
-            elif FAULTS[fault] is None:
-                await reader.read()
             else:
                 writer.write(FAULTS[fault])
+                if fault in OPEN:
+                    await reader.read()
 
     server = await asyncio.start_server(handle, "127.0.0.1", 0)
     stack.callback(server.close)
@@ -124,7 +126,7 @@ def test_a_version_that_drops_requests_is_rolled_back(node):
 
     states = dict(zip(FAULTS, asyncio.run(main()), strict=True))
     assert {name: state.status for name, state in states.items()} == {
-        name: "done" if name == "healthy" else "rolled back" for name in FAULTS
+        name: "done" if name in HARMLESS else "rolled back" for name in FAULTS
     }
-    assert states.pop("healthy").reason.startswith("0 of")
+    assert all(states.pop(name).reason.startswith("0 of") for name in HARMLESS)
     assert all("at 50 %, too many errors" in state.reason for state in states.values()), states

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("quorate.gateway")
 
 LINE_FORMAT: Final = (
-    "%ACCESS_LOG_TYPE% %STREAM_ID% %UPSTREAM_CLUSTER% %UPSTREAM_HOST% %RESPONSE_CODE% %RESPONSE_FLAGS% "
-    "%GRPC_STATUS_NUMBER%\n"
+    "%ACCESS_LOG_TYPE% %UPSTREAM_CLUSTER% %UPSTREAM_HOST% %RESPONSE_CODE% %RESPONSE_FLAGS% "
+    "%GRPC_STATUS_NUMBER% %START_TIME(%s.%9f)%\n"
 )
 FLUSH_S: Final = 0.1
 """Envoy collects lines for this time."""
@@ -40,20 +40,21 @@ class Attempts:
     """Judges the lines of the log. Each attempt counts once."""
 
     def __init__(self) -> None:
-        # Requests that have been counted because their response was overdue.
+        # Attempts that have been counted because their response was overdue.
         self._overdue: set[str] = set()
 
     def judge(self, line: str) -> tuple[str, str, bool] | None:
         """Return service, address, and whether the attempt has failed; None if the line does not count."""
-        kind, request, cluster, address, code, flags, grpc_status = line.split()
+        kind, cluster, address, code, flags, grpc_status, started_at = line.split()
+        attempt = f"{address} {started_at}"  # this log has no id of its own
         service, has_response = cluster.removesuffix("_grpc"), code not in ("0", "-")
         if kind == "UpstreamPeriodic":
-            if has_response or request in self._overdue:
+            if has_response or attempt in self._overdue:
                 return None
-            self._overdue.add(request)
+            self._overdue.add(attempt)
             return service, address, True
-        if request in self._overdue:
-            self._overdue.remove(request)
+        if attempt in self._overdue:
+            self._overdue.remove(attempt)
             return None
         # Either side may end a WebSocket by closing its connection.
         is_broken = code != "101" and not _BROKEN.isdisjoint(flags.split(","))

@@ -38,7 +38,7 @@ class Backlog(NamedTuple):
     """The work of one source."""
 
     # Jobs or events that run or could run now, and how many of them keep one process busy.
-    count: int
+    work_count: int
     count_per_process: int = 1
     # Until the first delayed job or tick; negative if it is overdue.
     due_in_s: float = math.inf

@@ -42,16 +42,17 @@ def test_a_wrong_file_is_named_without_its_content(tmp_path):
 def test_each_attempt_counts_once():
     attempts = Attempts()
     for line, has_failed in [
-        ("UpstreamEnd a shop h:1 404 - 12", False),
-        ("UpstreamEnd a shop h:1 0 UF -", True),
-        ("UpstreamEnd a shop h:1 200 DC,UC -", True),
-        ("UpstreamEnd a shop h:1 101 UC -", False),
-        ("UpstreamEnd a shop_grpc h:1 200 - 13", True),
-        ("UpstreamEnd a shop_grpc h:1 200 - 5", False),
-        ("UpstreamPeriodic stream shop h:1 200 - -", None),
-        ("UpstreamPeriodic slow shop h:1 0 - -", True),
-        ("UpstreamPeriodic slow shop h:1 0 - -", None),
-        ("UpstreamEnd slow shop h:1 200 - -", None),
-        ("UpstreamEnd slow shop h:1 200 - -", False),
+        ("UpstreamEnd shop h:1 404 - 12 a", False),
+        ("UpstreamEnd shop h:1 0 UF - a", True),
+        ("UpstreamEnd shop h:1 200 DC,UC - a", True),
+        ("UpstreamEnd shop h:1 101 UC - a", False),
+        ("UpstreamEnd shop_grpc h:1 200 - 13 a", True),
+        ("UpstreamEnd shop_grpc h:1 200 - 5 a", False),
+        ("UpstreamPeriodic shop h:1 200 - - stream", None),
+        ("UpstreamPeriodic shop h:1 0 - - slow", True),
+        ("UpstreamPeriodic shop h:1 0 - - slow", None),
+        ("UpstreamEnd shop h:1 200 - - other", False),
+        ("UpstreamEnd shop h:1 200 - - slow", None),
+        ("UpstreamEnd shop h:1 200 - - slow", False),
     ]:
         assert attempts.judge(line) == (None if has_failed is None else ("shop", "h:1", has_failed)), line

@@ -37,7 +37,7 @@ class Scaling(NamedTuple):
             wanted = max(count, 1)
         else:
             # Every process runs all sources, so the largest need counts, not the sum.
-            wanted = max((math.ceil(one.count / one.count_per_process) for one in backlogs), default=0)
+            wanted = max((math.ceil(one.work_count / one.count_per_process) for one in backlogs), default=0)
             # The last process does not stop for a pause that is shorter than the idle time.
             horizon_s = LEAD_S + (self.idle_s if count and now_s - needed_at[0] >= self.idle_s else 0)
             wanted = max(wanted, any(one.due_in_s <= horizon_s for one in backlogs))
