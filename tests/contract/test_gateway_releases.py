@@ -95,7 +95,7 @@ async def shop(node, faults, *options):
         db = await stack.enter_async_context(quorate.connect(f"quorate://{node.redis}", timeout=120))
         for name, fault in faults.items():
             await start_instance(stack, db, name, "7", fault)
-            await db.release(name).start(old="7", new="8", steps=(50, 100), every=4, calls=12, tolerance=0.02)
+            await db.release(name).start(old="7", new="8", steps=(50, 100), every=4, patience=30, calls=12)
             await start_instance(stack, db, name, "8", fault)
             await until(lambda name=name: buy(front, name, 60))
         requests.add(asyncio.create_task(customers()))

@@ -207,7 +207,7 @@ def test_every_step_needs_its_own_time_and_a_healthy_instance(fleet):
     [
         ("errors", "at 25 %, too many errors"),
         ("crash", "at 25 %, the gateway far has stopped reporting"),
-        ("partition", "at 25 %, the gateway far has stopped reporting"),
+        pytest.param("partition", "at 25 %, the gateway far has stopped reporting", marks=pytest.mark.soak),
         ("restart", "done"),
         ("leave", "done"),
     ],
