@@ -10,15 +10,12 @@ import json
 import logging
 import os
 import urllib.request
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from http.client import HTTPException
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.cli.access import Access
 from quorate.kernel.errors import QuorateError, Unreachable
-
-if TYPE_CHECKING:
-    from quorate.services import GatewayMeter
 
 log = logging.getLogger("quorate.gateway")
 
@@ -74,7 +71,7 @@ class Reports(asyncio.Protocol):
 
     def __init__(self, access: Access, nodes: str, services: Sequence[str], name: str) -> None:
         self._access, self._nodes, self._services, self._name = access, nodes, set(services), name
-        self._meters: dict[str, GatewayMeter] = {}
+        self._recorders: dict[str, Callable[..., None]] = {}
         self._attempts, self._rest = Attempts(), ""
 
     @contextlib.asynccontextmanager
@@ -97,8 +94,8 @@ class Reports(asyncio.Protocol):
         """Count the complete lines."""
         *lines, self._rest = (self._rest + data.decode("latin-1")).split("\n")
         for service, address, has_failed in filter(None, map(self._attempts.judge, lines)):
-            if (meter := self._meters.get(service)) and meter.is_counting:
-                meter.record_at(address, has_failed=has_failed)
+            if record := self._recorders.get(service):
+                record(address, has_failed=has_failed)
 
     async def _report(self) -> None:
         warned = ""
@@ -112,19 +109,20 @@ class Reports(asyncio.Protocol):
 
     async def _connect_and_report(self) -> None:
         from quorate.api import connect
-        from quorate.services import Catalog, GatewayMeter
+        from quorate.services import Catalog
 
         at = await asyncio.to_thread(self._ask_for_address) if self._nodes else self._access.at
         async with connect(f"quorate://{at}", **self._access.login) as db:
             for service in self._services:
                 await Catalog(db.executor, service).load()  # a meter would hide a wrong address or login
-            self._meters = {service: GatewayMeter(db, service, self._name) for service in self._services}
+            meters = {service: db.release(service)._gateway_meter(self._name) for service in self._services}
+            self._recorders = {service: meter.record_at for service, meter in meters.items()}
             try:
                 await asyncio.Event().wait()
             finally:
                 with contextlib.suppress(QuorateError, TimeoutError):
                     async with asyncio.timeout(_TIMEOUT_S):
-                        await asyncio.gather(*(meter.leave() for meter in self._meters.values()))
+                        await asyncio.gather(*(meter.leave() for meter in meters.values()))
 
     def _ask_for_address(self) -> str:
         """Return the Redis address of the leader, from the HTTP port of any node."""

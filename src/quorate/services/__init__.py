@@ -10,9 +10,8 @@ from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.payloads import decode_for_display
-    from quorate.services import workflows
+    from quorate.services import backlog, workflows
     from quorate.services.actors.actor import Actor, CallCycle
-    from quorate.services.backlog import Backlog, WorkSource, read_backlogs, work_sources
     from quorate.services.cache import Cached
     from quorate.services.cells import Cells, CustomerTransaction
     from quorate.services.client import Client
@@ -27,7 +26,6 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.queues.worker import Drop, Job, Worker, check_handler, payload_type, result_type, running_job
     from quorate.services.rates import ClusterRate
     from quorate.services.registry.catalog import Catalog
-    from quorate.services.registry.gateways import GatewayMeter
     from quorate.services.registry.health import health_check
     from quorate.services.registry.instance import Instance, check_label
     from quorate.services.registry.registration import Registration
@@ -66,7 +64,6 @@ __all__ = [
     "RETRY_S",
     "Actor",
     "AnyWorkflow",
-    "Backlog",
     "Cached",
     "CallCycle",
     "Catalog",
@@ -85,7 +82,6 @@ __all__ = [
     "FencingMiddleware",
     "FlagRule",
     "Flags",
-    "GatewayMeter",
     "GroupCounts",
     "IdempotencyMiddleware",
     "InDoubt",
@@ -113,10 +109,10 @@ __all__ = [
     "Timeline",
     "TimelineItem",
     "Undo",
-    "WorkSource",
     "Worker",
     "Workflow",
     "WorkflowWorker",
+    "backlog",
     "check_handler",
     "check_label",
     "count_runs",
@@ -128,7 +124,6 @@ __all__ = [
     "is_final",
     "leaving_on_sigterm",
     "payload_type",
-    "read_backlogs",
     "refuse_in_workflow",
     "result_type",
     "run_counts_key",
@@ -140,7 +135,6 @@ __all__ = [
     "stored_job",
     "stored_jobs",
     "to_seconds",
-    "work_sources",
     "workflow",
     "workflow_counts",
     "workflow_page",

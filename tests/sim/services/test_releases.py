@@ -13,8 +13,8 @@ from quorate.doors.dns.zone import SRV, Zone
 from quorate.doors.http.discovery import _assignment
 from quorate.kernel.errors import Conflict, QuorateError, UsageError
 from quorate.lab.campaigns import Fleet
-from quorate.services import GatewayMeter, Instance, ReleaseState
-from quorate.services.registry.gateways import Roster
+from quorate.services import Instance, ReleaseState
+from quorate.services.registry.gateways import GatewayMeter, Roster
 from quorate.services.registry.release import judge
 from quorate.services.registry.traffic import Tally, divide, release_keys
 from quorate.sim import World

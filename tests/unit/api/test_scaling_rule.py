@@ -7,7 +7,7 @@ import random
 import pytest
 
 from quorate.api.apps.scaling import Scaling
-from quorate.services import Backlog
+from quorate.services.backlog import Backlog
 
 RULE = Scaling(0, 8, idle_s=60)
 

@@ -11,7 +11,6 @@ from benchmarks.shares import cpu_s, held_to
 
 @pytest.mark.real
 @pytest.mark.slow
-@pytest.mark.skipif(sys.platform != "linux", reason="needs the clocks of other processes")
 def test_signals_hold_a_busy_process_to_its_share_and_release_it():
     with running(sys.executable, "-S", "-c", "while True: pass") as child:
         with held_to(0.1, [child.pid], may_use_cgroups=False):

@@ -8,7 +8,7 @@ import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from quorate.services import Backlog
+from quorate.services import backlog
 
 LEAD_S: Final = 5.0
 """A process is started this long before delayed work is due, so that it is ready in time."""
@@ -22,7 +22,12 @@ class Scaling(NamedTuple):
     idle_s: float
 
     def next(
-        self, needed_at: tuple[float, ...], backlogs: Sequence[Backlog] | None, *, ready_count: int, now_s: float
+        self,
+        needed_at: tuple[float, ...],
+        backlogs: Sequence[backlog.Backlog] | None,
+        *,
+        ready_count: int,
+        now_s: float,
     ) -> tuple[float, ...]:
         """Return, for each process that should run, when it was last needed.
 

@@ -25,7 +25,7 @@ from quorate.api.apps.scaling import Scaling
 from quorate.api.asynchronous import connect
 from quorate.kernel.errors import QuorateError, UsageError, from_code
 from quorate.runtime import report_ready
-from quorate.services import Backlog, WorkSource, read_backlogs
+from quorate.services import backlog
 
 log = logging.getLogger("quorate.worker")
 
@@ -61,7 +61,7 @@ class Workload(msgspec.Struct):
     # Empty for an embedded store.
     url: str
     login: dict[str, Any]
-    sources: list[WorkSource]
+    sources: list[backlog.WorkSource]
     # Why one process must always run; empty if none must.
     anchor: str = ""
 
@@ -146,14 +146,14 @@ class _Supervisor:
                     log.info("scaling from %d to %d processes", count, len(needed_at))
                     self._resize(tasks, len(needed_at))
 
-    async def _backlogs(self) -> AsyncGenerator[list[Backlog] | None, None]:
+    async def _backlogs(self) -> AsyncGenerator[list[backlog.Backlog] | None, None]:
         """Yield the backlogs once a second; None while they cannot be read."""
         has_warned = False
         while workload := self._workload:
             try:
                 async with connect(workload.url, **workload.login) as db:
                     while self._workload == workload:
-                        yield await read_backlogs(db, workload.sources)
+                        yield await backlog.read_backlogs(db, workload.sources)
                         has_warned = False
                         await asyncio.sleep(_POLL_S)
             except (QuorateError, OSError) as cause:

@@ -21,7 +21,7 @@ from quorate.api.apps.app import App
 from quorate.api.apps.supervisor import KILL_AFTER_S, Report, WorkerOptions, Workload
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 from quorate.runtime import new_loop
-from quorate.services import Client, work_sources
+from quorate.services import Client, backlog
 
 # The grace time of a process that is no longer needed. Nothing waits for it, so its jobs need not be interrupted.
 _UNLIMITED: Final = "3650d"
@@ -75,7 +75,7 @@ async def _describe(app: App, db: Client, options: WorkerOptions) -> Workload:
     actors = [name for kind, name in app._select(options.only) if kind == "actor"]
     anchor = f"calls to actors ({', '.join(actors)}) go directly to a process, and cannot start one" if actors else ""
     login = {name: str(value) for name, value in connection.login.items() if value}
-    return Workload(connection.cluster_url, login, await work_sources(db), anchor)
+    return Workload(connection.cluster_url, login, await backlog.work_sources(db), anchor)
 
 
 async def _follow_supervisor(

@@ -32,9 +32,10 @@ class GatewayMeter(Meter):
 
     def record_at(self, address: str, *, has_failed: bool) -> None:
         """Count one attempt to call the instance with this address."""
-        self._note_versions()
-        if (version := self._versions.get(address)) is not None:
-            self.record(version, errors=has_failed)
+        if self.is_counting:
+            self._note_versions()
+            if (version := self._versions.get(address)) is not None:
+                self.record(version, errors=has_failed)
 
     @property
     def is_counting(self) -> bool:

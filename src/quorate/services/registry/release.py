@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import Conflict, UsageError
 from quorate.services.registry.catalog import Catalog
-from quorate.services.registry.gateways import Roster
+from quorate.services.registry.gateways import GatewayMeter, Roster
 from quorate.services.registry.traffic import ReleaseState, Tally, read_release, release_keys
 from quorate.services.running import OUTAGES
 from quorate.services.values import Span, to_seconds
@@ -191,6 +191,10 @@ class Release:
     async def clear(self) -> None:
         """Remove the release, so that instances of all versions get calls."""
         await self._db.execute("DEL", self._key, self._counts_key)
+
+    def _gateway_meter(self, name: str) -> GatewayMeter:
+        """Start to report for a gateway or a sidecar."""
+        return GatewayMeter(self._db, self._service, name)
 
     async def _read(self, tx: Transaction) -> ReleaseState:
         if state := read_release(await tx.get(self._key)):
