@@ -110,7 +110,7 @@ def gateway(
 ) -> None:
     """Run Envoy as a gateway that routes requests to services by their path, with TLS, a login and rate limits."""
     address = _address(listen, "--listen")
-    entrance = Entrance(tls, users, jwks, issuer, audience, tuple(public or ()), rate, user_rate)
+    entrance = Entrance(tls, users, jwks, issuer, audience, tuple(public or ()), rate, user_rate, only_print)
     if entrance.has_login and not (tls or proxies or address.host.startswith("127.") or address.host == "::1"):
         raise UsageError(f"logins would reach {listen} unencrypted; give --tls, or --proxies if a balancer ends TLS")
     if not only_print:  # else the files may be on another machine

@@ -35,6 +35,8 @@ class Entrance:
     public: tuple[str, ...] = ()
     rate: str = ""
     user_rate: str = ""
+    # Whether the configuration only names the files, which may be on another machine.
+    only_print: bool = False
 
     def __post_init__(self) -> None:
         if self.users and self.jwks:
@@ -87,11 +89,16 @@ class Entrance:
             found.append(_rate_limit("--user-rate", self.user_rate, "user", action))
         return found
 
+    def _source(self, path: str, option: str) -> dict[str, str]:
+        """Return a file as a setting. Envoy itself would take a byte order mark or a CR for a part of the text."""
+        return {"filename": path} if self.only_print else {"inline_string": _read(path, option)}
+
     def _login(self) -> Filter:
         if self.users:
-            return _BASIC, {"users": {"filename": self.users}, "forward_username_header": USER_HEADER}
+            return _BASIC, {"users": self._source(self.users, "--users"), "forward_username_header": USER_HEADER}
         remote = {"http_uri": {"uri": self.jwks, "cluster": KEYS_CLUSTER, "timeout": "5s"}, "async_fetch": {}}
-        keys = {"remote_jwks": remote} if self.jwks.startswith("https://") else {"local_jwks": {"filename": self.jwks}}
+        is_remote = self.jwks.startswith("https://")
+        keys = {"remote_jwks": remote} if is_remote else {"local_jwks": self._source(self.jwks, "--jwks")}
         provider = {
             "issuer": self.issuer,
             "audiences": [self.audience],

@@ -56,3 +56,10 @@ def test_each_attempt_counts_once():
         ("UpstreamEnd shop h:1 200 - - slow", False),
     ]:
         assert attempts.judge(line) == (None if has_failed is None else ("shop", "h:1", has_failed)), line
+
+
+def test_envoy_gets_a_file_of_users_without_a_byte_order_mark_and_carriage_returns(tmp_path):
+    line = "ann:{SHA}" + "A" * 27 + "="
+    (path := tmp_path / "users").write_bytes(f"\ufeff{line}\r\n".encode())
+    [_, (_, login)] = Entrance(users=str(path)).filters()
+    assert login["users"] == {"inline_string": f"{line}\n"}
