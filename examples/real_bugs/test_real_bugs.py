@@ -121,21 +121,25 @@ async def test_a_reader_notices_a_dead_peer(world: World) -> None:
 async def test_a_cancelled_acquire_does_not_leak(world: World) -> None:
     """https://github.com/MagicStack/asyncpg/issues/547: the inner task has finished when the outer one is cancelled."""
     pool: asyncio.Queue[str] = asyncio.Queue()
-    pool.put_nowait("connection")
 
-    async def use() -> None:
+    async def acquire() -> str:
         inner = asyncio.create_task(pool.get())
         try:
-            pool.put_nowait(await inner)
+            return await inner
         except asyncio.CancelledError:
             if not WITH_BUG and not inner.cancelled():
                 pool.put_nowait(inner.result())
             raise
 
+    async def use() -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(1):
+                pool.put_nowait(await acquire())
+
     task = asyncio.create_task(use())
-    await asyncio.sleep(0)
-    task.cancel()
-    await asyncio.wait([task])
+    await asyncio.sleep(0.8)
+    pool.put_nowait("connection")
+    await task
     assert pool.qsize() == 1
 
 

@@ -1,4 +1,4 @@
-"""Generated programs have the same orders of events in the simulator as on asyncio and on uvloop.
+"""Generated programs have the same orders of events under the defaults of `simulate` as on asyncio and on uvloop.
 
 Each side is sampled until it has shown all orders of the other. An order that stays on one side is unreachable in the
 simulator, or forbidden on the real loop. The real loops get random pauses in every turn and after every new timer.
@@ -15,10 +15,10 @@ import pytest
 import uvloop
 
 from quorate.kernel import MICROSECOND, milliseconds
-from quorate.sim import LAG, LinkPolicy, TCPPolicy, World
+from quorate.sim import LinkPolicy, Recipe, TCPPolicy, run_trial, simulate
 from tests.searches import search
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
 
 MS = 0.001
 STEPS = ("yield", "sleep", "soon", "later", "set", "wait", "cancel", "send")
@@ -95,18 +95,21 @@ class Run(asyncio.Protocol):
 
 
 def simulated(program, kind, seed):
-    async def main():
+    link = LinkPolicy(latency=1, jitter=random.Random(seed).choice((MICROSECOND, milliseconds(3), milliseconds(10))))
+    orders = []
+
+    @simulate(loop=kind, link=link, tcp=TCPPolicy(coalesce=0))
+    async def test(world):
         run, loop, accepted = Run(program), asyncio.get_running_loop(), []
         if any(step == "send" for task in program for step, _ in task):
             peer = world.host("peer").launch(asyncio.start_server, lambda _, writer: accepted.append(writer), None, 7)
             await world.result(peer)
             await loop.create_connection(lambda: run, "peer", 7)
             await asyncio.sleep(1)
-        return await run.main(lambda data: accepted[0].write(data))
+        orders.append(await run.main(lambda data: accepted[0].write(data)))
 
-    link = LinkPolicy(latency=1, jitter=random.Random(seed).choice((MICROSECOND, milliseconds(3), milliseconds(10))))
-    with World(seed, lag=LAG, loop=kind, link=link, tcp=TCPPolicy(coalesce=0)) as world:
-        return world.run(main())
+    assert run_trial(test.__wrapped__, test.quorate_setup, Recipe(seed=seed)).error is None
+    return orders[0]
 
 
 class LoopWithOwnClock(asyncio.SelectorEventLoop):

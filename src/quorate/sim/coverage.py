@@ -15,6 +15,7 @@ class Coverage:
         self._run_count = 0
         self._calm_count = 0
         self._simulated_ns = 0
+        self.needs_exact_times = False
 
     def add(self, outcome: Outcome) -> None:
         """Count one run."""
@@ -24,6 +25,7 @@ class Coverage:
         self._run_count += 1
         self._calm_count += not kinds
         self._simulated_ns += outcome.now
+        self.needs_exact_times |= outcome.needs_exact_times
 
     @property
     def has_missed_faults(self) -> bool:

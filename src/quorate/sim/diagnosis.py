@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.sim.order import is_own_code
+from quorate.sim.own_code import is_own_code
 
 if TYPE_CHECKING:
     from quorate.sim.host import Incarnation

@@ -1,8 +1,8 @@
 """The order of tasks that are ready at the same time, as a choice of the run.
 
-asyncio runs callbacks first in, first out, and correct libraries depend on that. So only one thing changes: a task that
-is about to continue in the program's own code may be late, as if that code had some more `await asyncio.sleep(0)`.
-Plain callbacks, and tasks that continue inside a library, are never overtaken.
+asyncio runs callbacks first in, first out, and so do the orders "real" and "fifo". The others go beyond a real loop: a
+task that is about to continue in the program's own code may be late, as if that code had some more
+`await asyncio.sleep(0)`. Plain callbacks, and tasks that continue inside a library, are never overtaken.
 
 Source: Burckhardt et al. 2010, "A randomized scheduler with probabilistic guarantees of finding bugs" (PCT).
 Deviations: the length of a run is not known in advance, so priorities change at a rate that each run draws; and no task
@@ -10,31 +10,19 @@ waits indefinitely, because another one may poll for its result. The paper's bou
 """
 
 import asyncio
-import functools
 import heapq
-import os
 from collections import deque
 from types import CoroutineType, GeneratorType
 from typing import Any, Final, Literal, get_args
 
 from quorate.sim.choices import Stream
+from quorate.sim.own_code import is_own_code
 
-Order = Literal["mixed", "random", "pct", "fifo"]
+Order = Literal["real", "mixed", "random", "pct", "fifo"]
 ORDERS: Final = get_args(Order)
 
 # After this many callbacks, all tasks that PCT holds back get their turn.
 OVERTAKE_COUNT_MAX: Final = 200
-
-_ASYNCIO: Final = os.path.dirname(asyncio.__file__) + os.sep
-_LIBRARIES: Final = ("<", os.path.dirname(os.__file__) + os.sep, os.path.dirname(os.path.dirname(__file__)) + os.sep)
-
-
-@functools.cache
-def is_own_code(path: str) -> bool | None:
-    """Return whether a source file belongs to the program rather than to a library; None for asyncio."""
-    if path.startswith(_ASYNCIO):
-        return None
-    return not (path.startswith(_LIBRARIES) or "site-packages" in path or "dist-packages" in path)
 
 
 def _may_be_late(callback: Any) -> bool:
@@ -108,7 +96,7 @@ class PriorityOrder(RandomOrder):
 def draw_order(order: Order, dice: Stream) -> RandomOrder | None:
     """Return the strategy of one run; None for asyncio's order, which a calm draw also gives."""
     draw = dice.draw()
-    if order == "fifo" or draw >= (0.8 if order == "mixed" else 0.999):
+    if order in {"real", "fifo"} or draw >= (0.8 if order == "mixed" else 0.999):
         return None
     if order == "pct" or (order == "mixed" and draw < 0.3):
         return PriorityOrder(dice, 1 / (2 << dice.below(8)))

@@ -12,7 +12,7 @@ from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, Module
 from typing import Any, Final
 
 from quorate.sim.host import Host, Incarnation
-from quorate.sim.order import is_own_code
+from quorate.sim.own_code import is_own_code
 from quorate.sim.world import World
 
 # The search below one global ends after this many objects.

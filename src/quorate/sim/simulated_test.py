@@ -2,6 +2,7 @@
 
 import functools
 import inspect
+import logging
 import os
 import re
 import warnings
@@ -36,7 +37,7 @@ from quorate.sim.simulated_trial import (
     run_trial,
     shrink_trial,
 )
-from quorate.sim.turns import LAG, LoopKind
+from quorate.sim.turns import LoopKind
 from quorate.sim.world import World
 
 Test = Callable[..., Coroutine[Any, Any, Any]]
@@ -50,12 +51,17 @@ SHARED_STATE: Final = (
     "create locks, pools and engines when the program starts, not at import"
 )
 NEEDS_ORDER: Final = (
-    'this run passes with order="fifo": the failure probably needs a thread switch, or a ready task that continues '
-    'late. asyncio itself keeps ready tasks in order; if your code relies on that on purpose, set order="fifo"'
+    'this run passes with order="real" and with order="fifo": the failure probably needs a ready task that continues '
+    'late. asyncio itself keeps ready tasks in order; if your code relies on that on purpose, set order="real"'
 )
+NEEDS_THREADS: Final = 'this run passes with order="fifo": the failure probably needs a switch between threads'
 NEEDS_LAG: Final = (
     "this run passes with lag=0: the failure probably needs a timer or a packet between two steps of a task, or a loop "
-    "that is busy for a while. Both happen on a real loop; if the test asserts exact times, set a smaller lag"
+    "that is busy for a while. Both happen on a real loop; if the test depends on exact times, set a smaller lag"
+)
+EXACT_TIMES: Final = (
+    "EXACT TIMES: an assertion fails whenever a timer is late, so seeds ran again with lag=0, which hides races with "
+    "timeouts. Allow for late timers, or set lag=0; with lag=seconds(1) the assertion fails"
 )
 NO_FAULT: Final = "NO FAULT STRUCK, so this test shows nothing about faults: it ends at once, or its atlas refuses them"
 
@@ -88,7 +94,7 @@ class Settings(msgspec.Struct):
     regressions: Path | None = None
     # Receives what a passing test has covered.
     on_pass: Callable[[str], object] | None = None
-    # Receives the notice that no requested fault struck; None: it is a warning.
+    # Receives notices that a passing test shows less than it seems to; None: they are warnings.
     on_notice: Callable[[str], object] | None = None
 
 
@@ -109,8 +115,8 @@ def simulate(
     disk: DiskPolicy | None = None,
     mount: str = "/disk",
     buggify: bool = False,
-    order: Order = "mixed",
-    lag: Duration = LAG,
+    order: Order = "real",
+    lag: Duration | None = None,
     loop: LoopKind = "asyncio",
 ) -> Any:
     """Run an async test in many simulated worlds, one for each seed.
@@ -133,8 +139,9 @@ def simulate(
         disk: how disks behave.
         mount: the directory that holds the simulated disk.
         buggify: whether `buggify` sites in the code may fire.
-        order: how ready tasks are ordered, see `World`; "fifo" keeps the order of asyncio.
-        lag: the longest turn of an event loop, see `World`; 0 makes all times exact.
+        order: how ready tasks are ordered, see `World`; "real" keeps the order of asyncio and preempts threads.
+        lag: the longest turn of an event loop, see `World`; 0 makes all times exact. By default it is one second, and 0
+            for a test that asserts exact times.
         loop: the loop whose rules apply: "asyncio" or "uvloop".
     """
     if isinstance(hosts, str):
@@ -211,6 +218,9 @@ def campaign(program: Program, setup: Setup, seeds: Iterable[int]) -> None:
         settings.on_pass(str(coverage))
     if coverage.has_missed_faults:
         (settings.on_notice or warnings.warn)(NO_FAULT)
+    if coverage.needs_exact_times:
+        # Not a warning, which could be an error.
+        (settings.on_notice or logging.getLogger("quorate.sim").warning)(EXACT_TIMES)
 
 
 class FailedElsewhere(Exception):
@@ -300,7 +310,9 @@ def _needed_schedule(program: Program, setup: Setup, recipe: Recipe) -> list[str
     # Another order also moves the aimed turns, so a failure that needs them would seem to need the order.
     if passes(lag=0, loop="asyncio"):
         return [NEEDS_LAG]
-    return [NEEDS_ORDER] if passes(order="fifo") else []
+    if not passes(order="fifo"):
+        return []
+    return [NEEDS_ORDER if passes(order="real") else NEEDS_THREADS]
 
 
 def _shrunk_line(shrunk: Shrunk, first: Outcome) -> str:

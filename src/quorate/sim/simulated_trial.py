@@ -26,7 +26,7 @@ from quorate.sim.nemesis import Atlas, Nemesis
 from quorate.sim.observer import Observer
 from quorate.sim.order import Order
 from quorate.sim.shrink import minimal
-from quorate.sim.turns import LAG, LoopKind
+from quorate.sim.turns import BUSY_NS_MAX, LAG, LoopKind
 from quorate.sim.world import World
 
 Program = Callable[[World], Coroutine[Any, Any, Any]]
@@ -89,8 +89,9 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     disk: DiskPolicy | None = None
     mount: str = "/disk"
     buggify: bool = False
-    order: Order = "mixed"
-    lag: Duration = LAG
+    order: Order = "real"
+    # None: `LAG`, unless the test asserts exact times; see `run_trial`.
+    lag: Duration | None = None
     loop: LoopKind = "asyncio"
     # The length of a run without faults, if it is shorter than `span`; see `measured`.
     length: Duration | None = None
@@ -108,6 +109,8 @@ class Outcome(msgspec.Struct, frozen=True):
     now: int
     # Also the faults that were refused, or that were due after the end.
     planned: FaultSchedule = FaultSchedule()
+    # Whether the run had no turns, because the test asserts exact times.
+    needs_exact_times: bool = False
 
     @property
     def mark(self) -> tuple[str, ...] | None:
@@ -158,6 +161,10 @@ def run_trial(
 ) -> Outcome:
     """Run a test once.
 
+    Turns take time, so with them an assertion of exact times fails. Unless the setup names a lag, such a test is judged
+    by a run without turns. It is recognised by a run that differs from that one only in what the clocks show: if late
+    clocks alone make the same assertion fail, no real machine could pass it. A race does not fail in that run.
+
     Args:
         program: the test, called with the world.
         setup: the settings that all runs share.
@@ -165,10 +172,42 @@ def run_trial(
         record: keep all draws, to replay and shrink them.
         log: receives a line for every step.
     """
+    outcome = _run(program, setup, recipe, record=record, log=log)
+    if setup.lag is not None or setup.loop != "asyncio" or (outcome.mark or ("",))[0] != "AssertionError":
+        return outcome
+    without_turns = msgspec.structs.replace(setup, lag=Duration(0))
+    if _run(program, without_turns, recipe, has_late_clocks=True).mark != outcome.mark:
+        return outcome
+    exact = _run(program, without_turns, recipe, record=record)
+    return outcome if exact.mark == outcome.mark else msgspec.structs.replace(exact, needs_exact_times=True)
+
+
+def _make_clocks_late(world: World) -> None:
+    """After each wait, advance all clocks by the time that turns could take."""
+    woke_at = -1
+
+    def before_step(_: object) -> None:
+        nonlocal woke_at
+        if world.scheduler.now > woke_at:
+            woke_at = world.scheduler.now
+            world.advance_clocks(BUSY_NS_MAX)
+
+    world.scheduler.before_step = before_step
+
+
+def _run(
+    program: Program,
+    setup: Setup,
+    recipe: Recipe,
+    *,
+    record: bool = False,
+    log: StepLog | None = None,
+    has_late_clocks: bool = False,
+) -> Outcome:
     choices = recipe.to_choices(record=record)
     world = World(
         choices=choices, link=setup.link, tcp=setup.tcp, disk=setup.disk, buggify=setup.buggify, patch=True,
-        mount=setup.mount, order=setup.order, lag=setup.lag, loop=setup.loop,
+        mount=setup.mount, order=setup.order, lag=LAG if setup.lag is None else setup.lag, loop=setup.loop,
     )  # fmt: skip
     observer = world.observe()
     applied: list[Planned] = []
@@ -178,6 +217,8 @@ def run_trial(
     if log is not None:
         world.scheduler.before_step = log.step
         observer.on_payload = log.payload
+    if has_late_clocks:
+        _make_clocks_late(world)
     error: BaseException | None = None
     try:
         main = program(world)

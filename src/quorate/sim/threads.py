@@ -21,7 +21,7 @@ from quorate.kernel.errors import UsageError
 from quorate.sim.choices import Stream
 from quorate.sim.failures import Deadlock, ScriptFailed
 from quorate.sim.futures import settle
-from quorate.sim.order import is_own_code
+from quorate.sim.own_code import is_own_code
 from quorate.sim.running import between_tasks, current, outside
 from quorate.sim.scheduler import STALLED, Gate, Killed
 from quorate.sim.time import BILLION

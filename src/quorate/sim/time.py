@@ -39,6 +39,10 @@ class HostTime:
         # Ceiling division: a timer never fires early by its own clock.
         return self._base_true - (-span * BILLION // (BILLION + self.drift_ppb))
 
+    def advance(self, span: int) -> None:
+        """Set both clocks forward."""
+        self._base_local += span
+
     def set_drift(self, true_now: int, drift_ppb: int) -> None:
         """Change the rate from now on; the clock itself does not jump."""
         assert drift_ppb > -BILLION, "a monotonic clock moves forward"

@@ -11,6 +11,7 @@ schedule of a real loop on a busy machine. The time passes for all hosts togethe
 import dis
 import functools
 import heapq
+import operator
 from collections.abc import Callable
 from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, Final, Literal, get_args
@@ -26,10 +27,13 @@ LOOP_KINDS: Final = get_args(LoopKind)
 
 # The default for the longest turn.
 LAG: Final = Duration(SECOND)
-# After a wait, all turns together take at most this time, unless one is aimed at a deadline.
+# After a wait, all turns together take at most this time, unless one is aimed at a deadline or a tick.
 BUSY_NS_MAX: Final = Duration(5 * MILLISECOND)
 # Only this last share of a deadline's delay is skipped, so that work with a generous timeout never times out.
 SKIPPED_SHARE_MAX: Final = 0.4
+# A turn lasts until the next tick of a periodic timer only if all other events are this many times as far away, and
+# the next such turn is as far away too. So these turns take at most a twentieth of any other delay.
+_TICK_MARGIN: Final = 40
 # Each run draws the mean number of turns from one long turn to the next; 0, the calm draw, makes no turn long.
 _SPACINGS: Final = (2, 3, 5, 8, 12, 20, 40, 100, 0)
 _NEVER: Final = 1 << 62
@@ -70,7 +74,7 @@ class Turns:
         dice: the source of every choice.
         lag: the longest turn.
         kind: the loop whose order the hosts' own loops have.
-        on_stall: called with the number of a host and the length of a turn that is aimed at one of its deadlines.
+        on_stall: called with the number of a host and the length of a turn that is aimed at one of its timers.
     """
 
     def __init__(
@@ -102,6 +106,10 @@ class Turns:
         # By host: when its last wait ended, and the time to which an aimed turn may last.
         self._woke_at: dict[int, int] = {}
         self._reach: dict[int, int] = {}
+        # By host and name of the callback: the latest timer that is not a sleep or a deadline, and whether it is a
+        # tick, which repeats the timer before it.
+        self._latest: dict[tuple[int, str], tuple[SimHandle, int, bool]] = {}
+        self._next_tick_aim_at = 0
 
     def _draw_count(self) -> int:
         """Return a count that is about the spacing on average, and often small. A calm draw ends all long turns."""
@@ -114,14 +122,28 @@ class Turns:
         """Queue a timer for a true time. That takes time, so timers with different delays can fire in either order."""
         scheduler = self._scheduler
         if self._spacing:
-            if _is_deadline(getattr(handle._callback, "__qualname__", "")):
+            name = getattr(handle._callback, "__qualname__", "")
+            if _is_deadline(name):
                 self.add_deadline(when, handle)
+            elif name != _SLEEP:
+                self._note_callback(name, when, handle)
             scheduler.now += _TIMER_NS
             self._timer_count -= 1
             if not self._timer_count:
                 self._timer_count = self._draw_count()
                 scheduler.now += int(max(0, self._busy_until - scheduler.now) * (1 - self._draw()) ** 3)
         scheduler.push_shuffled(when, 0 if keeps_ties else self._shuffle, handle)
+
+    def _note_callback(self, name: str, when: int, handle: "SimHandle") -> None:
+        key = handle.gate.number, name
+        before, was_due_at, _ = self._latest.get(key, (None, 0, False))
+        is_tick = (
+            before is not None
+            and was_due_at <= self._scheduler.now
+            and before._callback == handle._callback
+            and all(map(operator.is_, before._args, handle._args))
+        )
+        self._latest[key] = handle, when, is_tick
 
     def add_deadline(self, when: int, handle: "SimHandle") -> None:
         """Note a timer that cancels something, as a target for aimed turns."""
@@ -212,15 +234,35 @@ class Turns:
         self.turn_count = self._draw_count()
         scheduler = self._scheduler
         if not (self._deadlines and self._aim_at_deadline(number)) and scheduler._heap:
-            self._aim_at_event()
+            self._aim_at_event(number)
 
-    def _aim_at_event(self) -> None:
-        """Last until one of the next events, if it is near."""
+    def _aim_at_event(self, number: int | None) -> None:
+        """Last until one of the next events if it is near, or else until a tick."""
         scheduler = self._scheduler
         # The first items of a heap contain its earliest ones.
         near = [item[0] for item in scheduler._heap[:7] if scheduler.now < item[0] <= self._busy_until]
         if near:
             scheduler.now = sorted(near)[int(self._draw() ** 2 * len(near))]
+        elif self._latest and scheduler.now >= self._next_tick_aim_at:
+            self._aim_at_tick(number)
+
+    def _aim_at_tick(self, number: int | None) -> None:
+        """Last until a periodic timer of a host that has work fires, as if a garbage collection delayed that work."""
+        scheduler = self._scheduler
+        now, heap = scheduler.now, scheduler._heap
+        latest = now + self.lag if self.end is None else min(now + self.lag, self.end)
+        for (owner, _), (tick, when, is_tick) in self._latest.items():
+            if (
+                is_tick
+                and now < when <= latest
+                and not tick.is_cancelled
+                and (owner == number or self._has_work(owner))
+            ):
+                far = now + _TICK_MARGIN * (when - now)
+                if all(at >= far or other is tick or other.is_cancelled for at, _, other in heap):
+                    scheduler.now, self._next_tick_aim_at = when, far
+                    self._on_stall(owner, when - now)
+                    return
 
     def _aim_at_deadline(self, number: int | None) -> bool:
         """Last until a deadline of a host that has work; return False if none is in reach."""

@@ -50,8 +50,8 @@ class World:
         livelock_limit: maximum number of callbacks in a row without a wait for virtual time.
         patch: while the world runs, `time`, `random`, `open`, `socket` and similar calls act on the running host.
         mount: with `patch`, the directory that holds the host's simulated disk.
-        order: how ready tasks are ordered: "fifo" as in asyncio, "random", "pct" (by random priorities), or "mixed",
-            which draws one of these. Except with "fifo", threads are also preempted.
+        order: how ready tasks are ordered: "real" and "fifo" as in asyncio, "random", "pct" (by random priorities), or
+            "mixed", which draws one of these. Except with "fifo", threads are also preempted.
         inline_executors: executors call their function at once, without a thread. They always do so without `patch`.
             Busy waits then take no virtual time, and calls from other threads are not checked.
         lag: the longest turn of an event loop. With 0, turns take no time and all ready callbacks run before the next
@@ -95,7 +95,7 @@ class World:
         self.choices = choices or Choices(seed)
         self.scheduler = Scheduler(livelock_limit=livelock_limit)
         self.order = order
-        if order != "fifo":
+        if order not in {"real", "fifo"}:
             self.scheduler.order = draw_order(order, self.choices.stream("order"))
         if lag:
             self.scheduler.turns = Turns(self.scheduler, self.choices.stream("turns"), lag, loop, self._trace_stall)
@@ -120,6 +120,8 @@ class World:
         self._live_sites: dict[str, bool] = {}
         self._awaited: dict[asyncio.Future[Any], None] = {}
         self._lab: Host | None = None
+        # How far `advance_clocks` has set `now` ahead of the scheduler's time.
+        self._ahead_ns = 0
         self.mount = mount.rstrip("/")
         self.is_patched = patch
         self.ended: list[Incarnation] = []
@@ -138,7 +140,7 @@ class World:
     @property
     def now(self) -> int:
         """Return true time in nanoseconds."""
-        return self.scheduler.now
+        return self.scheduler.now + self._ahead_ns
 
     @property
     def trace_hash(self) -> int:
@@ -157,7 +159,7 @@ class World:
 
     def _trace_stall(self, number: int, span: int) -> None:
         name = self.hosts[number - 1].name if number else "lab"
-        self.trace(name, f"the event loop was busy for {span / 1e6:.3f} ms, until a timeout")
+        self.trace(name, f"the event loop was busy for {span / 1e6:.3f} ms, until a timer")
 
     def observe(self) -> Observer:
         """Start to record packets and events for a space-time diagram. Does not change the run."""
@@ -267,7 +269,7 @@ class World:
         scheduler = self.scheduler
         task: asyncio.Task[T] = self.lab.loop.create_task(main, name="lab")
         task.add_done_callback(lambda _: scheduler.stop())
-        deadline = None if timeout is None else self.now + timeout
+        deadline = None if timeout is None else scheduler.now + timeout
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(finalizer=finalize_generator)
         try:
@@ -309,11 +311,17 @@ class World:
     def run_for(self, span: Duration) -> None:
         """Run the world for a span of true time."""
         with self.patches():
-            self.scheduler.run(self.now + span)
+            self.scheduler.run(self.scheduler.now + span)
 
     def at(self, when: int, callback: Callable[[], object]) -> None:
         """Schedule a callback at a true time, outside every host. Used for faults."""
-        self.scheduler.at(when, self.scheduler.world_gate, callback)
+        self.scheduler.at(when - self._ahead_ns, self.scheduler.world_gate, callback)
+
+    def advance_clocks(self, span: Duration) -> None:
+        """Add a span to all later readings of all clocks, also of `now`. No event moves."""
+        self._ahead_ns += span
+        for host in (self.lab.host, *self.hosts):
+            host.time.advance(span)
 
     def is_awaited(self, future: "asyncio.Future[Any]") -> bool:
         """Return whether a coroutine of the test awaits this future of a host."""

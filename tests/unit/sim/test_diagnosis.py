@@ -129,6 +129,6 @@ def test_a_report_names_only_the_cause_that_applies(cause: str) -> None:
         assert is_correct
 
     with pytest.raises(AssertionError) as caught:
-        campaign(test, Setup(), range(50))
+        campaign(test, Setup(order="mixed"), range(50))
     notes = str(caught.value.__notes__)
     assert ("fails now" in notes, 'order="fifo"' in notes) == (cause == "state", cause == "order")

@@ -50,7 +50,7 @@ async def interleave(step_count: int = 2, pause_s: float = 0) -> str:
     return "".join(steps)
 
 
-@pytest.mark.parametrize(("order", "count"), [("fifo", 1), ("random", 6), ("pct", 6)])
+@pytest.mark.parametrize(("order", "count"), [("real", 1), ("fifo", 1), ("random", 6), ("pct", 6)])
 def test_every_interleaving_of_two_tasks_is_reached(order: str, count: int) -> None:
     assert len(set(results(interleave, 400, order))) == count
 
@@ -67,7 +67,7 @@ def test_the_loops_of_threads_also_choose_an_order() -> None:
     assert len(set(results(lambda: asyncio.to_thread(asyncio.run, interleave()), 20))) > 2
 
 
-@simulate(seeds=30)
+@simulate(seeds=30, order="mixed")
 async def test_callbacks_and_tasks_of_libraries_are_not_overtaken(world: World) -> None:
     library: dict[str, Any] = {"asyncio": asyncio}
     source = "async def add(seen, n):\n await asyncio.sleep(0)\n seen.append(n)"
@@ -145,9 +145,11 @@ async def thread_race(world: World) -> None:
     assert await count_in_threads(contextlib.nullcontext()) == 4
 
 
-@pytest.mark.parametrize(("race", "stream"), [(task_race, "order"), (thread_race, "threads/lab")])
-def test_a_race_is_found_shrunk_and_replayed(race: Any, stream: str) -> None:
-    setup = Setup(lag=0)  # otherwise the race can also depend on the lengths of turns
+@pytest.mark.parametrize(
+    ("race", "stream", "options"), [(task_race, "order", {"order": "mixed"}), (thread_race, "threads/lab", {})]
+)
+def test_a_race_is_found_shrunk_and_replayed(race: Any, stream: str, options: Any) -> None:
+    setup = Setup(lag=0, **options)  # otherwise the race can also depend on the lengths of turns
     recipe = next(Recipe(seed=seed) for seed in range(20) if run_trial(race, setup, Recipe(seed=seed)).error)
     shrunk = shrink_trial(race, setup, recipe)
     assert list(shrunk.recipe.draws) == [stream]

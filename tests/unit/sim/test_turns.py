@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import time
+from functools import partial
 
 import pytest
 
@@ -81,6 +82,44 @@ def test_periodic_work_loses_at_most_one_period():
     assert set(results(main)) == {19, 20}
 
 
+async def ticks_before_a_step(world, timeout_s=None):
+    """Return the number of ticks of a periodic timer between the wake-up of a task and its second step."""
+    loop, ticks, woken = asyncio.get_running_loop(), [], asyncio.Event()
+
+    def tick():
+        ticks.append(None)
+        loop.call_later(0.1, tick)
+        if len(ticks) == 3:
+            woken.set()
+
+    tick()
+    async with asyncio.timeout(timeout_s):
+        await woken.wait()
+        await asyncio.sleep(0)
+    return len(ticks) - 3
+
+
+def test_a_periodic_timer_can_overtake_a_task_unless_a_timeout_is_near():
+    assert set(results(ticks_before_a_step, 100)) == {0, 1}
+    assert set(results(lambda world: ticks_before_a_step(world, 3), 100)) == {0}
+    assert set(results(ticks_before_a_step, 100, lag=milliseconds(50))) == {0}
+
+
+def test_a_timer_that_does_not_repeat_does_not_overtake_work():
+    """It may be a timeout whose name does not say so."""
+
+    async def main(_):
+        fired = []
+        for _ in range(5):
+            timer = asyncio.get_running_loop().call_later(0.1, fired.append, None)
+            for _ in range(5):
+                await asyncio.sleep(0)
+            timer.cancel()
+        return fired
+
+    assert not any(results(main))
+
+
 def test_a_run_for_a_span_does_not_aim_beyond_it():
     for seed in range(40):
         with World(seed, lag=LAG) as world:
@@ -142,6 +181,77 @@ def test_a_race_is_shrunk_replayed_and_explained(monkeypatch):
     with pytest.raises(AssertionError) as raised:
         campaign(program, setup, [recipe.seed])
     assert any("passes with lag=0" in note for note in raised.value.__notes__)
+
+
+def timed(clock, per_second=1):
+    async def program(world):
+        rival = asyncio.create_task(is_cancelled_after_wake_up())
+        read = partial(clock, world)
+        began = read()
+        await asyncio.sleep(0.75)
+        assert (read() - began) / per_second == pytest.approx(0.75, abs=1e-6)
+        await rival
+
+    return program
+
+
+async def exact_on_a_host(world):
+    await world.result(world.host("app").launch(timed(lambda _: time.monotonic()), world))
+
+
+async def exact_since_the_beginning(world):
+    world.host("app").launch(asyncio.sleep, 3.001)
+    await asyncio.sleep(3)
+    assert world.now == seconds(3)
+
+
+@pytest.fixture
+def notices(monkeypatch):
+    found = []
+    monkeypatch.setattr(settings, "on_notice", found.append)
+    monkeypatch.setattr(settings, "reports", None)
+    return found
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        timed(lambda world: world.now, 1e9),
+        timed(lambda _: asyncio.get_running_loop().time()),
+        timed(lambda _: time.time()),
+        exact_on_a_host,
+        exact_since_the_beginning,
+    ],
+)
+def test_a_test_that_asserts_exact_times_passes_with_a_notice_unless_it_names_a_lag(program, notices):
+    campaign(program, Setup(lag=0), range(30))
+    assert not notices
+    campaign(program, Setup(), range(30))
+    assert [notice[:11] for notice in notices] == ["EXACT TIMES"]
+    with pytest.raises(AssertionError):
+        campaign(program, Setup(lag=LAG), range(30))
+
+
+async def race_next_to_a_clock(world):
+    assert not await is_cancelled_after_wake_up(), f"the bug, at {world.now} and {time.time()}"
+
+
+async def bug_after_exact_times(world):
+    await exact_since_the_beginning(world)
+    assert world.choices.seed < 5, "the bug"
+
+
+async def wrong_time(world):
+    await asyncio.sleep(3)
+    assert world.now == seconds(2), "the bug"
+
+
+@pytest.mark.parametrize("program", [race_next_to_a_clock, bug_after_exact_times, wrong_time])
+def test_exact_times_excuse_no_other_failure(program, notices):
+    with pytest.raises(AssertionError, match=r"^the bug") as raised:
+        campaign(program, Setup(), range(200))
+    token = [note for note in raised.value.__notes__ if "--sim-seed" in note][-1].split()[-1]
+    assert str(run_trial(program, Setup(), Recipe.from_token(token)).error).startswith("the bug")
 
 
 def lasting(span_s):
