@@ -30,7 +30,8 @@ class SimDatagramSocket:
         on_refused: Callable[[OSError], None] | None = None,
     ) -> None:
         self.incarnation = incarnation
-        self.loop = incarnation.loop
+        # The loop that runs the callbacks; None: the kernel does, also while the program is stalled.
+        self.loop: SimLoop | None = incarnation.loop
         self.local = local
         self.is_closed = False
         self._receiver = receiver
@@ -66,10 +67,17 @@ class SimDatagramSocket:
                 # The time of sending is not recorded for datagrams.
                 now = source.world.now
                 observer.arrived(now, source, target, now, (payload,))
-            receiver.loop.enter(receiver._receive, (source.ip, self.local[1]), payload, context=receiver._context)
+            sender = source.ip, self.local[1]
+            if receiver.loop is None:
+                receiver._receive(sender, payload)
+            else:
+                receiver.loop.enter(receiver._receive, sender, payload, context=receiver._context)
         elif self._on_refused is not None and not self.is_closed:
             # The sender's kernel gets "port unreachable"; only a connected socket reports it.
-            self.loop.call_soon(self._on_refused, os_error(errno.ECONNREFUSED))
+            if self.loop is None:
+                self._on_refused(os_error(errno.ECONNREFUSED))
+            else:
+                self.loop.call_soon(self._on_refused, os_error(errno.ECONNREFUSED))
 
     def _receive(self, sender: tuple[str, int], payload: bytes) -> None:
         if not self.is_closed:

@@ -17,10 +17,12 @@ from quorate.sim.executors import Executors
 from quorate.sim.failures import Deadlock, Unsimulated
 from quorate.sim.futures import SimFuture, SimTask
 from quorate.sim.network import Network
+from quorate.sim.pipes import PipeCalls
 from quorate.sim.program_sockets import SocketCalls
 from quorate.sim.refused import Refused
 from quorate.sim.running import current, refusal, running_incarnation
 from quorate.sim.scheduler import DEAD, OPEN, SimHandle
+from quorate.sim.sendfile import FileSending
 from quorate.sim.signals import Signals
 from quorate.sim.turns import sleeps_to_cancel
 
@@ -36,7 +38,7 @@ LOOPS = "the event loop of a host runs already: await the coroutine, or start th
 UNSAFE = "asyncio objects are not thread-safe: from another thread, use loop.call_soon_threadsafe"
 
 _WAKE_SLEEPER: Any = vars(asyncio.futures)["_set_result_unless_cancelled"]
-_PARTS: tuple[Any, ...] = (Network, SocketCalls, Executors, Signals)
+_PARTS: tuple[Any, ...] = (Network, SocketCalls, FileSending, PipeCalls, Executors, Signals)
 # The methods that every event loop has.
 _INTERFACE = frozenset(name for name in vars(asyncio.AbstractEventLoop) if not name.startswith("_"))
 
@@ -297,6 +299,9 @@ class _Delegate:
 for _kind in _PARTS:
     for _name in _INTERFACE.intersection(vars(_kind)):
         setattr(SimLoop, _name, _Delegate(_kind, _name))
+# The names by which asyncio's transports for pipes call these methods.
+for _name in ("add_reader", "add_writer", "remove_reader", "remove_writer"):
+    setattr(SimLoop, f"_{_name}", _Delegate(SocketCalls, _name))
 
 
 def finalize_generator(generator: AsyncGenerator[Any, Any]) -> None:

@@ -29,10 +29,14 @@ def server_host(world: "World", name: str, port: int) -> "Host":
 
 
 def resolve(asker: "Host", name: Any) -> "Host":
-    """Return the host with a name or address; raise gaierror if there is none."""
+    """Return the host with a name or address; raise gaierror if there is none, or if its name server is cut off."""
     found = asker.world.find(name, asker)
     if found is None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+    world = asker.world
+    if world.partitions.hides_name(found.number, asker.number) and name not in {found.ip, found.ip.encode()}:
+        world.trace(asker.name, f"the lookup of {found.name} fails")
+        raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
     return found
 
 

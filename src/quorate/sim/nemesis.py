@@ -4,7 +4,7 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Protocol, assert_never
+from typing import Final, Protocol, assert_never
 
 import msgspec
 
@@ -30,6 +30,9 @@ from quorate.sim.faults import (
 from quorate.sim.host import Host
 from quorate.sim.links import LinkPolicy
 from quorate.sim.world import World
+
+# The share of partitions that also cut off the name server.
+NAMES_CUT_SHARE: Final = 0.5
 
 
 class Target(Protocol):
@@ -238,6 +241,11 @@ class Nemesis:
                 for source, to in cuts:
                     for one, other in itertools.product(self._hosts_of(source), self._hosts_of(to)):
                         self.world.partitions.cut(one, other)
+                # Lookups involve a name server only in worlds with turns.
+                if self.world.scheduler.turns is not None and self.world.choices.stream("names").chance(
+                    NAMES_CUT_SHARE
+                ):
+                    self.world.partitions.cut_names()
             case Heal():
                 self.world.partitions.heal()
             case _:

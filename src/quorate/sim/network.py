@@ -6,6 +6,7 @@ import ssl as tls
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from quorate.sim.datagram_sockets import DatagramSocket
 from quorate.sim.datagrams import SimDatagramTransport
 from quorate.sim.failures import Unsimulated
 from quorate.sim.futures import settle
@@ -153,9 +154,14 @@ class Network:
         return shell._app_transport
 
     async def create_datagram_endpoint(
-        self, protocol_factory: Factory, local_addr: Any = None, remote_addr: Any = None, **_: Any
+        self, protocol_factory: Factory, local_addr: Any = None, remote_addr: Any = None, *, sock: Any = None, **_: Any
     ) -> tuple[SimDatagramTransport, Any]:
         """Open a UDP endpoint on this host."""
+        arrived: Sequence[tuple[bytes, tuple[str, int]]] = ()
+        if isinstance(sock, DatagramSocket):
+            local_addr, remote_addr, arrived = sock.hand_over_port()
+        elif sock is not None:
+            raise ValueError(f"a UDP socket of this host was expected, got {sock!r}")
         remote = None if remote_addr is None else (resolve(self._host, remote_addr[0]).ip, int(remote_addr[1]))
         name, port = (None, 0) if local_addr is None else local_addr[:2]
         local = addresses_of(self._host, name, port)[0]
@@ -164,6 +170,8 @@ class Network:
         protocol = protocol_factory()
         transport = SimDatagramTransport(self._loop, local, protocol, remote)
         self._loop.call_soon(protocol.connection_made, transport)
+        for payload, sender in arrived:
+            self._loop.call_soon(transport._received, sender, payload)
         waiter = self._loop.create_future()
         self._loop.call_soon(settle, waiter)
         await waiter

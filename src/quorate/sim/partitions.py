@@ -18,6 +18,7 @@ class Partitions:
     def __init__(self, world: "World") -> None:
         self._world = world
         self._cut = world.links.cut
+        self._cuts_names = False
 
     def cut(self, source: "Host | int", target: "Host | int") -> None:
         """Block one direction."""
@@ -43,9 +44,18 @@ class Partitions:
             if _number(other) != _number(host):
                 self.cut_both(host, other)
 
+    def cut_names(self) -> None:
+        """Until `heal`, a host cannot look up the name of a host from which it is cut off in either direction."""
+        self._cuts_names = True
+
+    def hides_name(self, named: int, asker: int) -> bool:
+        """Return whether a host's lookup of another one fails."""
+        return self._cuts_names and ((asker, named) in self._cut or (named, asker) in self._cut)
+
     def heal(self) -> None:
         """Restore all links."""
         self._cut.clear()
+        self._cuts_names = False
 
 
 def shape(name: str, hosts: Sequence[int], dice: Stream) -> list[tuple[int, int]]:

@@ -13,6 +13,7 @@ from quorate.sim.failures import Unsimulated
 from quorate.sim.futures import settle
 from quorate.sim.listeners import Dial, connect
 from quorate.sim.names import resolve
+from quorate.sim.pipes import PipeEnd
 from quorate.sim.running import refusal, running_incarnation
 from quorate.sim.sockets import DESCRIPTOR_MIN, SimSocket, os_error
 
@@ -36,6 +37,8 @@ class ProgramSocket(socket.socket):
     ) -> None:
         if fileno is not None or family not in {-1, socket.AF_INET, socket.AF_INET6}:
             raise refusal(Unsimulated("only AF_INET sockets are simulated, without descriptors; Unix sockets are not"))
+        if type not in {-1, self.type}:
+            raise refusal(Unsimulated(f"only SOCK_STREAM and SOCK_DGRAM sockets are simulated, got {type!r}"))
         incarnation = running_incarnation()
         assert incarnation is not None, "only a program on a host creates these sockets"
         self.incarnation = incarnation
@@ -170,9 +173,12 @@ class ProgramSocket(socket.socket):
         return -1
 
     def _refuse(self, *_: Any, **__: Any) -> Any:
-        raise refusal(Unsimulated("this socket call is not simulated: use send, sendall, recv or recv_into"))
+        raise refusal(
+            Unsimulated("this socket call is not simulated: use send or recv; for UDP also sendto or recvfrom")
+        )
 
-    recvfrom = sendto = dup = sendfile = recvmsg = sendmsg = _refuse
+    recvfrom = recvfrom_into = sendto = dup = recvmsg = recvmsg_into = sendmsg = _refuse
+    sendfile = vars(socket.socket)["_sendfile_use_send"]
 
     # -- calls that may block -----------------------------------------------------------------------------------------
 
@@ -264,6 +270,11 @@ class ProgramSocket(socket.socket):
             raise os_error(errno.EBADF if self._closed else errno.ENOTCONN)
         return self._stream
 
+    async def connect_without_blocking(self, address: Any) -> None:
+        """Connect to a host of this world."""
+        loop: Any = asyncio.get_running_loop()
+        self.connected(await connect(loop, address[0], int(address[1])))
+
     def connected(self, stream: SimSocket) -> None:
         """Store the connection that the loop made."""
         if self._closed:
@@ -322,6 +333,11 @@ class ProgramSocket(socket.socket):
             if data:
                 await self._wait()
 
+    async def until_readable(self) -> None:
+        """Wait until `recv` would return at once."""
+        while not self.is_readable():
+            await self._wait()
+
     async def _wait(self) -> None:
         waiter = asyncio.get_running_loop().create_future()
         self._waiters.append(waiter)
@@ -334,19 +350,6 @@ class ProgramSocket(socket.socket):
 
     # Called by the kernel's side when data arrives and when there is room to send.
     wake_reader = wake_writer = _wake
-
-
-class AddressProbe(ProgramSocket):
-    """A datagram socket. Programs connect one to find their own address; it cannot send or receive."""
-
-    def connect(self, address: Any, /) -> None:
-        """Choose the local address."""
-        super().bind(("", 0))
-
-    def _refuse(self, *_: Any, **__: Any) -> Any:
-        raise refusal(Unsimulated("datagram sockets are simulated by loop.create_datagram_endpoint only"))
-
-    bind = send = sendto = recv = recvfrom = _refuse
 
 
 class _Doorman:
@@ -362,8 +365,6 @@ class _Doorman:
 
 def own_socket(sock: Any) -> ProgramSocket:
     """Return a simulated socket; raise ValueError for a real one."""
-    if isinstance(sock, AddressProbe):
-        sock._refuse()
     if not isinstance(sock, ProgramSocket):
         raise ValueError(f"{sock!r} was created outside the simulation and cannot be used in it")  # noqa: TRY004  as asyncio says it
     return sock
@@ -374,13 +375,13 @@ def descriptor_of(file: Any) -> int:
     return file if isinstance(file, int) else int(file.fileno())
 
 
-def socket_of(incarnation: "Incarnation", file: Any) -> ProgramSocket:
-    """Return the socket for which a program wants to wait."""
+def socket_of(incarnation: "Incarnation", file: Any) -> ProgramSocket | PipeEnd:
+    """Return the socket or pipe for which a program wants to wait."""
     if descriptor_of(file) < 0:
         raise ValueError("file descriptor cannot be a negative integer")
     found = incarnation.descriptors.get(descriptor_of(file))
-    if not isinstance(found, ProgramSocket):
-        raise refusal(Unsimulated(f"a host can wait only for its own open TCP sockets, got {file!r}"))
+    if not isinstance(found, ProgramSocket | PipeEnd):
+        raise refusal(Unsimulated(f"a host can wait only for its own open sockets and pipes, got {file!r}"))
     return found
 
 
@@ -426,8 +427,7 @@ class SocketCalls:
 
     async def sock_connect(self, sock: Any, address: Any) -> None:
         """Connect a socket."""
-        own = own_socket(sock)
-        own.connected(await connect(self._loop, address[0], int(address[1])))
+        await own_socket(sock).connect_without_blocking(address)
 
     async def sock_accept(self, sock: Any) -> tuple[Any, tuple[str, int]]:
         """Accept the next connection of a listening socket."""
@@ -446,3 +446,17 @@ class SocketCalls:
     async def sock_sendall(self, sock: Any, data: Any) -> None:
         """Send all data."""
         await own_socket(sock).send_all(bytes(data))
+
+    async def sock_sendto(self, sock: Any, data: Any, address: Any) -> Any:
+        """Send one datagram; return its length."""
+        return own_socket(sock).sendto(data, address)
+
+    async def sock_recvfrom(self, sock: Any, bufsize: int) -> Any:
+        """Return the next datagram and its sender."""
+        await own_socket(sock).until_readable()
+        return sock.recvfrom(bufsize)
+
+    async def sock_recvfrom_into(self, sock: Any, buf: Any, nbytes: int = 0) -> Any:
+        """Write the next datagram into a buffer; return the number of bytes and the sender."""
+        await own_socket(sock).until_readable()
+        return sock.recvfrom_into(buf, nbytes)

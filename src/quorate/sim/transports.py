@@ -84,6 +84,7 @@ class SimTransport(asyncio.Transport):
         self._is_lost = False
         self._lost_writes = 0
         self._is_read_asked = False
+        self._sent: asyncio.Future[None] | None = None
         self.on_lost: Callable[[], None] | None = None
         self.set_protocol(protocol)
         sock.owner = self
@@ -217,6 +218,16 @@ class SimTransport(asyncio.Transport):
         """Send all parts as one write."""
         self.write(b"".join(list_of_data))
 
+    async def until_sent(self) -> None:
+        """Wait until the kernel has taken all buffered data; raise ConnectionError if the connection is lost."""
+        if self._buffer:
+            if self._sent is not None and not self._sent.done():
+                raise RuntimeError("sendfile is in progress")
+            self._sent = self._loop.create_future()
+            await self._sent
+        if self._is_lost:
+            raise ConnectionResetError(errno.ECONNRESET, "Connection is closed by peer")
+
     def wake_writer(self) -> None:
         """Continue to send buffered data, now or when the program runs again."""
         if (self._buffer or self._is_closing) and self._incarnation.gate.state != DEAD:
@@ -239,6 +250,8 @@ class SimTransport(asyncio.Transport):
             return
         self._maybe_resume()
         if not self._buffer:
+            if self._sent is not None:
+                settle(self._sent)
             if self._is_closing:
                 self._lose(None)
             elif self._is_eof_asked:
@@ -328,6 +341,8 @@ class SimTransport(asyncio.Transport):
     def _lose(self, error: BaseException | None) -> None:
         if not self._is_lost:
             self._is_lost = True
+            if self._sent is not None:
+                settle(self._sent)
             self._loop.call_soon(self._tell_lost, error, context=self._context)
 
     def _tell_lost(self, error: BaseException | None) -> None:

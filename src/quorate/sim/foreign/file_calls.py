@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Self
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.files import OpenDirectory, Place
 from quorate.sim.foreign.hosted import Make, Replacements, on_host
+from quorate.sim.pipes import PipeEnd
 from quorate.sim.running import refusal, running_incarnation
 from quorate.sim.sockets import DESCRIPTOR_MIN, os_error
 
@@ -288,9 +289,18 @@ def _may(place: Place, mode: int, **_: Any) -> bool:
 
 
 def _fstat(opened: Any) -> os.stat_result:
+    if isinstance(opened, PipeEnd):
+        return opened.state()
     place = Place.of(opened.name)
     assert place is not None, "open files are below the mount"
     return place.state()
+
+
+def _or_again(result: Any) -> Any:
+    """Return the result of a raw file; raise BlockingIOError for None, as the functions of `os` do."""
+    if result is None:
+        raise os_error(errno.EAGAIN)
+    return result
 
 
 _BY_PATH: tuple[tuple[str, Callable[..., Any]], ...] = (
@@ -300,8 +310,10 @@ _BY_PATH: tuple[tuple[str, Callable[..., Any]], ...] = (
 )  # fmt: skip
 _BY_DESCRIPTOR: tuple[tuple[str, Callable[..., Any]], ...] = (
     ("fsync", lambda opened: opened.sync()), ("fdatasync", lambda opened: opened.sync()),
-    ("close", lambda opened: opened.close()), ("read", lambda opened, count: opened.read(count)),
-    ("write", lambda opened, data: opened.write(data)), ("lseek", lambda opened, *to: opened.seek(*to)),
+    ("close", lambda opened: opened.close()), ("read", lambda opened, count: _or_again(opened.read(count))),
+    ("write", lambda opened, data: _or_again(opened.write(data))),
+    ("readinto", lambda opened, buffer: _or_again(opened.readinto(buffer))),
+    ("lseek", lambda opened, *to: opened.seek(*to)),
     ("ftruncate", lambda opened, size: opened.truncate(size)), ("fstat", _fstat),
 )  # fmt: skip
 

@@ -48,6 +48,7 @@ def _install(*, with_objects: bool) -> None:
         clocks,
         concurrency,
         file_calls,
+        pipe_calls,
         polling,
         refusals,
         serial,
@@ -56,7 +57,7 @@ def _install(*, with_objects: bool) -> None:
     )
 
     replacements: dict[int, tuple[Any, Any]] = {}
-    for room in (clocks, chance, file_calls, refusals, concurrency, polling, sqlite, tls_sockets):
+    for room in (clocks, chance, file_calls, pipe_calls, refusals, concurrency, polling, sqlite, tls_sockets):
         for holder, name, make in room.replacements():
             # Some functions exist only on some systems.
             original = getattr(holder, name, None)

@@ -10,9 +10,10 @@ import socket
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from quorate.sim.datagram_sockets import DatagramSocket
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.hosted import Make, Replacements, on_host
-from quorate.sim.program_sockets import AddressProbe, ProgramSocket
+from quorate.sim.program_sockets import ProgramSocket
 from quorate.sim.refused import PROCESSES
 from quorate.sim.running import refusal, running_incarnation
 from quorate.sim.sockets import os_error
@@ -91,8 +92,8 @@ def install(undo: list[Callable[[], None]]) -> None:
 
     def make(cls: Any, *args: Any, **keywords: Any) -> Any:
         if cls is kind and running_incarnation() is not None:
-            is_stream = (args[1] if len(args) > 1 else keywords.get("type", -1)) in {-1, socket.SOCK_STREAM}
-            return ProgramSocket.__new__(ProgramSocket if is_stream else AddressProbe)
+            is_udp = (args[1] if len(args) > 1 else keywords.get("type", -1)) == socket.SOCK_DGRAM
+            return ProgramSocket.__new__(DatagramSocket if is_udp else ProgramSocket)
         return kind.__base__.__new__(cls, *args, **keywords)
 
     kind.__new__ = staticmethod(make)
