@@ -21,6 +21,8 @@ from quorate.kernel.errors import UsageError
 from quorate.lab.processes import program
 from quorate.lab.systems.postgres import debian_places
 from quorate.sim import NotRepeatable, ProgramFailed, Recipe, Setup, campaign, run_trial, settings
+from quorate.sim.postgres.backend import PROTOCOL_3, Backend, message
+from quorate.sim.postgres.installation import Installation
 from quorate.sim.postgres.substitutes import rewritten
 from tests.searches import search, sized
 
@@ -80,6 +82,48 @@ def test_waiters_for_a_row_wait_in_simulated_time_and_continue_in_an_order_of_th
     assert runs == [run(test, seed=seed, count=5) for seed in range(len(runs))]
     assert {"".join(sorted(log)) for log, _ in runs} == {"0123>"}
     assert len({log for log, _ in runs}) > 1
+
+
+@pytest.fixture
+def slow_rollbacks(monkeypatch):
+    """The server sends an error before it releases locks. Report them as held for as long as it may hold them."""
+    receive, blockers, failed, last = Backend.receive, Installation.blockers, set(), {}
+
+    def receive_and_note(self, timeout_s):
+        received = receive(self, timeout_s)
+        if received is not None:
+            (failed.add if received[0] == b"E" else failed.discard)(self.pid)
+        return received
+
+    def late_blockers(self, pids):
+        held = {pid: last[pid] for pid in pids if failed.intersection(last.get(pid, ()))}
+        found = blockers(self, pids) | held
+        last.update(found)
+        return found
+
+    monkeypatch.setattr(Backend, "receive", receive_and_note)
+    monkeypatch.setattr(Installation, "blockers", late_blockers)
+
+
+@pytest.mark.usefixtures("slow_rollbacks")
+def test_an_error_releases_the_locks_of_its_transaction_in_the_same_step():
+    """Otherwise real time decides when a waiter continues. This client sends no Sync, which would hide that."""
+
+    async def test(world, server, waiter):
+        reader, holder = await asyncio.open_connection("postgres", 5432)
+        with contextlib.closing(holder):
+            holder.write(message(b"", PROTOCOL_3 + b"user\0postgres\0\0"))
+            holder.write(message(b"Q", b"BEGIN; SELECT * FROM rows FOR UPDATE\0"))
+            await reader.readuntil(message(b"Z", b"T"))
+            waiting = asyncio.create_task(waiter.execute(APPEND, "a", 1))
+            await asyncio.sleep(5)
+            assert not waiting.done()
+            holder.write(message(b"P", b"\0not SQL\0\0\0"))
+            await reader.readuntil(b"syntax error")
+            await asyncio.sleep(5)
+            return waiting.done()
+
+    assert run(test, count=1)[0]
 
 
 def test_deadlocks_timeouts_and_cancellations_end_waits_in_simulated_time():
