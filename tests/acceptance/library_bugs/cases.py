@@ -1,7 +1,7 @@
 """Load tests of libraries, as their maintainers could have had them before a bug was reported.
 
 All use one load with the same round numbers, and the defaults of `simulate`. They were written before their first
-run, except for the two that end in `_changed`.
+run, except for the one that ends in `_changed`.
 `python cases.py NAME [LAG_NS]` prints the first errors of 200 seeds, with the release that is on the path.
 """
 
@@ -47,7 +47,7 @@ async def anyio_timeout(delay):
         yield
 
 
-async def load(operation, timeout=asyncio_timeout, *, client_count=8, call_count=1, pause_s=0):
+async def load(operation, timeout=asyncio_timeout, *, client_count=8, call_count=1):
     """Run ten bursts of eight calls. Half of the calls have a timeout; the others must finish."""
 
     async def call():
@@ -59,8 +59,6 @@ async def load(operation, timeout=asyncio_timeout, *, client_count=8, call_count
     for _ in range(10):
         async with asyncio.timeout(120):
             await asyncio.gather(*(call() for _ in range(client_count)))
-        if pause_s:
-            await asyncio.sleep(pause_s)
 
 
 def capacity():
@@ -119,7 +117,7 @@ async def anyio_lock(world, **changes):
     await load(lambda: hold(lock), anyio_timeout, **changes)
 
 
-@simulate
+@simulate(order="mixed")
 async def anyio_lock_changed(world):
     await anyio_lock.__wrapped__(world, client_count=3, call_count=4)
 
@@ -215,15 +213,10 @@ async def redis_pool(world):
 
 
 @simulate
-async def asynciolimiter_bucket(world, **changes):
+async def asynciolimiter_bucket(world):
     from asynciolimiter import LeakyBucketLimiter
 
-    await load(LeakyBucketLimiter(30, capacity=capacity()).wait, **changes)
-
-
-@simulate
-async def asynciolimiter_bucket_changed(world):
-    await asynciolimiter_bucket.__wrapped__(world, pause_s=1)
+    await load(LeakyBucketLimiter(30, capacity=capacity()).wait)
 
 
 @simulate

@@ -3,10 +3,10 @@
 With `-s` the test prints the rows of docs/schedules.md.
 """
 
-import contextlib
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -33,28 +33,27 @@ BUGS = {
     "psycopg_pool_queue": ("psycopg-pool", "3.1.6", "3.1.7", "PoolTimeout|a connection was lost"),
     "redis_pool": ("redis", "5.0.1", "5.0.2", "TimeoutError"),
 }
-# The common load never does what these bugs need. Each has a second test, written after its fix was read.
-MISSED = ("anyio_lock", "asynciolimiter_bucket")
-# These fixed releases still lose a wake-up; lost_wake_ups.py shows it without the simulator.
-STILL_WRONG = ("aiohttp_connector", "redis_pool")
-# The same seeds fail with both releases, so they say nothing about the bug that was fixed.
+# The common load never does what this bug needs. It has a second test, written after its fix was read.
+MISSED = ("anyio_lock",)
+# These fixed releases still lose a wake-up; lost_wake_ups.py shows it without the simulator. For redis-py the cause
+# is in `asyncio.Condition`, and Python 3.13 does not have it.
+STILL_WRONG = ("aiohttp_connector", *(["redis_pool"] if sys.version_info < (3, 13) else []))
+# The same seeds fail with both releases. The last test shows that they fail because of the reported bug.
 NOT_TOLD_APART = ("aiohttp_connector",)
 
 
-def as_library(directory):
-    """Return a path of a release that the simulator does not take for own code, whose tasks it would reorder."""
-    link = directory.with_name(f"{directory.name}-site-packages")
-    with contextlib.suppress(FileExistsError):
-        link.symlink_to(directory.name)
-    return link
+def unpacked(release):
+    # The wheels of aiohttp depend on the platform. Its sdist runs without its C extensions.
+    return from_index(release, HASHES[release], sdist=release.startswith("aiohttp"), is_isolated=True)
 
 
 def run(program, library, version, *args):
-    # The wheels of aiohttp depend on the platform. Its sdist runs without its C extensions.
-    paths = [
-        as_library(from_index(release, HASHES[release], sdist=library == "aiohttp", is_isolated=True))
-        for release in (f"{library}=={version}", *NEEDS.get(library, ()))
-    ]
+    return run_with(
+        [unpacked(release) for release in (f"{library}=={version}", *NEEDS.get(library, ()))], program, *args
+    )
+
+
+def run_with(paths, program, *args):
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, paths)), "PYTHONHASHSEED": "0"}
     command = [sys.executable, HERE / program, *args]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=900, check=False)
@@ -78,3 +77,17 @@ def test_a_bug_is_found_and_its_fix_passes(case):
 def test_a_fixed_release_that_fails_also_fails_on_asyncio(case):
     library, _, fixed, _ = BUGS[case]
     assert run("lost_wake_ups.py", library, fixed, library) == {"early": False, "between": True}
+
+
+def test_the_installed_aiohttp_still_loses_the_wake_up():
+    """When this fails, a release has the fix: report it in docs/schedules.md."""
+    assert run_with([], "lost_wake_ups.py", "aiohttp") == {"early": False, "between": True}
+
+
+def test_aiohttp_passes_with_the_fix_that_the_report_proposes(tmp_path):
+    """A waiter that is cancelled after its wake-up wakes the next one. No release has this line."""
+    shutil.copytree(unpacked("aiohttp==3.10.10") / "aiohttp", tmp_path / "aiohttp")
+    connector, place = tmp_path / "aiohttp" / "connector.py", "  # fut may no longer be in list\n"
+    assert connector.read_text().count(place) == 1
+    connector.write_text(connector.read_text().replace(place, f"\n{' ' * 24}self._release_waiter()\n"))
+    assert run_with([tmp_path], "cases.py", "aiohttp_connector") == {}
