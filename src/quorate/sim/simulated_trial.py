@@ -113,6 +113,11 @@ class Outcome(msgspec.Struct, frozen=True):
     needs_exact_times: bool = False
 
     @property
+    def is_failed_assertion(self) -> bool:
+        """Return whether an assertion of the test or of a program has ended the run."""
+        return self.mark is not None and self.mark[0] == "AssertionError"
+
+    @property
     def mark(self) -> tuple[str, ...] | None:
         """Return the identity of this failure: the kind of error and where it was raised."""
         if self.error is None:
@@ -163,7 +168,7 @@ def run_trial(
 
     Turns take time, so with them an assertion of exact times fails. Unless the setup names a lag, such a test is judged
     by a run without turns. It is recognised by a run that differs from that one only in what the clocks show: if late
-    clocks alone make the same assertion fail, no real machine could pass it. A race does not fail in that run.
+    clocks alone make an assertion fail, no real machine could pass it. A race does not fail in that run.
 
     Args:
         program: the test, called with the world.
@@ -173,24 +178,28 @@ def run_trial(
         log: receives a line for every step.
     """
     outcome = _run(program, setup, recipe, record=record, log=log)
-    if setup.lag is not None or setup.loop != "asyncio" or (outcome.mark or ("",))[0] != "AssertionError":
+    if setup.lag is not None or setup.loop != "asyncio" or not outcome.is_failed_assertion:
         return outcome
     without_turns = msgspec.structs.replace(setup, lag=Duration(0))
-    if _run(program, without_turns, recipe, has_late_clocks=True).mark != outcome.mark:
+    late = _run(program, without_turns, recipe, lateness=lambda _: BUSY_NS_MAX)
+    if late.is_failed_assertion and late.mark != outcome.mark:
+        # An earlier assertion hides this one. It must be exact too, and not a bound that many late waits exceed.
+        late = _run(program, without_turns, recipe, lateness=lambda wait: min(BUSY_NS_MAX, 1 + wait // 100))
+    if not late.is_failed_assertion:
         return outcome
     exact = _run(program, without_turns, recipe, record=record)
-    return outcome if exact.mark == outcome.mark else msgspec.structs.replace(exact, needs_exact_times=True)
+    return outcome if exact.mark == late.mark else msgspec.structs.replace(exact, needs_exact_times=True)
 
 
-def _make_clocks_late(world: World) -> None:
-    """After each wait, advance all clocks by the time that turns could take."""
-    woke_at = -1
+def _make_clocks_late(world: World, lateness: Callable[[int], int]) -> None:
+    """After each wait, advance all clocks by a function of its length."""
+    woke_at = 0
 
     def before_step(_: object) -> None:
         nonlocal woke_at
-        if world.scheduler.now > woke_at:
-            woke_at = world.scheduler.now
-            world.advance_clocks(BUSY_NS_MAX)
+        if wait := world.scheduler.now - woke_at:
+            woke_at += wait
+            world.advance_clocks(Duration(lateness(wait)))
 
     world.scheduler.before_step = before_step
 
@@ -202,7 +211,7 @@ def _run(
     *,
     record: bool = False,
     log: StepLog | None = None,
-    has_late_clocks: bool = False,
+    lateness: Callable[[int], int] | None = None,
 ) -> Outcome:
     choices = recipe.to_choices(record=record)
     world = World(
@@ -217,8 +226,8 @@ def _run(
     if log is not None:
         world.scheduler.before_step = log.step
         observer.on_payload = log.payload
-    if has_late_clocks:
-        _make_clocks_late(world)
+    if lateness is not None:
+        _make_clocks_late(world, lateness)
     error: BaseException | None = None
     try:
         main = program(world)

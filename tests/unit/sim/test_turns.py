@@ -205,6 +205,16 @@ async def exact_since_the_beginning(world):
     assert world.now == seconds(3)
 
 
+async def exact_twice(world):
+    """Turns make only the second time late; late clocks fail at the first."""
+    await asyncio.sleep(1)
+    first = world.now
+    world.host("app").launch(asyncio.sleep, 1.001)
+    await asyncio.sleep(1)
+    assert first == seconds(1)
+    assert world.now == seconds(2)
+
+
 @pytest.fixture
 def notices(monkeypatch):
     found = []
@@ -221,6 +231,7 @@ def notices(monkeypatch):
         timed(lambda _: time.time()),
         exact_on_a_host,
         exact_since_the_beginning,
+        exact_twice,
     ],
 )
 def test_a_test_that_asserts_exact_times_passes_with_a_notice_unless_it_names_a_lag(program, notices):
@@ -236,6 +247,13 @@ async def race_next_to_a_clock(world):
     assert not await is_cancelled_after_wake_up(), f"the bug, at {world.now} and {time.time()}"
 
 
+async def race_after_a_loose_bound(world):
+    for _ in range(100):
+        await asyncio.sleep(0.001)
+    assert world.now < milliseconds(500)
+    await race_next_to_a_clock(world)
+
+
 async def bug_after_exact_times(world):
     await exact_since_the_beginning(world)
     assert world.choices.seed < 5, "the bug"
@@ -246,7 +264,7 @@ async def wrong_time(world):
     assert world.now == seconds(2), "the bug"
 
 
-@pytest.mark.parametrize("program", [race_next_to_a_clock, bug_after_exact_times, wrong_time])
+@pytest.mark.parametrize("program", [race_next_to_a_clock, race_after_a_loose_bound, bug_after_exact_times, wrong_time])
 def test_exact_times_excuse_no_other_failure(program, notices):
     with pytest.raises(AssertionError, match=r"^the bug") as raised:
         campaign(program, Setup(), range(200))
