@@ -105,6 +105,16 @@ def test_a_periodic_timer_can_overtake_a_task_unless_a_timeout_is_near():
     assert set(results(ticks_before_a_step, 100, lag=milliseconds(50))) == {0}
 
 
+def test_ticks_delay_a_piece_of_work_at_most_once():
+    async def main(world):
+        await ticks_before_a_step(world)
+        for _ in range(100):
+            await asyncio.sleep(0)
+        return round(world.now / milliseconds(100))
+
+    assert set(results(main)) == {2, 3}
+
+
 def test_a_timer_that_does_not_repeat_does_not_overtake_work():
     """It may be a timeout whose name does not say so."""
 
@@ -115,6 +125,7 @@ def test_a_timer_that_does_not_repeat_does_not_overtake_work():
             for _ in range(5):
                 await asyncio.sleep(0)
             timer.cancel()
+            await asyncio.sleep(5)
         return fired
 
     assert not any(results(main))
