@@ -140,8 +140,7 @@ def simulate(
         mount: the directory that holds the simulated disk.
         buggify: whether `buggify` sites in the code may fire.
         order: how ready tasks are ordered, see `World`; "real" keeps the order of asyncio and preempts threads.
-        lag: the longest turn of an event loop, see `World`; 0 makes all times exact. By default it is one second, and 0
-            for a test that asserts exact times.
+        lag: the longest turn of an event loop, see `World`; by default 1 s, or 0 if the test asserts exact times.
         loop: the loop whose rules apply: "asyncio" or "uvloop".
     """
     if isinstance(hosts, str):

@@ -125,6 +125,7 @@ def test_a_timer_that_does_not_repeat_does_not_overtake_work():
             for _ in range(5):
                 await asyncio.sleep(0)
             timer.cancel()
+            asyncio.get_running_loop().call_later(0.1, [].append, None)
             await asyncio.sleep(5)
         return fired
 
