@@ -5,6 +5,7 @@ from quorate.client.audit import AuditLog
 from quorate.client.binding import abandon, fork_count
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, back_off
 from quorate.client.database import CLOSE_GRACE_S, ClosedError, Database
+from quorate.client.direct import Route, direct_call
 from quorate.client.executor import Consistency, Executor, KeyChange
 from quorate.client.items import Item, Siblings, Versioned
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level
@@ -23,13 +24,14 @@ from quorate.client.tracing import is_tracing, operation_name, program_span, to_
 from quorate.client.transaction import Transaction
 from quorate.client.values import Key, Value, encode_value, to_bytes
 from quorate.client.watch import Watch
-from quorate.client.wire import Connection, encode_request
+from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader
 from quorate.deprecated import keep_old_names
 
 __all__ = [
     "CLOSE_GRACE_S",
     "CONFLICT_COUNT_MAX",
     "ISOLATIONS",
+    "NO_REPLY",
     "AuditLog",
     "Catalog",
     "ClosedError",
@@ -56,6 +58,7 @@ __all__ = [
     "RangeTransaction",
     "RemoteExecutor",
     "Rollout",
+    "Route",
     "SessionForgotten",
     "Siblings",
     "SqlConnection",
@@ -67,6 +70,7 @@ __all__ = [
     "abandon",
     "add_command",
     "back_off",
+    "direct_call",
     "enclosing_blocks",
     "encode_request",
     "encode_value",
@@ -76,6 +80,7 @@ __all__ = [
     "format_time",
     "is_tracing",
     "move_keys",
+    "new_reader",
     "operation_name",
     "program_span",
     "set_enclosing_blocks",

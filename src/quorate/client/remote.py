@@ -2,6 +2,8 @@
 
 A write carries a `RequestKey`, so it can be retried on another node if the answer is lost: the state machine applies it
 once and returns the first result. It fails with an indefinite error only after its timeout.
+
+`read` and `write` may begin in the thread of a synchronous caller; see `direct.py`.
 """
 
 import asyncio
@@ -16,10 +18,11 @@ from typing import Any, ClassVar
 import msgspec
 
 from quorate.client.binding import Binding, abandon
+from quorate.client.direct import Route, direct_connection, to_loop
 from quorate.client.executor import Consistency, KeyChange, check_lengths
 from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
-from quorate.client.wire import Connection
+from quorate.client.wire import Connection, hello
 from quorate.env import Address, Env
 from quorate.kernel import Duration, Instant, seconds
 from quorate.kernel.errors import (
@@ -129,6 +132,8 @@ class RemoteExecutor:
         self._next = self.rng.randrange(len(self._addresses))
         self._connection: Connection | None = None
         self._address: Address | None = None
+        # For direct calls. It is set once the keyspaces are known.
+        self.route: Route | None = None
         self._connecting = asyncio.Lock()
         self._member_updates: asyncio.Task[None] | None = None
         self._group_count = 0
@@ -166,8 +171,10 @@ class RemoteExecutor:
 
     async def write(self, args: list[bytes]) -> Any:
         """Run a command through the log, once. In a leaderless keyspace, which has no sessions, it is not retried."""
-        self.binding.check()
         deadline = self._deadline()
+        if direct_connection() is not None:  # it needs no slot, because these connections are limited too
+            return await self._write(args, deadline)
+        self.binding.check()
         slots = self._tenure_slots if args[0] in _TENURE_COMMANDS else self._slots
         try:
             async with asyncio.timeout(self.timeout / 1e9) if slots.locked() else contextlib.nullcontext():
@@ -175,20 +182,26 @@ class RemoteExecutor:
         except TimeoutError:
             raise Overloaded(f"{SESSION_COUNT_MAX} writes of this client are in progress; nothing was sent") from None
         try:
-            key = await self._session_key(args)
-            if self._leaderless and self._is_leaderless(args):
-                return await self.send(args, is_write=True)
-            idle = self._sessions.setdefault(self._place_of(key), [])
-            session = idle.pop() if idle else _Session()
-            try:
-                reply = await self._write_once(session, args, key, deadline)
-            except (Conflict, Fenced, QueueFull):  # replies of the state machine
-                idle.append(session)
-                raise
-            idle.append(session)  # after other errors it is not used again, because its request may still arrive
-            return reply
+            return await self._write(args, deadline)
         finally:
             slots.release()
+
+    async def _write(self, args: list[bytes], deadline: Instant) -> Any:
+        key = await self._session_key(args)
+        if self._leaderless and self._is_leaderless(args):
+            return await self.send(args, is_write=True)
+        idle = self._sessions.setdefault(self._place_of(key), [])
+        try:
+            session = idle.pop()  # one step, because other threads take sessions too
+        except IndexError:
+            session = _Session()
+        try:
+            reply = await self._write_once(session, args, key, deadline)
+        except (Conflict, Fenced, QueueFull):  # replies of the state machine
+            idle.append(session)
+            raise
+        idle.append(session)  # after other errors it is not used again, because its request may still arrive
+        return reply
 
     async def _write_once(self, session: _Session, args: list[bytes], key: bytes | None, deadline: Instant) -> Any:
         while True:
@@ -245,6 +258,8 @@ class RemoteExecutor:
 
     async def read(self, args: list[bytes], consistency: Consistency) -> Any:
         """Run a read-only command."""
+        if self._leaderless and direct_connection() is not None and self._is_leaderless(args):
+            await to_loop()  # see `send`
         return await self._read([b"QUORATE.READ", consistency.upper().encode(), *args])
 
     async def _read(self, args: list[bytes]) -> Any:
@@ -256,6 +271,7 @@ class RemoteExecutor:
 
     async def send(self, args: list[bytes], *, is_write: bool) -> Any:
         """Run a command in a leaderless keyspace. A write that may have happened is not retried."""
+        await to_loop()  # the guarantees of a leaderless keyspace hold within one connection
         return await (self._attempt(args, is_repeatable=False) if is_write else self._read(args))
 
     async def _attempt(self, args: list[bytes], *, is_repeatable: bool = True, deadline: Instant | None = None) -> Any:
@@ -264,10 +280,16 @@ class RemoteExecutor:
         deadline = deadline or self._deadline()
         doubt: QuorateError | None = None
         delay_s = _FIRST_DELAY_S
+        if (direct := direct_connection()) and (longest > store_limits.OLD_ARGUMENT_BYTES_MAX or is_tracing()):
+            direct = None
+            await to_loop()
         while True:
             failure: QuorateError
             connection: Connection | None = None
             try:
+                if direct is not None:
+                    connection = direct.route.connection  # if the node fails, all calls leave it
+                    return direct.request(args, min(deadline - self.env.clock.now(), self.attempt_timeout) / 1e9)
                 connection = await self._connected(deadline)
                 if longest > store_limits.OLD_ARGUMENT_BYTES_MAX:
                     return await self._ask_alone(args, deadline)
@@ -287,6 +309,8 @@ class RemoteExecutor:
                 if doubt is not None and (connection is None or isinstance(cause, DiskFull | Denied)):
                     raise doubt from cause
                 raise
+            direct = None
+            await to_loop()
             if not isinstance(failure, NotLeader):
                 self._drop(connection)
             if self._is_closed or self.env.clock.now() + delay_s * 1e9 >= deadline:
@@ -342,6 +366,8 @@ class RemoteExecutor:
                 reply = await self._ask(connection, [b"QUORATE.STATUS"], self.env.clock.now() + self.attempt_timeout)
                 status = msgspec.json.decode(reply, type=_Status)
                 self._learn_keyspaces(status)
+                if connection is self._connection and self._address is not None:
+                    self.route = Route(connection, self._address, self._tls, hello(self._user, self._password))
                 members = [address for peer in status.peers if (address := to_address(peer.address))]
                 if not set(members) <= set(self._addresses):
                     self.env.rng.shuffle(members)  # so that clients spread over the other nodes if this one fails

@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from quorate.client import signatures
+from quorate.client.direct import to_loop
 from quorate.client.executor import Consistency, Executor
 from quorate.client.items import items_in, to_bounds
 from quorate.client.keyspace import to_ttl_ms
@@ -41,6 +42,7 @@ async def read_each(executor: Executor, keys: list[bytes], consistency: Consiste
     """Return the value and the version of each key, wherever it is."""
     if len(keys) == 1:
         return [await executor.read([b"QUORATE.GET", keys[0]], consistency)]
+    await to_loop()
     found: list[Any] = []
     for at in range(0, len(keys), _READS_AT_ONCE_COUNT):
         reads = [executor.read([b"QUORATE.GET", key], consistency) for key in keys[at : at + _READS_AT_ONCE_COUNT]]

@@ -13,7 +13,7 @@ from quorate.deprecated import warn_deprecated
 from quorate.env import Address, Streams
 from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable, from_code
 
-_NOTHING = object()
+NO_REPLY = object()
 """Returned by the parser while a reply is incomplete."""
 
 
@@ -27,6 +27,17 @@ def to_error(text: str) -> QuorateError:
     """Return the exception for the text of an error reply."""
     code, _, sentence = text.partition(" ")
     return from_code(code, sentence or text)
+
+
+def new_reader() -> hiredis.Reader:
+    """Return a parser of replies. It returns error replies as exceptions, and raises ConnectionLost for other data."""
+    return hiredis.Reader(protocolError=ConnectionLost, replyError=to_error, notEnoughData=NO_REPLY)
+
+
+def hello(user: str, password: str) -> list[bytes]:
+    """Return the first request of a connection."""
+    auth = [b"AUTH", user.encode(), password.encode()] if password or user != "default" else []
+    return [b"HELLO", b"3", *auth]
 
 
 class Connection(asyncio.Protocol):
@@ -46,7 +57,7 @@ class Connection(asyncio.Protocol):
         self._waiting: deque[tuple[asyncio.Future[Any], asyncio.TimerHandle | None]] = deque()
         # The newest requests. They are written together, which saves system calls on both sides.
         self._unsent: list[bytes] = []
-        self._reader = hiredis.Reader(protocolError=ConnectionLost, replyError=to_error, notEnoughData=_NOTHING)
+        self._reader = new_reader()
 
     @classmethod
     async def open(
@@ -66,9 +77,8 @@ class Connection(asyncio.Protocol):
             await streams.connect(address, lambda: connection, tls=tls)
         except OSError as cause:
             raise Unreachable(f"no node answers at {address}: {cause}") from cause
-        auth = [b"AUTH", user.encode(), password.encode()] if password or user != "default" else []
         try:
-            await connection.request([b"HELLO", b"3", *auth])
+            await connection.request(hello(user, password))
         except BaseException:
             connection.close()
             raise
@@ -142,7 +152,7 @@ class Connection(asyncio.Protocol):
             except ConnectionLost:  # not RESP, so the rest of the stream cannot be parsed
                 self.close()
                 return
-            if reply is _NOTHING:
+            if reply is NO_REPLY:
                 return
             if isinstance(reply, hiredis.PushNotification):
                 if self.on_push is not None:

@@ -46,7 +46,7 @@ def _decode(data: bytes) -> Any:
 
 
 def _read(db: SyncDatabase, *args: bytes) -> Any:
-    return db._loop.run(db._inner.executor.read(list(args), "linearizable"))
+    return db._loop.run_direct(db._inner.executor.read(list(args), "linearizable"))
 
 
 def _batches(keys: list[bytes]) -> Iterator[list[bytes]]:

@@ -23,8 +23,12 @@ class NodeContext(ssl.SSLContext):
     newest: Callable[[], ssl.SSLContext]
 
     def wrap_bio(self, *args: Any, **options: Any) -> ssl.SSLObject:
-        """Begin a connection; event loops use no other method."""
+        """Begin a connection of an event loop."""
         return self.newest().wrap_bio(*args, **options)
+
+    def wrap_socket(self, *args: Any, **options: Any) -> ssl.SSLSocket:
+        """Begin a connection on a blocking socket."""
+        return self.newest().wrap_socket(*args, **options)
 
 
 def following_context(certificate: str, key: str, authority: str) -> ssl.SSLContext:

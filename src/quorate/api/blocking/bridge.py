@@ -9,14 +9,17 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, wait
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
+from quorate.api.blocking.sockets import SocketPool
 from quorate.api.process_client import after_fork
-from quorate.client import ClosedError, abandon, enclosing_blocks, fork_count, set_enclosing_blocks
+from quorate.client import ClosedError, abandon, direct_call, enclosing_blocks, fork_count, set_enclosing_blocks
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.runtime import no_thread
 from quorate.services import refuse_in_workflow, running_loop
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_CLOSED_DURING_CALL = "the database was closed during the call, which may have happened"
 
 
 def _inside_own_blocks(work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
@@ -33,6 +36,9 @@ def _inside_own_blocks(work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
 
 class Loop:
     """An event loop in a daemon thread. After fork(), the first call of the child starts another one."""
+
+    # For direct calls of a remote client.
+    sockets: SocketPool | None = None
 
     def __init__(self) -> None:
         self.is_closed = False
@@ -95,16 +101,38 @@ class Loop:
             Stopped: the database was closed during the call, which may have happened.
         """
         self._refuse_own_loop(work)
+        return self._finish(work, has_begun=False)
+
+    def run_direct(self, work: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, but begin in this thread if a socket is idle. For the rules, see `client/direct.py`."""
+        sockets = self.sockets
+        if sockets is None or asyncio._get_running_loop() is not None or (socket := sockets.take()) is None:
+            return self.run(work)
+        try:
+            token = direct_call.set(socket)
+            try:
+                work.send(None)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            finally:
+                direct_call.reset(token)
+            return self._finish(work, has_begun=True)
+        finally:
+            sockets.give_back(socket)
+
+    def _finish(self, work: Coroutine[Any, Any, T], *, has_begun: bool) -> T:
         with self._lock:
             if self.is_closed:
                 work.close()
-                raise ClosedError("this database is closed")
-            future = asyncio.run_coroutine_threadsafe(_inside_own_blocks(work), self._started())
+                raise Stopped(_CLOSED_DURING_CALL) if has_begun else ClosedError("this database is closed")
+            # A direct call takes no locks, and a coroutine that has begun cannot be awaited by another one.
+            future = asyncio.run_coroutine_threadsafe(work if has_begun else _inside_own_blocks(work), self._started())
             self._calls[future] = None
         try:
             return future.result()
         except CancelledError:
-            raise Stopped("the database was closed during the call, which may have happened") from None
+            raise Stopped(_CLOSED_DURING_CALL) from None
         except BaseException:
             future.cancel()
             raise
@@ -124,20 +152,24 @@ class Loop:
             if not is_deferred:
                 self.close()
         if is_deferred:
-            with self._lock:
-                self.is_closed = True
-                for call in list(self._calls):
-                    call.cancel()
+            self._refuse_calls()
+            for call in list(self._calls):
+                call.cancel()
             threading.Thread(target=self._close_when, args=[last], name="close quorate").start()
 
     def _close_when(self, last: Future[None]) -> None:
         wait([last])
         self.close()
 
-    def close(self) -> None:
-        """End all calls in progress, then stop the loop and its thread."""
+    def _refuse_calls(self) -> None:
         with self._lock:
             self.is_closed = True
+        if self.sockets is not None:
+            self.sockets.close()
+
+    def close(self) -> None:
+        """End all calls in progress, then stop the loop and its thread."""
+        self._refuse_calls()
         if self._loop is not None and self._thread is not None and self._thread.is_alive():
             asyncio.run_coroutine_threadsafe(self._end_calls(), self._loop).result()
             self._loop.call_soon_threadsafe(self._loop.stop)
@@ -175,6 +207,8 @@ def _leave_parent() -> None:
         if not loop.is_closed:
             abandon(dict(vars(loop)))
             loop._forget()
+            if loop.sockets is not None:
+                loop.sockets = SocketPool(loop.sockets.executor)
             loop.after_fork()
 
 
@@ -207,6 +241,17 @@ def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> C
     @functools.wraps(method)
     def run(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
         result: T = self._loop.run(method(self._inner, *args, **options))
+        return result
+
+    return run
+
+
+def direct(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+    """Like `blocking`, for a method that may begin in the caller's thread; see `Loop.run_direct`."""
+
+    @functools.wraps(method)
+    def run(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
+        result: T = self._loop.run_direct(method(self._inner, *args, **options))
         return result
 
     return run

@@ -12,16 +12,17 @@ from typing import Any, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 from quorate.api.asynchronous import connect, join, open_
 from quorate.api.blocking import signatures
 from quorate.api.blocking.audit import SyncAuditLog
-from quorate.api.blocking.bridge import BorrowedLoop, Loop, blocking, finished, iterated, wrapped
+from quorate.api.blocking.bridge import BorrowedLoop, Loop, blocking, direct, finished, iterated, wrapped
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.ranges import SyncRangeKeyspace
 from quorate.api.blocking.registry import SyncRegistration, SyncRelease, SyncService, blocking_proxy
+from quorate.api.blocking.sockets import SocketPool
 from quorate.api.blocking.state import SyncStateServices
 from quorate.api.blocking.store import SyncKeyspace, SyncLeadership, SyncLock, SyncTransaction, SyncWatch
 from quorate.api.blocking.streams import SyncStream
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
 from quorate.api.process_client import ProcessClient
-from quorate.client import CLOSE_GRACE_S, CONFLICT_COUNT_MAX, Held, SqlConnection
+from quorate.client import CLOSE_GRACE_S, CONFLICT_COUNT_MAX, Held, RemoteExecutor, SqlConnection
 from quorate.kernel.errors import Conflict, UsageError
 from quorate.services import Actor, AnyWorkflow, Client, Span, Startable, Workflow, WorkflowWorker, stop_on_sigterm
 
@@ -46,6 +47,8 @@ class SyncDatabase(SyncStateServices):
             self._loop.close()
             raise
         self._loop.after_fork = self._resume
+        if isinstance(self._inner.executor, RemoteExecutor):
+            self._loop.sockets = SocketPool(self._inner.executor)
 
     def _resume(self) -> None:
         """Keep settings, flags and services current in a child process, because reading them makes no request."""
@@ -55,13 +58,13 @@ class SyncDatabase(SyncStateServices):
     async def _enter(self) -> Client:
         return await self._context.__aenter__()
 
-    get = signatures.get(Client.get)
-    get_versioned = signatures.get_versioned(Client.get_versioned)
-    get_many = signatures.get_many(Client.get_many)
-    put = blocking(Client.put)
-    delete = blocking(Client.delete)
-    increment = blocking(Client.increment)
-    execute = blocking(Client.execute)
+    get = signatures.get(Client.get, direct)
+    get_versioned = signatures.get_versioned(Client.get_versioned, direct)
+    get_many = signatures.get_many(Client.get_many, direct)
+    put = direct(Client.put)
+    delete = direct(Client.delete)
+    increment = direct(Client.increment)
+    execute = direct(Client.execute)
     watch = wrapped(Client.watch, SyncWatch)
     keyspace = wrapped(Client.keyspace, SyncKeyspace)
     ranges = wrapped(Client.ranges, SyncRangeKeyspace)

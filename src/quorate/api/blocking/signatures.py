@@ -1,6 +1,6 @@
 """`blocking` and `iterated` for methods with a `kind`, whose overloads they keep; see `client/signatures.py`."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
 
 from quorate.api.blocking.bridge import blocking, iterated
@@ -99,19 +99,19 @@ class SyncFind(Protocol[P]):
     ) -> list[tuple[bytes, Any]]: ...
 
 
-def get(method: signatures.Get[P]) -> SyncGet[P]:
+def get(method: signatures.Get[P], wrap: Callable[[Any], Any] = blocking) -> SyncGet[P]:
     """Return the synchronous version of a method."""
-    return cast("SyncGet[P]", blocking(cast("Any", method)))
+    return cast("SyncGet[P]", wrap(method))
 
 
-def get_many(method: signatures.GetMany[P]) -> SyncGetMany[P]:
+def get_many(method: signatures.GetMany[P], wrap: Callable[[Any], Any] = blocking) -> SyncGetMany[P]:
     """Return the synchronous version of a method."""
-    return cast("SyncGetMany[P]", blocking(cast("Any", method)))
+    return cast("SyncGetMany[P]", wrap(method))
 
 
-def get_versioned(method: signatures.GetVersioned[P]) -> SyncGetVersioned[P]:
+def get_versioned(method: signatures.GetVersioned[P], wrap: Callable[[Any], Any] = blocking) -> SyncGetVersioned[P]:
     """Return the synchronous version of a method."""
-    return cast("SyncGetVersioned[P]", blocking(cast("Any", method)))
+    return cast("SyncGetVersioned[P]", wrap(method))
 
 
 def siblings(method: signatures.GetSiblings[P]) -> SyncGetSiblings[P]:

@@ -48,7 +48,7 @@ class PageCache:
 
 
 class Pages:
-    """The stored form of one database. Only `cached` may be called outside of the event loop."""
+    """The stored form of one database. Only `cached` and `read_head` may run outside of the event loop."""
 
     def __init__(self, db: Database, keys: Keys, name: str, cache: PageCache) -> None:
         self.db = db
@@ -74,9 +74,10 @@ class Pages:
         """Return the version in the value of the head."""
         if data is None:
             return _NO_HEAD
-        if not self._last.sequence or not data.startswith(self._last.stamp):
-            self._last = decode(data, Head)
-        return self._last
+        head = self._last  # other threads replace it
+        if not head.sequence or not data.startswith(head.stamp):
+            head = self._last = decode(data, Head)
+        return head
 
     def cached(self, head: Head, number: int) -> bytes | None:
         """Return a block; None if it, or a page of the index above it, has to be fetched."""

@@ -24,6 +24,9 @@ class Runner(Protocol):
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on it, and return the result."""
 
+    def run_direct(self, work: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, for a coroutine that may begin in the calling thread."""
+
     def call_soon(self, function: Callable[[], object]) -> None:
         """Call a function on it."""
 
@@ -55,7 +58,9 @@ class Session:
         if self.store.fork_count != fork_count():
             self._leave_parent()
         self.settle()
-        return View(self.runner.run(self.store.pages.read_head()))
+        pages = self.store.pages
+        run = self.runner.run if pages.keys.name else self.runner.run_direct  # the client of ranges needs the loop
+        return View(run(pages.read_head()))
 
     def settle(self) -> None:
         """Wait for the commits on top of which the last writer began, so that what it has seen is visible to all."""

@@ -1,0 +1,179 @@
+"""The blocking connections of direct calls; see `client/direct.py`."""
+
+import contextlib
+import logging
+import math
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Sequence
+from typing import Any, Final
+
+import hiredis
+
+from quorate.client import NO_REPLY, RemoteExecutor, Route, encode_request, new_reader
+from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut
+
+log = logging.getLogger("quorate.client")
+
+SOCKET_COUNT_MAX: Final = 8
+"""Per client. The calls of further threads share the connection of the event loop."""
+
+_IDLE_S_MAX: Final = 30.0
+"""A socket is not used after a longer pause, because a firewall may have forgotten it."""
+_FREQUENT_S: Final = 1.0
+"""Only calls that follow each other within this time are worth a connection and a login."""
+_PAUSE_S: Final = 60.0
+"""Time without new sockets after one could not be opened."""
+_SLACK_S: Final = 0.005
+"""Precision of timeouts. Most requests then need no system call to set theirs."""
+_READ_BYTES: Final = 65_536
+
+
+class Socket:
+    """A connection for one thread at a time."""
+
+    def __init__(self, route: Route, timeout_s: float) -> None:
+        self.route = route
+        # When the last reply arrived. While a request is unanswered, also after an interruption, it looks too old.
+        self.answered_at = -math.inf
+        self._reader = new_reader()
+        self._timeout_s = timeout_s
+        self._socket = socket.create_connection(route.address, timeout_s)
+        try:
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if route.tls is not None:
+                self._socket = route.tls.wrap_socket(self._socket, server_hostname=route.address.host)
+            self.request(route.hello, timeout_s)
+        except BaseException:
+            self.close()
+            raise
+
+    def request(self, args: Sequence[bytes], timeout_s: float) -> Any:
+        """Send a request and return its reply. Raise an error reply, TimedOut or ConnectionLost."""
+        self.answered_at, deadline = -math.inf, time.monotonic() + timeout_s
+        try:
+            self._limit(timeout_s)
+            self._socket.sendall(encode_request(args))
+            reply = self._receive(deadline)
+        except OSError as cause:
+            if cause.errno is not None or isinstance(cause, ssl.SSLError):
+                raise ConnectionLost("the connection broke; the request may have happened") from cause
+            if time.monotonic() < deadline - 2 * _SLACK_S:
+                raise  # from a signal handler of the program, such as the TimeoutError of an alarm
+            raise TimedOut("no answer in time; the request may still happen") from None
+        self.answered_at = time.monotonic()
+        if isinstance(reply, QuorateError):
+            raise reply
+        return reply
+
+    def _receive(self, deadline: float) -> Any:
+        while True:
+            self._limit(deadline - time.monotonic())
+            if not (data := self._socket.recv(_READ_BYTES)):
+                raise ConnectionLost("the connection broke; the request may have happened")
+            self._reader.feed(data)
+            while (reply := self._reader.gets()) is not NO_REPLY:
+                if not isinstance(reply, hiredis.PushNotification):
+                    return reply
+
+    def _limit(self, timeout_s: float) -> None:
+        if timeout_s <= 0:
+            raise TimeoutError
+        if abs(timeout_s - self._timeout_s) > _SLACK_S:
+            self._socket.settimeout(timeout_s)
+            self._timeout_s = timeout_s
+
+    def interrupt(self) -> None:
+        """End the request of another thread."""
+        # The method of SSLSocket first turns encryption off, while the other thread may be about to send.
+        plain = super(ssl.SSLSocket, self._socket) if isinstance(self._socket, ssl.SSLSocket) else self._socket
+        with contextlib.suppress(OSError):
+            plain.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._socket.close()
+
+
+class SocketPool:
+    """The sockets of one client in one process. They lead to the node that its event loop uses.
+
+    No call waits for a socket. If none is idle, it runs on the loop, and a thread opens one for later calls.
+    """
+
+    def __init__(self, executor: RemoteExecutor) -> None:
+        self.executor = executor
+        # `take` and `give_back` need no lock, because `pop` and `append` are atomic.
+        self._idle: list[Socket] = []
+        # Reentrant, because a signal handler may make a call.
+        self._lock = threading.RLock()
+        self._all: dict[Socket, None] = {}
+        self._is_closed = False
+        self._missed_at = self._may_open_at = -math.inf
+
+    def take(self) -> Socket | None:
+        """Return a socket that the caller must give back, or None."""
+        now = time.monotonic()
+        while True:
+            try:
+                one = self._idle.pop()
+            except IndexError:
+                break
+            if now - one.answered_at < _IDLE_S_MAX and one.route.connection.is_open:
+                return one
+            self._discard(one)
+        missed_at, self._missed_at = self._missed_at, now
+        if now - missed_at < _FREQUENT_S and len(self._all) < SOCKET_COUNT_MAX:
+            self._begin_opening(now)
+        return None
+
+    def give_back(self, one: Socket) -> None:
+        """Keep a socket for later calls, unless its last request has no reply."""
+        if one.answered_at == -math.inf:
+            self._discard(one)
+        else:
+            self._idle.append(one)
+            if self._is_closed:
+                self.close()
+
+    def _discard(self, one: Socket) -> None:
+        with self._lock:  # otherwise `close` could interrupt another file that has got the same descriptor
+            self._all.pop(one, None)
+            one.close()
+
+    def _begin_opening(self, now: float) -> None:
+        route = self.executor.route
+        with self._lock:
+            is_wanted = now >= self._may_open_at and len(self._all) < SOCKET_COUNT_MAX and not self._is_closed
+            if not is_wanted or route is None or not route.connection.is_open:
+                return
+            self._may_open_at = math.inf  # one at a time
+        try:
+            threading.Thread(target=self._open, args=[route], name="quorate connect", daemon=True).start()
+        except RuntimeError:  # no more threads
+            self._may_open_at = now + _PAUSE_S
+
+    def _open(self, route: Route) -> None:
+        try:
+            one = Socket(route, self.executor.attempt_timeout / 1e9)
+        except (OSError, QuorateError) as cause:
+            log.debug("cannot open another connection to %s: %s", route.address, cause)
+            # The pause protects a node that is full, or that refuses the login. One that has failed needs none.
+            self._may_open_at = time.monotonic() + (_PAUSE_S if route.connection.is_open else 0)
+            return
+        with self._lock:
+            self._all[one] = None
+            self.give_back(one)
+            self._may_open_at = -math.inf
+
+    def close(self) -> None:
+        """Close the idle sockets, and end the requests on the others."""
+        with self._lock:
+            self._is_closed = True
+            with contextlib.suppress(IndexError):
+                while True:
+                    self._discard(self._idle.pop())
+            for one in list(self._all):
+                one.interrupt()
