@@ -132,6 +132,18 @@ def workflows(rounds: int = 5, seconds: float = 2.0) -> None:
 
 
 @app.command()
+def felt(
+    dbos: Annotated[Path | None, typer.Option(help="A Python with dbos, to compare workflows with DBOS.")] = None,
+) -> None:
+    """Benchmark one thread: get and put compared with redis-py, and workflows compared with DBOS on PostgreSQL."""
+    from benchmarks.felt import compare_single_workflows, compare_sync_calls
+    from quorate.runtime import run
+
+    for row in [*(run(compare_sync_calls()) or []), *(run(compare_single_workflows(dbos)) or [])]:
+        typer.echo(row)
+
+
+@app.command()
 def long_runs(steps: int = 100_000, children: int = 10_000) -> None:
     """Measure how the cost of a run, its replay and its deletion grows with its steps and children."""
     from benchmarks.workflows import compare_long_runs

@@ -137,11 +137,11 @@ async def _run(options: BenchOptions, names: Sequence[str], console: Console) ->
 
 
 async def start_cluster(
-    name: str, stack: contextlib.AsyncExitStack, system: StartedSystem | None = None
+    name: str, stack: contextlib.AsyncExitStack, system: StartedSystem | None = None, *, node_count: int = 0
 ) -> StartedSystem:
-    """Start three nodes of a system, or as many as its design needs, and wait for a leader. The stack stops them."""
+    """Start nodes, by default three or as many as the design needs, and wait for a leader. The stack stops them."""
     system = system or _SYSTEMS[name][0]()
-    node_count = system.design.machine.NODE_COUNTS[0] if isinstance(system, QuorateSystem) else 3
+    node_count = node_count or (system.design.machine.NODE_COUNTS[0] if isinstance(system, QuorateSystem) else 3)
     nodes = [NodeId(node) for node in range(1, node_count + 1)]
     stack.push_async_callback(system.close)
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"quorate-bench-{name}-")))
