@@ -54,6 +54,8 @@ _RETRY_S = 0.1
 _MEMBERS_INTERVAL_S = 10.0
 """Average interval at which the client asks its node for the members."""
 _TENURE_COMMANDS = (b"QUORATE.TAKE", b"QUORATE.RELEASE")
+_PLAIN_READS = (b"QUORATE.GET", b"GET", b"MGET")
+"""Frequent reads. They are linearizable without QUORATE.READ too, and cost the node less."""
 
 
 class SessionForgotten(IndefiniteError):
@@ -260,6 +262,8 @@ class RemoteExecutor:
         """Run a read-only command."""
         if self._leaderless and direct_connection() is not None and self._is_leaderless(args):
             await to_loop()  # see `send`
+        if consistency == "linearizable" and args[0] in _PLAIN_READS:
+            return await self._read(args)
         return await self._read([b"QUORATE.READ", consistency.upper().encode(), *args])
 
     async def _read(self, args: list[bytes]) -> Any:
