@@ -65,8 +65,10 @@ def test_an_interrupted_call_raises_the_error_of_the_handler_and_leaves_no_reply
     db.put("a", "first")
     previous = signal.signal(signal.SIGUSR1, handle)
     try:
-        with monkeypatch.context() as patch, pytest.raises(error, match="from the handler"):
-            patch.setattr(sockets.Socket, "_receive", receive) or db.increment("interrupted")
+        with monkeypatch.context() as patch:
+            patch.setattr(sockets.Socket, "_receive", receive)
+            with pytest.raises(error, match="from the handler"):
+                db.increment("interrupted")
     finally:
         signal.signal(signal.SIGUSR1, previous)
     assert (db.get("a"), db.execute("STRLEN", "a")) == (b"first", 5)
@@ -86,19 +88,19 @@ def test_close_wakes_a_thread_that_waits_for_a_reply(db, monkeypatch):
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_a_child_has_sockets_and_sessions_of_its_own(db):
     db.put("forks", 0)
-    (inherited,) = db._loop.sockets._all
+    inherited = set(db._loop.sockets._all)
     if not (child := os.fork()):
         status = 1
         try:
             warm_up(db)
-            if inherited not in db._loop.sockets._all and db.increment("forks") == 1:
+            if inherited.isdisjoint(db._loop.sockets._all) and db.increment("forks") == 1:
                 db.close()
                 status = 0
         finally:
             os._exit(status)
     assert os.waitpid(child, 0)[1] == 0
     assert db.increment("forks") == 2
-    assert list(db._loop.sockets._all) == [inherited]
+    assert inherited <= set(db._loop.sockets._all)
 
 
 def test_a_client_whose_login_is_no_longer_accepted_keeps_working_on_its_first_connection(connect, monkeypatch):

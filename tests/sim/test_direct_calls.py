@@ -108,7 +108,7 @@ def test_calls_that_need_the_loop_move_there(simulate, crossings):
 
 @pytest.mark.parametrize("seed", search(range(30), quick_count=1))
 def test_increments_of_many_threads_are_applied_once_while_nodes_fail(simulate, crossings, monkeypatch, seed):
-    monkeypatch.setattr(sockets, "SOCKET_COUNT_MAX", 3)
+    monkeypatch.setattr(sockets, "_CROWDED_S", 0)  # so that both kinds of calls run at the same time
     sums, doubts, is_over = [], [], []
 
     def work(db):
@@ -120,7 +120,7 @@ def test_increments_of_many_threads_are_applied_once_while_nodes_fail(simulate, 
                 doubts.append(1)
             except DefiniteError:
                 pass
-            assert len(db._loop.sockets._all) <= 3
+            assert len(db._loop.sockets._all) <= sockets.SOCKET_COUNT_MAX
             time.sleep(0.1)
 
     def program(db):
@@ -208,6 +208,18 @@ def test_close_ends_a_call_at_once_with_an_indefinite_error(simulate):
         await pause_all(cluster)
 
     simulate(program, faults)
+
+
+def test_many_threads_share_the_loop_and_one_thread_returns_to_its_socket(simulate, crossings):
+    def program(db):
+        crossings.clear()
+        with ThreadPoolExecutor(6) as pool:
+            list(pool.map(db.get, ["k"] * 240))
+        assert len(crossings) > 210
+        time.sleep(0.2)
+        assert is_direct(db)
+
+    simulate(program)
 
 
 def test_rare_calls_keep_no_socket(simulate, monkeypatch):

@@ -17,9 +17,11 @@ from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut
 
 log = logging.getLogger("quorate.client")
 
-SOCKET_COUNT_MAX: Final = 8
-"""Per client. The calls of further threads share the connection of the event loop."""
+SOCKET_COUNT_MAX: Final = 2
+"""Per client. More calls at once cost less on the event loop, which sends them together, so that nodes batch them."""
 
+_CROWDED_S: Final = 0.1
+"""After a call has found all sockets busy, all calls use the loop for this time. Otherwise its calls would starve."""
 _IDLE_S_MAX: Final = 30.0
 """A socket is not used after a longer pause, because a firewall may have forgotten it."""
 _FREQUENT_S: Final = 1.0
@@ -111,11 +113,13 @@ class SocketPool:
         self._lock = threading.RLock()
         self._all: dict[Socket, None] = {}
         self._is_closed = False
-        self._missed_at = self._may_open_at = -math.inf
+        self._missed_at = self._may_open_at = self._crowded_until = -math.inf
 
     def take(self) -> Socket | None:
         """Return a socket that the caller must give back, or None."""
         now = time.monotonic()
+        if now < self._crowded_until:
+            return None
         while True:
             try:
                 one = self._idle.pop()
@@ -125,7 +129,9 @@ class SocketPool:
                 return one
             self._discard(one)
         missed_at, self._missed_at = self._missed_at, now
-        if now - missed_at < _FREQUENT_S and len(self._all) < SOCKET_COUNT_MAX:
+        if len(self._all) >= SOCKET_COUNT_MAX:
+            self._crowded_until = now + _CROWDED_S
+        elif now - missed_at < _FREQUENT_S:
             self._begin_opening(now)
         return None
 
