@@ -21,7 +21,8 @@ def main(url: str, step_count: str) -> None:
     dbos(config={"name": "felt", "system_database_url": url, "log_level": "ERROR", "run_admin_server": False})
     dbos.launch()
     for line in sys.stdin:
-        times, end = [], time.perf_counter() + float(line)
+        times: list[float] = []
+        end = time.perf_counter() + float(line)
         while (began := time.perf_counter()) < end or not times:
             workflow()
             times.append(time.perf_counter() - began)

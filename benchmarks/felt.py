@@ -59,7 +59,8 @@ async def _ten_steps() -> None:
 
 def _in_thread(call: Callable[[], object], span_s: float) -> Round:
     def measure() -> list[float]:
-        times, end = [], time.perf_counter() + span_s
+        times: list[float] = []
+        end = time.perf_counter() + span_s
         while (began := time.perf_counter()) < end or not times:
             call()
             times.append(time.perf_counter() - began)

@@ -96,8 +96,9 @@ def test_calls_that_need_the_loop_move_there(simulate, crossings):
     def program(db):
         db.execute("SET", "cart:a", "1")
         assert (db.get_many(["cart:a"]), crossings[-2:]) == ([b"1"], [True, True])
-        db.put("b", 2)
-        assert db.get_many(["shop:a", "b"]) == [None, b"2"]
+        db.execute("SADD", "set", 1)
+        with pytest.raises(quorate.WrongType):
+            db.get_many(["absent", "set"])
         sql = quorate.sql.open(db.ranges("shop"), "shop")
         assert sql.execute("SELECT count(*) FROM sqlite_schema").fetchall() == [(0,)]
         sql.close()
@@ -109,7 +110,7 @@ def test_calls_that_need_the_loop_move_there(simulate, crossings):
 @pytest.mark.parametrize("seed", search(range(30), quick_count=1))
 def test_increments_of_many_threads_are_applied_once_while_nodes_fail(simulate, crossings, monkeypatch, seed):
     monkeypatch.setattr(sockets, "_CROWDED_S", 0)  # so that both kinds of calls run at the same time
-    sums, doubts, is_over = [], [], []
+    sums, doubts, is_over, first = [], [], [], []
 
     def work(db):
         while not is_over:
@@ -124,6 +125,7 @@ def test_increments_of_many_threads_are_applied_once_while_nodes_fail(simulate, 
             time.sleep(0.1)
 
     def program(db):
+        first.append(db._inner.executor.route.address.host)
         with ThreadPoolExecutor(5) as pool:
             list(pool.map(work, [db] * 5))
         assert len(set(sums)) == len(sums) > 20
@@ -133,10 +135,10 @@ def test_increments_of_many_threads_are_applied_once_while_nodes_fail(simulate, 
 
     async def faults(cluster):
         rng = random.Random(seed)
-        for host in rng.sample(cluster.hosts, 3):
+        for host in sorted(rng.sample(cluster.hosts, 3), key=lambda host: host.ip not in first):
             await asyncio.sleep(0.5 + rng.random())
             host.pause()
-            await asyncio.sleep(rng.choice([0.3, 1.5]))
+            await asyncio.sleep(1.5 if host.ip in first else rng.choice([0.3, 1.5]))
             if rng.random() < 0.5:
                 host.resume()
             else:
@@ -147,15 +149,19 @@ def test_increments_of_many_threads_are_applied_once_while_nodes_fail(simulate, 
     simulate(program, faults, seed=seed)
 
 
-def test_a_write_to_a_silent_node_is_repeated_on_another_one_and_applied_once(simulate):
+@pytest.mark.parametrize("is_known", [False, True])
+def test_a_write_leaves_a_silent_node_and_is_applied_once(simulate, is_known):
+    """If a call on the loop has found the node silent already, the write does not wait for it again."""
     client = []
 
     def program(db):
         client.append(db.increment("n") and db._inner.executor.route.address)
         time.sleep(0.5)
+        if is_known:
+            list(db.scan())
         began = time.monotonic()
         assert db.increment("n") == 2
-        assert 1 <= time.monotonic() - began < 2
+        assert int(time.monotonic() - began) == (0 if is_known else 1)
         warm_up(db)
         assert [one.route.address != client[0] for one in db._loop.sockets._all] == [True]
         time.sleep(5)

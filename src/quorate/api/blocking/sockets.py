@@ -27,7 +27,7 @@ _IDLE_S_MAX: Final = 30.0
 _FREQUENT_S: Final = 1.0
 """Only calls that follow each other within this time are worth a connection and a login."""
 _PAUSE_S: Final = 60.0
-"""Time without new sockets after one could not be opened."""
+"""Time without new sockets to a node after one could not be opened. It may be full, or refuse the login."""
 _SLACK_S: Final = 0.005
 """Precision of timeouts. Most requests then need no system call to set theirs."""
 _READ_BYTES: Final = 65_536
@@ -90,7 +90,7 @@ class Socket:
     def interrupt(self) -> None:
         """End the request of another thread."""
         # The method of SSLSocket first turns encryption off, while the other thread may be about to send.
-        plain = super(ssl.SSLSocket, self._socket) if isinstance(self._socket, ssl.SSLSocket) else self._socket
+        plain: Any = super(ssl.SSLSocket, self._socket) if isinstance(self._socket, ssl.SSLSocket) else self._socket
         with contextlib.suppress(OSError):
             plain.shutdown(socket.SHUT_RDWR)
 
@@ -112,8 +112,10 @@ class SocketPool:
         # Reentrant, because a signal handler may make a call.
         self._lock = threading.RLock()
         self._all: dict[Socket, None] = {}
-        self._is_closed = False
-        self._missed_at = self._may_open_at = self._crowded_until = -math.inf
+        self._is_closed = self._is_opening = False
+        self._missed_at = self._crowded_until = self._tried_at = -math.inf
+        # The route of the last attempt to open a socket, unless it has succeeded.
+        self._failed_route: Route | None = None
 
     def take(self) -> Socket | None:
         """Return a socket that the caller must give back, or None."""
@@ -152,27 +154,27 @@ class SocketPool:
     def _begin_opening(self, now: float) -> None:
         route = self.executor.route
         with self._lock:
-            is_wanted = now >= self._may_open_at and len(self._all) < SOCKET_COUNT_MAX and not self._is_closed
-            if not is_wanted or route is None or not route.connection.is_open:
+            is_wanted = not self._is_opening and not self._is_closed and len(self._all) < SOCKET_COUNT_MAX
+            is_paused = route == self._failed_route and now - self._tried_at < _PAUSE_S
+            if not is_wanted or is_paused or route is None or not route.connection.is_open:
                 return
-            self._may_open_at = math.inf  # one at a time
+            self._is_opening, self._failed_route, self._tried_at = True, route, now
         try:
             threading.Thread(target=self._open, args=[route], name="quorate connect", daemon=True).start()
         except RuntimeError:  # no more threads
-            self._may_open_at = now + _PAUSE_S
+            self._is_opening = False
 
     def _open(self, route: Route) -> None:
         try:
             one = Socket(route, self.executor.attempt_timeout / 1e9)
         except (OSError, QuorateError) as cause:
             log.debug("cannot open another connection to %s: %s", route.address, cause)
-            # The pause protects a node that is full, or that refuses the login. One that has failed needs none.
-            self._may_open_at = time.monotonic() + (_PAUSE_S if route.connection.is_open else 0)
-            return
-        with self._lock:
-            self._all[one] = None
-            self.give_back(one)
-            self._may_open_at = -math.inf
+        else:
+            with self._lock:
+                self._all[one], self._failed_route = None, None
+                self.give_back(one)
+        finally:
+            self._is_opening = False
 
     def close(self) -> None:
         """Close the idle sockets, and end the requests on the others."""
