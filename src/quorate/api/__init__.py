@@ -16,6 +16,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.backup import restore_snapshot, save_snapshot
     from quorate.api.blocking.bridge import BorrowedLoop
     from quorate.api.blocking.database import BorrowedDatabase, SyncDatabase, connect_sync, join_sync, open_sync
+    from quorate.api.blocking.objects import ObjectFile, SyncBucket, SyncUpload, SyncWideRows
     from quorate.api.blocking.queues import SyncJob
     from quorate.api.blocking.ranges import (
         SyncRangeKeyspace,
@@ -37,6 +38,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.process import run_local_cluster, run_node, serve_real
     from quorate.api.provisioning import rewrite_for_restore, write_cluster, write_next_node
     from quorate.api.range_backup import restore_backup, save_backup
+    from quorate.api.urls import Location, parse_url, shared_client
 
 __all__ = [
     "App",
@@ -44,8 +46,11 @@ __all__ = [
     "AppStream",
     "BorrowedDatabase",
     "BorrowedLoop",
+    "Location",
     "Member",
+    "ObjectFile",
     "SkippingDatabase",
+    "SyncBucket",
     "SyncDatabase",
     "SyncEvent",
     "SyncJob",
@@ -55,6 +60,8 @@ __all__ = [
     "SyncRun",
     "SyncSkippingDatabase",
     "SyncTransaction",
+    "SyncUpload",
+    "SyncWideRows",
     "WorkerOptions",
     "connect",
     "connect_sync",
@@ -75,6 +82,7 @@ __all__ = [
     "open_skipping_sync",
     "open_sync",
     "parse_config",
+    "parse_url",
     "read_keyspaces",
     "restore_backup",
     "restore_backup_sync",
@@ -87,6 +95,7 @@ __all__ = [
     "save_backup_sync",
     "save_snapshot",
     "serve_real",
+    "shared_client",
     "write_cluster",
     "write_local_configs",
     "write_next_node",

@@ -22,7 +22,7 @@ from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, operation_name, program_span, to_span_context
 from quorate.client.transaction import Transaction
-from quorate.client.values import Key, Value, encode_value, to_bytes
+from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader
 from quorate.deprecated import keep_old_names
@@ -89,6 +89,7 @@ __all__ = [
     "to_span_context",
     "to_time",
     "transactional",
+    "value_reader",
 ]
 
 keep_old_names(__name__)

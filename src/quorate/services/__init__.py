@@ -10,7 +10,7 @@ from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.payloads import decode_for_display
-    from quorate.services import backlog, workflows
+    from quorate.services import backlog, objects, wide_rows, workflows
     from quorate.services.actors.actor import Actor, CallCycle
     from quorate.services.cache import Cached
     from quorate.services.cells import Cells, CustomerTransaction
@@ -56,7 +56,6 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.workflows.index import count_runs, run_counts_key
     from quorate.services.workflows.isolation import refuse_in_workflow, running_loop
     from quorate.services.workflows.listing import workflow_counts, workflow_page
-    from quorate.services.workflows.timeline import Timeline, TimelineItem
 
 __all__ = [
     "NOT_RETURNED",
@@ -106,8 +105,6 @@ __all__ = [
     "StepCancelled",
     "StoredEvent",
     "Stream",
-    "Timeline",
-    "TimelineItem",
     "Undo",
     "Worker",
     "Workflow",
@@ -123,6 +120,7 @@ __all__ = [
     "health_check",
     "is_final",
     "leaving_on_sigterm",
+    "objects",
     "payload_type",
     "refuse_in_workflow",
     "result_type",
@@ -135,6 +133,7 @@ __all__ = [
     "stored_job",
     "stored_jobs",
     "to_seconds",
+    "wide_rows",
     "workflow",
     "workflow_counts",
     "workflow_page",

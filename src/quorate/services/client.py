@@ -16,6 +16,7 @@ from quorate.services.cells import cells
 from quorate.services.config import config
 from quorate.services.flags import flags
 from quorate.services.leadership import Leadership, leader_key
+from quorate.services.objects.bucket import Bucket
 from quorate.services.once import once, once_transaction
 from quorate.services.queues.queue import Queue, queue_names
 from quorate.services.queues.schedules import every, unschedule
@@ -25,6 +26,7 @@ from quorate.services.registry.release import Release
 from quorate.services.registry.service import Service
 from quorate.services.streams.stream import Stream
 from quorate.services.values import Span
+from quorate.services.wide_rows import WideRows
 from quorate.services.workflows import AnyWorkflow, Startable, Workflow, WorkflowWorker
 from quorate.services.workflows.listing import workflow_counts, workflow_page, workflow_runs
 from quorate.services.workflows.runs import Run, bound, signal_run, start_run
@@ -71,6 +73,8 @@ class Client(Database):
     config = config
     flags = flags
     cells = cells
+    objects = _factory(Bucket)
+    wide_rows = _factory(WideRows)
 
     def rate_limit(
         self, name: str, count: int, *, per: Span = 1, burst: int | None = None, wait: Span = 0, fail_open: bool = False

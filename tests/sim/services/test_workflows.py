@@ -321,6 +321,7 @@ CASES = {
 @pytest.mark.parametrize("function", CASES)
 def test_outcome_and_effects(fleet, function, monkeypatch) -> None:
     monkeypatch.setattr(interpreter, "EVENT_COUNT_MAX", 50)
+    monkeypatch.setattr("quorate.services.workflows.history.LARGE_VALUE_BYTES_MAX", 550_000)
     text, log = CASES[function]
     assert outcome(fleet, workflow(function), waits_forever, length).startswith(text)
     assert log == " ".join(LOG)
@@ -564,7 +565,9 @@ def test_a_run_that_kills_every_worker_stops(fleet, place, text, log) -> None:
     assert log == " ".join(LOG)
 
 
-def test_invalid_input_is_refused_before_anything_is_stored(fleet) -> None:
+def test_invalid_input_is_refused_before_anything_is_stored(fleet, monkeypatch) -> None:
+    monkeypatch.setattr("quorate.services.workflows.history.LARGE_VALUE_BYTES_MAX", 550_000)
+
     async def main(db: Client) -> None:
         for error, text, call in (
             (UsageError, "attempts must be", lambda: step(attempts=0)(unbook)),

@@ -124,7 +124,8 @@ FIGURES = {
     "stellar": "2 of (a b c) all overlap…2 of (x y) a b ‖ x y",
     "netflix": "well 2…drops calls…a crashes 1 0 100 0 0 0 b crashes too 0 0 0 0 1…rolled back, 0 % (at 25 %, too many",
     "discovery": "0 s 2 …2 s 2 …4 s 1 ",
-    "s3": "linearizable invalid",
+    "s3": "uploaded - 1…complete a (2 MiB) 2…b (2 MiB) 3…deleted b (2 MiB) 3…over b (2 MiB) 2…FileNotFoundError…right: True",
+    "bigtable": "html 3 day 3…html 2 day 2 as of the first day: {'contents:html': 'day 1'}…['org.example.docs', 'org.example.www']",
 }
 # Architecture → how often a pattern occurs in its output with any seed: the fault has this effect and no other.
 EFFECTS = {

@@ -13,6 +13,7 @@ from quorate.api.asynchronous import connect, join, open_
 from quorate.api.blocking import signatures
 from quorate.api.blocking.audit import SyncAuditLog
 from quorate.api.blocking.bridge import BorrowedLoop, Loop, blocking, direct, finished, iterated, wrapped
+from quorate.api.blocking.objects import SyncBucket, SyncWideRows
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.ranges import SyncRangeKeyspace
 from quorate.api.blocking.registry import SyncRegistration, SyncRelease, SyncService, blocking_proxy
@@ -75,6 +76,8 @@ class SyncDatabase(SyncStateServices):
     queue = wrapped(Client.queue, SyncQueue)
     queue_names = blocking(Client.queue_names)
     stream = wrapped(Client.stream, SyncStream)
+    objects = wrapped(Client.objects, SyncBucket)
+    wide_rows = wrapped(Client.wide_rows, SyncWideRows)
     every = threaded(Client.every)
     unschedule = blocking(Client.unschedule)
     serve = wrapped(Client.serve, SyncRegistration)

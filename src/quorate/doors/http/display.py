@@ -8,6 +8,7 @@ import msgspec
 
 from quorate.kernel.errors import QuorateError
 from quorate.services import decode_for_display
+from quorate.store import queue_messages
 
 ROW_LENGTH: Final = 300
 FULL_LENGTH: Final = 20_000
@@ -26,6 +27,8 @@ class Shown(msgspec.Struct):
 
 def show(payload: bytes | msgspec.Raw, length: int = FULL_LENGTH) -> Shown:
     """Return at most `length` characters. A payload that is very long or invalid appears as it is stored."""
+    if reference := queue_messages.from_reference(payload):
+        return Shown("", f"A value of {reference[1]:,} bytes, stored in chunks. Read it with the Python API.")
     data = memoryview(payload)
     text, note = None, ""
     if len(data) <= min(_DECODED_SHARE * length, _DECODED_BYTES_MAX):

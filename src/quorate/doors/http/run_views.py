@@ -12,7 +12,7 @@ from quorate.doors.http.display import FULL_LENGTH, ROW_LENGTH, show
 from quorate.doors.http.routes import PAGE_COUNT, WORKFLOW_QUEUES, Action, View
 from quorate.doors.http.visitor import Visitor
 from quorate.kernel.errors import Refused, UsageError
-from quorate.services import Queue, Run, Timeline, TimelineItem, workflow_counts, workflow_page, workflows
+from quorate.services import Queue, Run, workflow_counts, workflow_page, workflows
 
 _Index = Annotated[int, msgspec.Meta(ge=0)]
 _Moment = Annotated[datetime, msgspec.Meta(tz=True)]
@@ -90,7 +90,7 @@ class OneRun(View):
     async def answer(self, visitor: Visitor) -> object:
         """Return the run."""
         info = await Run(visitor.db, self.workflow, self.id).info()
-        timeline = Timeline(visitor.db, info.address)
+        timeline = workflows.Timeline(visitor.db, info.address)
         await timeline.open()
         start = self.start or 0
         if self.start is None and not self.problems:
@@ -115,7 +115,7 @@ class OneRun(View):
         }
 
 
-def _item(item: TimelineItem) -> dict[str, object]:
+def _item(item: workflows.TimelineItem) -> dict[str, object]:
     first, last, step = item.first, item.events[-1], item.summary()
     has_value = last.type == "signalled" or (last.type == "succeeded" and step and bytes(last.data) != b"null")
     attempts = [

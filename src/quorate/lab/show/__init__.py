@@ -74,6 +74,8 @@ DEMONSTRATIONS: Final = {
     "zookeeper": ("systems:zookeeper", "a small store elects the leader of another system"),
     "kafka": ("systems:kafka", "partitions, and groups with their own positions"),
     "stellar": ("systems:stellar", "nodes choose whom they trust, and may split the network"),
+    "objects": ("objects:videos", "files in chunks that are shared, and removed when unused"),
+    "wide-rows": ("objects:wide_rows", "column families, versions and a scan of one domain"),
     "amdahl": ("store:amdahl", "speedup from 1 to 64 workers"),
     "retries": ("calls:retries", "exponential backoff with jitter"),
     "breaker": ("calls:breaker", "a circuit breaker opens and closes"),

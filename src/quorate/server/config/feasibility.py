@@ -114,9 +114,9 @@ def _why_immovable(keyspace: Keyspace) -> str:
 
 
 def covers_services(prefix: str) -> bool:
-    """Return whether a prefix of database 0 includes keys of services, or only a part of a SQL database."""
-    is_sql = re.fullmatch(r"quorate:sql:(\{[^{}]*|\{[^{}]+\}:?)?", prefix) is not None
-    return "quorate:".startswith(prefix) or (prefix.startswith("quorate:") and not is_sql)
+    """Return whether a prefix of database 0 includes keys of services, or only a part of a SQL database or bucket."""
+    is_whole = re.fullmatch(r"quorate:(sql|objects):(\{[^{}]*|\{[^{}]+\}:?)?", prefix) is not None
+    return "quorate:".startswith(prefix) or (prefix.startswith("quorate:") and not is_whole)
 
 
 def keyspace_problems(config: Config) -> Iterator[tuple[str, Refusal]]:

@@ -62,17 +62,19 @@ class JobPage(NamedTuple):
     cursor: str | None
 
 
-def _to_info(found: messages.Found) -> JobInfo:
+async def _to_info(queue: "Queue", found: messages.Found) -> JobInfo:
+    payload = await queue.payloads.load(found.payload, f"the payload of job {found.id}")
+    result = await queue.payloads.load(found.result, f"the result of job {found.id}")
     return JobInfo(
         found.id,
         found.state,
-        decode(found.payload, Any, "the payload") if found.payload else None,
+        decode(payload, Any, "the payload") if payload else None,
         found.attempt_count,
         found.error.decode(errors="replace"),
         found.priority,
         found.group.decode(errors="replace") or None,
         None if found.due_ms is None else datetime.fromtimestamp(found.due_ms / 1000, UTC),
-        None if found.result in (b"", NOT_RETURNED) else decode(found.result, Any, "the result"),
+        None if result in (b"", NOT_RETURNED) else decode(result, Any, "the result"),
     )
 
 
@@ -84,13 +86,13 @@ async def stored_job(queue: "Queue", job_id: int) -> messages.Found | None:
 async def find_job(queue: "Queue", job_id: int) -> JobInfo | None:
     """See `Queue.job`."""
     found = await stored_job(queue, check_integer(job_id, "the id of a job", 1))
-    return None if found is None else _to_info(found)
+    return None if found is None else await _to_info(queue, found)
 
 
 async def list_jobs(queue: "Queue", state: str, count_max: int, cursor: str | None) -> JobPage:
     """See `Queue.jobs`."""
     jobs, cursor = await stored_jobs(queue, state, count_max, cursor)
-    return JobPage([_to_info(job) for job in jobs], cursor)
+    return JobPage([await _to_info(queue, job) for job in jobs], cursor)
 
 
 async def stored_jobs(
@@ -108,7 +110,9 @@ async def stored_jobs(
         args = [b"QUORATE.QJOBS", queue.key, state.encode(), position, b"%d" % (count_max - len(jobs))]
         page = _PAGES.decode(await queue.db.executor.read(args, "linearizable"))
         jobs, position = jobs + page.jobs, page.cursor
-        is_full = len(jobs) >= count_max or sum(len(job.payload) for job in jobs) >= messages.BATCH_BYTES_MAX
+        is_full = (
+            len(jobs) >= count_max or sum(messages.size_of(job.payload) for job in jobs) >= messages.BATCH_BYTES_MAX
+        )
         if is_full or not position:
             return jobs, position.hex() or None
 
@@ -120,6 +124,9 @@ async def wait_for_result(queue: "Queue", job_id: int, kind: Any, timeout_s: flo
     try:
         async with asyncio.timeout(timeout_s):
             found = await _wait_for_end(queue, job_id)
+            result = await queue.payloads.load(
+                found.result if found else b"", f"the result of {title}", is_patient=True
+            )
     except TimeoutError:
         raise TimeoutError(f"{title} has not ended within {timeout_s:g} s; it continues") from None
     if found is None:
@@ -129,7 +136,7 @@ async def wait_for_result(queue: "Queue", job_id: int, kind: Any, timeout_s: flo
         raise JobFailed(error_type, message) if separator else JobFailed("WorkerLost", text)
     if found.result == NOT_RETURNED:
         raise Refused(f"{title} is done, but has no result, because its handler has committed job.tx itself")
-    return decode(found.result, kind, f"the result of {title}")
+    return decode(result, kind, f"the result of {title}")
 
 
 async def _wait_for_end(queue: "Queue", job_id: int) -> messages.Found | None:

@@ -9,10 +9,11 @@ import msgspec
 
 from quorate.client import Database, SqlConnection, Transaction, add_command
 from quorate.kernel.errors import TooLarge, UsageError
+from quorate.services.objects.payloads import Payloads, encode_large
 from quorate.services.queues.lookup import JobInfo, JobPage, find_job, list_jobs, wait_for_result
 from quorate.services.queues.worker import Handler, Worker
 from quorate.services.telemetry import observe, traceparent
-from quorate.services.values import Span, check_integer, check_name, decode, encode, to_seconds
+from quorate.services.values import PAYLOAD_BYTES_MAX, Span, check_integer, check_name, decode, to_seconds
 from quorate.store import queue_messages as messages
 
 T = TypeVar("T")
@@ -135,6 +136,7 @@ class Queue:
         self.db = db
         self.name = name
         self.key = messages.HEADER_PREFIX + b"{%b}" % name.encode()
+        self.payloads = Payloads(db, self.key)
         self.keep_results_ms = 0 if keep_results is None else _to_ms(keep_results, "keep_results", 1)
         limits = messages.Declared(_to_limit(limit, "limit"), _to_limit(group_limit, "group_limit"))
         self.limits = limits if limit or group_limit else None
@@ -160,16 +162,14 @@ class Queue:
         """Add a job and return its id.
 
         Args:
-            payload: Any value that JSON can hold, including dataclasses.
+            payload: Any value that JSON can hold, including dataclasses. Above 1 MiB it is stored in chunks.
             delay: The job is due after this time.
             key: If a job with this key is unfinished, or finished within `keep_keys`, add nothing and return its id.
             turn: Jobs with the same turn run one at a time, in the order in which they become due.
             priority: Among the jobs that are ready, higher priorities run first.
             group: Jobs with the same group, such as the name of a customer, share the `group_limit`.
         """
-        with observe("queue.put", self.name):
-            ids: list[int] = await self.db.executor.write(self._put([payload], delay, key, turn, priority, group))
-        return ids[0]
+        return (await self._put_now([payload], delay, key, turn, priority, group))[0]
 
     async def put_many(
         self,
@@ -180,9 +180,18 @@ class Queue:
         priority: int = 0,
         group: str | None = None,
     ) -> list[int]:
-        """Add up to 1,000 jobs with up to 1 MiB in total, all or none, and return their ids."""
+        """Add up to 1,000 jobs, all or none, and return their ids. Those up to 1 MiB may have 1 MiB in total."""
+        return await self._put_now(payloads, delay, None, turn, priority, group)
+
+    async def _put_now(self, payloads: Iterable[object], *options: Any) -> list[int]:
+        ids: list[int]
         with observe("queue.put", self.name):
-            ids: list[int] = await self.db.executor.write(self._put(payloads, delay, None, turn, priority, group))
+            command = self._put(tx := self.db.transaction(), payloads, *options)
+            if tx.is_empty:  # no payload is large
+                ids = await self.db.executor.write(command)
+            else:
+                tx.execute(*command)
+                [ids] = await tx.commit()
         return ids
 
     def put_in(
@@ -197,10 +206,11 @@ class Queue:
         group: str | None = None,
     ) -> None:
         """Add a job when a transaction is applied. If the queue is full, none of the transaction is applied."""
-        add_command(tx, *self._put([payload], delay, key, turn, priority, group))
+        add_command(tx, *self._put(tx, [payload], delay, key, turn, priority, group))
 
     def _put(
         self,
+        tx: Transaction | SqlConnection,
         payloads: Iterable[object],
         delay: Span,
         key: str | None,
@@ -210,7 +220,9 @@ class Queue:
     ) -> list[bytes]:
         check_integer(priority, "priority", -messages.PRIORITY_MAX, messages.PRIORITY_MAX)
         options = (_to_ms(delay, "delay"), _digest(key, "key"), _digest(turn, "turn"), priority, traceparent().encode())
-        jobs = [messages.NewJob(encode(payload, "the payload"), *options) for payload in payloads]
+        encoded = (encode_large(payload, "the payload") for payload in payloads)
+        stored = (self.payloads.store(tx, data) if len(data) > PAYLOAD_BYTES_MAX else data for data in encoded)
+        jobs = [messages.NewJob(data, *options) for data in stored]
         size_bytes = sum(len(job.payload) for job in jobs)
         if len(jobs) > messages.BATCH_COUNT_MAX or size_bytes > messages.BATCH_BYTES_MAX:
             raise TooLarge(
@@ -285,7 +297,8 @@ class Queue:
             page := await self.db.executor.read([b"QUORATE.QFAILED", self.key, cursor], "linearizable")
         ):
             for _, job_id, payload, attempts, error in page[:left_count]:
-                yield FailedJob(job_id, decode(payload, Any, "the payload"), attempts, error.decode(errors="replace"))
+                data = await self.payloads.load(payload, f"the payload of job {job_id}")
+                yield FailedJob(job_id, decode(data, Any, "the payload"), attempts, error.decode(errors="replace"))
             cursor, left_count = page[-1][0], left_count - len(page)
 
     async def retry(self, job_id: int) -> bool:

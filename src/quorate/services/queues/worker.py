@@ -22,11 +22,12 @@ from quorate.kernel.errors import (
     UsageError,
 )
 from quorate.services.executor_calls import ExecutorCalls
+from quorate.services.objects.payloads import encode_large
 from quorate.services.queues.lookup import NOT_RETURNED
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import observe
-from quorate.services.values import check_type, decode, encode
+from quorate.services.values import PAYLOAD_BYTES_MAX, check_type, decode
 from quorate.store import queue_messages as messages
 
 if TYPE_CHECKING:
@@ -215,6 +216,7 @@ class _Shift:
         self._undeclared: messages.Limits | None = None
         self._is_interrupted = self._is_over = self._is_resting = False
         self.due_ms: int | None = None
+        self._collected_at = asyncio.get_running_loop().time()
 
     @property
     def resting_with(self) -> list[asyncio.Task[None]] | None:
@@ -267,6 +269,9 @@ class _Shift:
         answered = self._answered
         taken = await self._step(max(0, worker.concurrency - len(self._tasks)))
         self._follow_notes(taken)
+        if (now := asyncio.get_running_loop().time()) - self._collected_at > messages.BLOB_GRACE_MS / 1000:
+            self._collected_at = now
+            self._queue.payloads.collect_soon()  # also what a producer has left that was killed during its upload
         if taken.deliveries and not worker.concurrency:
             self._answered = answered  # the next step gives them back, as if this reply was lost
             return
@@ -323,8 +328,9 @@ class _Shift:
                 self._db._contender() as contender,
             ):
                 is_ended = was_refused = False
+                data = await self._queue.payloads.load(delivery.payload, "the payload", is_patient=True)
                 while not is_ended:
-                    payload = decode(delivery.payload, self._worker.payload_type, "the payload", find_subclasses=True)
+                    payload = decode(data, self._worker.payload_type, "the payload", find_subclasses=True)
                     job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
                     self._jobs[delivery.id, step], job._was_refused = job, was_refused
                     try:
@@ -397,7 +403,7 @@ class _Shift:
     def _encode_result(self, result: object) -> bytes:
         """Raise Drop if a result cannot be stored: another attempt would only repeat the effects of the job."""
         try:
-            data = encode(result, "the result", self._worker.result_type)
+            data = encode_large(result, "the result", self._worker.result_type)
             decode(data, self._worker.result_type, "the result")
         except QuorateError as cause:
             raise Drop(str(cause)) from cause
@@ -405,6 +411,8 @@ class _Shift:
 
     def _keep_result(self, tx: Transaction, job_id: int, data: bytes) -> None:
         key = messages.result_key(self._queue.key, job_id)
+        if len(data) > PAYLOAD_BYTES_MAX:
+            data = self._queue.payloads.store(tx, data, keep_ms=self._queue.keep_results_ms)
         tx.execute("QUORATE.PUT", key, data, "TTL", self._queue.keep_results_ms)
 
     async def _maybe_commit(self, tx: Transaction, outcome: messages.Outcome, contender: Contender) -> bool:

@@ -34,6 +34,7 @@ from quorate.services.workflows.reactions import is_updating, on_update, wait_un
 from quorate.services.workflows.runs import Run
 from quorate.services.workflows.standard_steps import new_id, now, send_signal
 from quorate.services.workflows.steps import Attempt, current_step
+from quorate.services.workflows.timeline import Timeline, TimelineItem
 from quorate.services.workflows.worker import WorkflowWorker
 
 __all__ = [
@@ -54,6 +55,8 @@ __all__ = [
     "Step",
     "StepCancelled",
     "StepInfo",
+    "Timeline",
+    "TimelineItem",
     "Undo",
     "Workflow",
     "WorkflowWorker",

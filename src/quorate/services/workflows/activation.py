@@ -24,7 +24,6 @@ from quorate.kernel.errors import Conflict, DefiniteError, TooLarge, UsageError
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT
 from quorate.services.telemetry import traceparent, tracestate
-from quorate.services.values import decode
 from quorate.services.workflows.definitions import Child
 from quorate.services.workflows.history import INTERRUPTED, NULL, STOPPED, VALUE_BYTES_MAX, Error, Event, RunInfo
 from quorate.services.workflows.live import LiveRun
@@ -39,6 +38,7 @@ from quorate.services.workflows.records import (
     heartbeat_timer_of,
     key_of,
     timer_of,
+    to_events,
 )
 from quorate.services.workflows.steps import cancellation, failure, run_attempt
 from quorate.services.workflows.suspects import maybe_admit
@@ -175,11 +175,12 @@ class Activation:
         tx.execute("DEL", self._history, self._progress)
         self._records.append(tx, self._info.address.id, first)
         for event in reversed(unused):
-            tx.execute("LPUSH", self._inbox, msgspec.json.encode(event))
+            tx.execute("LPUSH", self._inbox, self._records.to_row(tx, self._info.address.id, event))
         await self._commit(tx)
 
     async def _maybe_take_input(self, data: bytes) -> bool:
-        tx, event = self._transaction(), decode(data, Event, "an input")
+        [event] = await self._records.load(to_events([data]), is_patient=True)
+        tx = self._transaction()
         tx.execute("LPOP", self._inbox)
         if self._interpreter.accepts(event):
             if event.type == "retried" and isinstance(call := self._interpreter.pending[event.path], Call):
@@ -314,7 +315,7 @@ class Activation:
     async def _store(self, tx: Transaction, event: Event, *, is_deferred: bool) -> None:
         """Commit the outcome of a step. A deferred one waits in the inbox, so that it starts no further steps here."""
         if is_deferred:
-            tx.execute("RPUSH", self._inbox, msgspec.json.encode(event))
+            tx.execute("RPUSH", self._inbox, self._records.to_row(tx, self._info.address.id, event))
             self._touch(tx)
             await self._commit(tx)
         else:
@@ -391,12 +392,14 @@ class Activation:
             self._records.note_children(tx, self._info.address.id, names)
             self._run.child_names = names
         for event in events:
-            if len(batch) == _CHECKPOINT_EVENT_COUNT_MAX or data_bytes + len(event.data) > VALUE_BYTES_MAX:
+            # The first event must fit, because `tx` removes it from the inbox.
+            size_bytes = min(len(event.data), VALUE_BYTES_MAX)
+            if len(batch) == _CHECKPOINT_EVENT_COUNT_MAX or data_bytes + size_bytes > VALUE_BYTES_MAX:
                 await self._append(tx, batch)
                 tx, batch, data_bytes = self._transaction(), [], 0
             self._put_jobs(tx, event)
             batch.append(event)
-            data_bytes += len(event.data)
+            data_bytes += size_bytes
         status, result, error = self._interpreter.outcome()
         # A run that was resumed replays into its former pause, and stays there until it reads that from its inbox.
         if status != "running" and (status != "paused" or events or self._interpreter.defect):

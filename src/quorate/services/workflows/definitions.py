@@ -27,7 +27,7 @@ from typing import (
 import msgspec
 
 from quorate.kernel.errors import UsageError
-from quorate.services.values import Span, check_integer, check_name, check_type, decode, encode, to_seconds
+from quorate.services.values import Span, check_integer, check_name, check_type, decode, to_seconds
 from quorate.services.workflows import arguments
 from quorate.services.workflows.history import Event, Paused, to_data
 from quorate.services.workflows.interpreter import Interpreter
@@ -206,7 +206,7 @@ class Workflow(_Definition, Generic[T, P]):
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Operation[T]:
         """Start the workflow as a child of the calling one. It is a run with its own history and undo steps."""
         current().require(self._check_result_type)
-        return current().start(Child(self), data=self.encode_arguments(args, kwargs))
+        return current().start(Child(self), data=self._encode_in_run(args, kwargs))
 
     def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> "BoundWorkflow[T]":
         """Return the workflow with its arguments, for `db.start`. They cannot clash with options such as `id`."""
@@ -217,12 +217,15 @@ class Workflow(_Definition, Generic[T, P]):
         what = f"the arguments of {self.name!r}"
 
         def to_json(value: object, name: str) -> msgspec.Raw:
-            return msgspec.Raw(encode(value, what, self._types.get(name, Any)))
+            return to_data(value, what, self._types.get(name, Any))
 
         self._check_arguments(*args, **(kwargs or {}))
         data = to_data(arguments.pack(*arguments.convert(self._signature, args, kwargs or {}, to_json)), what)
         self._decode_call(data)
         return data
+
+    def _encode_in_run(self, args: Sequence[object], kwargs: Mapping[str, object]) -> msgspec.Raw:
+        return current().checked(self.encode_arguments(args, kwargs), f"the arguments of {self.name!r}")
 
     def decode_arguments(self, data: msgspec.Raw) -> list[Any]:
         """Return the stored positional arguments as the types of the parameters."""
@@ -358,7 +361,7 @@ def answer(name: str, function: Callable[..., object]) -> None:
 
 def continue_as_new(*args: object, **kwargs: object) -> NoReturn:
     """Begin this run again with other arguments and an empty history. Its earlier steps are never undone."""
-    raise Continued(current().workflow.encode_arguments(args, kwargs))
+    raise Continued(current().workflow._encode_in_run(args, kwargs))
 
 
 def branch(function: Callable[[*Args], Awaitable[T]], *args: *Args, name: str = "branch") -> Operation[T]:

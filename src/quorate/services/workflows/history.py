@@ -5,9 +5,9 @@ from typing import Any, Final, Literal, Self, TypeAlias
 
 import msgspec
 
-from quorate.kernel.errors import QuorateError, TooLarge
+from quorate.kernel.errors import QuorateError
 from quorate.payloads import UNKNOWN, decode_for_display
-from quorate.services.values import encode
+from quorate.services.objects.payloads import encode_large
 
 Status: TypeAlias = Literal["running", "paused", "succeeded", "failed", "cancelled"]
 Kind: TypeAlias = Literal["workflow", "step", "undo", "sleep", "signal", "child", "branch", "condition", "update"]
@@ -26,7 +26,12 @@ EventType: TypeAlias = Literal[
     "restarted",  # the history was cut here. `name` is the path of the step, `attempt` the number of the restart
 ]
 
+# Above the first limit a value is stored in chunks. Both leave room for the job that carries an event.
 VALUE_BYTES_MAX: Final = 512 * 1024
+LARGE_VALUE_BYTES_MAX: Final = 64_000_000
+HAS_REFERENCE: Final = b"@"
+"""Begins a stored event whose value is in chunks. Release 08a2ed9 cannot parse it, so its worker leaves the run to
+another one. If it read the event, it would record the signal as failed."""
 NULL: Final = msgspec.Raw(b"null")
 _MESSAGE_LENGTH_MAX: Final = 1_000
 
@@ -191,8 +196,5 @@ def _summarise_one(events: list[Event]) -> StepInfo:
 
 
 def to_data(value: object, what: str, kind: Any = UNKNOWN) -> msgspec.Raw:
-    """Return a value as JSON. The limit leaves room for the job or the transaction that carries it."""
-    data = encode(value, what, kind)
-    if len(data) > VALUE_BYTES_MAX:
-        raise TooLarge(f"{what} may have at most {VALUE_BYTES_MAX:,} bytes as JSON, got {len(data):,}")
-    return msgspec.Raw(data)
+    """Return a value as JSON."""
+    return msgspec.Raw(encode_large(value, what, kind, size_max=LARGE_VALUE_BYTES_MAX))

@@ -22,6 +22,7 @@ from quorate.services.values import decode
 from quorate.services.workflows.history import (
     INTERRUPTED,
     STOPPED,
+    VALUE_BYTES_MAX,
     Error,
     Event,
     Failed,
@@ -293,6 +294,12 @@ class Interpreter:
         except UsageError as error:
             self._report_new("UsageError", str(error))
 
+    def checked(self, data: msgspec.Raw, what: str) -> msgspec.Raw:
+        """Return a value of the workflow's code. Raise TooLarge where release 08a2ed9 has done so in this history."""
+        if len(data) > VALUE_BYTES_MAX and (recorded := self._next_recorded()) is not None and not recorded.at:
+            raise TooLarge(f"{what} may have at most {VALUE_BYTES_MAX:,} bytes as JSON, got {len(data):,}")
+        return data
+
     def race(self, operations: Sequence[Operation[Any]]) -> None:
         """Note that the operations that have not ended have lost a race, unless another branch waits for them."""
         for operation in operations:
@@ -456,7 +463,7 @@ class Interpreter:
             raise
         self.require(workflow._check_result_type)
         what = f"the result of {workflow.name!r}"
-        result = to_data(await workflow.function(*args, **kwargs), what, workflow.result_type)
+        result = self.checked(to_data(await workflow.function(*args, **kwargs), what, workflow.result_type), what)
         decode(result, workflow.result_type, what)  # a run whose result cannot be read must not succeed
         return result
 

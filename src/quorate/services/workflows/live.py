@@ -78,8 +78,8 @@ class LiveRuns:
         rows: list[bytes] | None = None
         if run is not None and run.restart_count == info.restart_count:
             rows = [] if run.version == version else await records.rows_after(run_id, run.saved_count, run.last_row)
+        events = await records.load(to_events(rows or []))
         if rows is not None and run is not None and self._runs.get(info.address) is run:  # not evicted meanwhile
-            events = to_events(rows)
             self._remove(info.address).interpreter.extend(events)
             run.saved_count, run.version = run.saved_count + len(rows), version
             run.last_row = rows[-1] if rows else run.last_row
@@ -87,7 +87,7 @@ class LiveRuns:
             self.discard(info.address)
             if not (rows := await records.rows(run_id)):
                 return None
-            interpreter = Interpreter(workflow, to_events(rows), is_deferred=True)
+            interpreter = Interpreter(workflow, await records.load(to_events(rows)), is_deferred=True)
             run = LiveRun(interpreter, len(rows), rows[-1], version, info.restart_count, contextvars.copy_context())
         await replay(run.interpreter)
         return run

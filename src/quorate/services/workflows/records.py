@@ -7,6 +7,8 @@ heartbeats of signals have keys that expire. They are hashes, because release 08
 
 Each workflow may be in another Raft group. So a run reaches other runs through jobs in its own queue (`Start`,
 `Deliver`), which are part of its checkpoint and can be repeated.
+
+Events in memory and in jobs have their values. In the keys of a run, a large value is a reference to its chunks.
 """
 
 import asyncio
@@ -19,10 +21,12 @@ import msgspec
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import UsageError
+from quorate.services.objects.payloads import Payloads
 from quorate.services.queues.queue import Queue
 from quorate.services.values import check_name, decode
-from quorate.services.workflows.history import Address, Error, Event, RunInfo
+from quorate.services.workflows.history import HAS_REFERENCE, VALUE_BYTES_MAX, Address, Error, Event, RunInfo
 from quorate.services.workflows.index import Index
+from quorate.store import queue_messages as messages
 
 log = logging.getLogger("quorate.workflows")
 
@@ -81,6 +85,7 @@ class Records:
         self.db = db
         self.prefix = f"{_PREFIX}{{{tag}}}:"
         self.queue = Queue(db, tag, attempts=None, backoff=(1, 60), keep_keys=0)
+        self.payloads = self.queue.payloads = Payloads(db, self.queue.key, self._blobs_of)
         self.index = Index(workflow)
 
     def key(self, run_id: str, part: Literal["run", "history", "inbox", "progress"]) -> bytes:
@@ -117,13 +122,49 @@ class Records:
         return [None if row is None else to_info(row) for row in rows]
 
     async def history(self, run_id: str) -> list[Event]:
-        """Return the history of a run; empty if it does not exist."""
+        """Return the history of a run without loading its large values; empty if it does not exist."""
         rows, events = await self.rows(run_id), []
         for start in range(0, len(rows), _DECODED_COUNT):
             if start:
                 await asyncio.sleep(0)  # this may be the event loop of a node
             events += to_events(rows[start : start + _DECODED_COUNT])
         return events
+
+    async def load(self, events: Sequence[Event], *, is_patient: bool = False) -> list[Event]:
+        """Return stored events with their large values."""
+        loaded = list(events)
+        for index, event in enumerate(events):
+            if messages.from_reference(event.data):
+                data = await self.payloads.load(event.data, f"the value of the event {event}", is_patient=is_patient)
+                loaded[index] = msgspec.structs.replace(event, data=msgspec.Raw(data))
+        return loaded
+
+    def to_row(self, tx: Transaction, run_id: str, event: Event, *, keep_ms: int = 0) -> bytes:
+        """Return the stored form of an event. A large value is kept with the run, or for `keep_ms`."""
+        if len(event.data) > VALUE_BYTES_MAX:
+            event = msgspec.structs.replace(event, data=self._store(tx, run_id, event.data, keep_ms))
+        return HAS_REFERENCE * bool(messages.from_reference(event.data)) + msgspec.json.encode(event)
+
+    def _store(self, tx: Transaction, run_id: str, data: msgspec.Raw, keep_ms: int = 0) -> msgspec.Raw:
+        owner = b"" if keep_ms else run_id.encode()
+        return msgspec.Raw(self.payloads.store(tx, bytes(data), owner=owner, keep_ms=keep_ms))
+
+    async def _blobs_of(self, owner: bytes) -> set[bytes]:
+        """Return the large values of a run. A restart moves some from the history to the inbox, hence the snapshot."""
+        history, inbox = await self.snapshot(run_id := owner.decode())
+        rows = [*history, *inbox, await self.db.get(self.key(run_id, "run")) or b""]
+        return {found[1] for row in rows for found in messages.REFERENCE.finditer(row)}
+
+    async def snapshot(self, run_id: str) -> tuple[list[bytes], list[bytes]]:
+        """Return the stored history and inbox as they were at one moment."""
+        while rows := await self.rows(run_id):
+            async with self.db.transaction() as tx:
+                tx.execute("LRANGE", self.key(run_id, "history"), len(rows) - 1, -1)
+                tx.execute("LRANGE", self.key(run_id, "inbox"), 0, -1)
+            newer, inbox = tx.replies
+            if newer[:1] == rows[-1:]:
+                return rows + newer[1:], inbox
+        return [], []
 
     async def rows(self, run_id: str) -> list[bytes]:
         """Return the stored events of a run."""
@@ -197,7 +238,8 @@ class Records:
     def reply(self, tx: Transaction, run: Address, key: str, outcome: Event | None) -> None:
         """Store the outcome of an update; None when it is sent."""
         stored = self.reply_key(run, key)
-        tx.execute("HSET", stored, "outcome", b"" if outcome is None else msgspec.json.encode(outcome))
+        row = b"" if outcome is None else self.to_row(tx, run.id, outcome, keep_ms=_REPLY_KEEP_MS)
+        tx.execute("HSET", stored, "outcome", row)
         tx.execute("PEXPIRE", stored, _REPLY_KEEP_MS)
 
     def begin(self, tx: Transaction, info: RunInfo) -> None:
@@ -213,12 +255,12 @@ class Records:
 
     def post(self, tx: Transaction, run_id: str, event: Event) -> None:
         """Put an input into the inbox. The transaction must have read that the run has not ended."""
-        tx.execute("RPUSH", self.key(run_id, "inbox"), msgspec.json.encode(event))
+        tx.execute("RPUSH", self.key(run_id, "inbox"), self.to_row(tx, run_id, event))
         self.queue.put_in(tx, Wake(run_id), turn=run_id)
 
     def append(self, tx: Transaction, run_id: str, event: Event) -> bytes:
         """Append an event to the history, and return its stored form."""
-        row = msgspec.json.encode(event if event.at else msgspec.structs.replace(event, at=self.now()))
+        row = self.to_row(tx, run_id, event if event.at else msgspec.structs.replace(event, at=self.now()))
         tx.execute("RPUSH", self.key(run_id, "history"), row)
         return row
 
@@ -229,7 +271,8 @@ class Records:
         """
         run_id, keep_ms = info.address.id, round(info.keep_s * 1000)
         info = msgspec.structs.replace(info, ended_at=self.now() if info.has_ended else None)
-        tx.put(self.key(run_id, "run"), msgspec.json.encode(info))
+        result = self._store(tx, run_id, info.result) if len(info.result) > VALUE_BYTES_MAX else info.result
+        tx.put(self.key(run_id, "run"), msgspec.json.encode(msgspec.structs.replace(info, result=result)))
         if before is not None:
             self.index.remove(tx, before)
         self.index.add(tx, info, *(("PX", keep_ms) if info.has_ended else ()))
@@ -256,8 +299,8 @@ def to_info(data: bytes) -> RunInfo:
 
 
 def to_events(rows: Sequence[bytes]) -> list[Event]:
-    """Return stored events."""
-    return [decode(row, Event, "an event") for row in rows]
+    """Return stored events. Large values are still references; see `Records.load`."""
+    return [decode(row.removeprefix(HAS_REFERENCE), Event, "an event") for row in rows]
 
 
 def key_of(run: Address, path: str) -> str:

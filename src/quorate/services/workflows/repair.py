@@ -13,10 +13,9 @@ import msgspec
 
 from quorate.client import Transaction
 from quorate.kernel.errors import Denied, DiskFull
-from quorate.services.values import decode
-from quorate.services.workflows.history import Event, RunInfo, Status
+from quorate.services.workflows.history import RunInfo, Status
 from quorate.services.workflows.index import LIVE, expired_slots, run_id_at
-from quorate.services.workflows.records import Records, to_info
+from quorate.services.workflows.records import Records, to_events, to_info
 from quorate.store import prefix_end
 
 SWEEP_KEY_COUNT: Final = 256
@@ -32,7 +31,7 @@ async def _with_times(records: Records, info: RunInfo, unknown_start: float) -> 
     )
     if info.started_at is None:
         ended_at = round(expiry_ms / 1000 - info.keep_s, 3) if expiry_ms > 0 else None
-        started_at = (first and decode(first, Event, "an event").at) or ended_at or unknown_start
+        started_at = (first and to_events([first])[0].at) or ended_at or unknown_start
         info = msgspec.structs.replace(info, started_at=started_at, ended_at=ended_at)
     return info, expiry_ms
 

@@ -42,7 +42,7 @@ async def wait_for_reply(records: Records, run: Address, request: Event) -> Even
                 while True:
                     info = await records.info(run.id)  # first: no reply follows the end of the run
                     if row := await records.read(b"HGET", key, b"outcome"):
-                        return to_events([row])[0]
+                        return (await records.load(to_events([row])))[0]
                     if info is None or info.address != run or info.has_ended:
                         return Event("failed", error=Error("Cancelled", f"{title} has ended without an answer"))
                     if info.status == "paused":

@@ -158,7 +158,7 @@ def restart(records: Records, tx: Transaction, info: RunInfo, cut: Cut, inputs: 
     tx.delete(records.key(address.id, "inbox"))
     tx.delete(records.key(address.id, "progress"))
     for event in inputs:
-        tx.execute("RPUSH", records.key(address.id, "inbox"), msgspec.json.encode(event))
+        tx.execute("RPUSH", records.key(address.id, "inbox"), records.to_row(tx, address.id, event))
     for event in cut.timers():  # the key prevents a second timer
         if event.heartbeat_s:
             records.expect_heartbeat(tx, address, event, event.heartbeat_s)

@@ -15,7 +15,7 @@ from quorate.kernel.errors import Overloaded, Refused, Stopped, UsageError
 from quorate.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
-from quorate.services.values import Span, check_name, check_type, decode, encode, to_seconds
+from quorate.services.values import Span, check_name, check_type, decode, to_seconds
 from quorate.services.workflows import arguments, replies
 from quorate.services.workflows.definitions import AnyWorkflow, BoundWorkflow, Workflow
 from quorate.services.workflows.history import (
@@ -90,7 +90,7 @@ class Run(Generic[T]):
                     raise Paused(f"{self} is paused: {info.error}")
                 if info.error:
                     raise info.error.to_exception()
-                result: T = decode(info.result, self._result_type, f"the result of {self}")
+                result: T = decode((await self._with_result(info)).result, self._result_type, f"the result of {self}")
                 return result
             await asyncio.sleep(RETRY_S)
         raise Stopped(f"the database was closed; {self} continues")
@@ -98,8 +98,12 @@ class Run(Generic[T]):
     async def info(self) -> RunInfo:
         """Return the status of the run, why it has failed or is paused, and whether it lacks a worker."""
         if (info := await self._read(None)).status != "running":
-            return info
+            return await self._with_result(info)
         return msgspec.structs.replace(info, reason=await reason_of(self._records, self.workflow, self.id))
+
+    async def _with_result(self, info: RunInfo) -> RunInfo:
+        result = await self._records.payloads.load(info.result, f"the result of {self}")
+        return msgspec.structs.replace(info, result=msgspec.Raw(result))
 
     async def status(self) -> Status:
         """Return "running", "paused", "succeeded", "failed" or "cancelled"."""
@@ -112,14 +116,15 @@ class Run(Generic[T]):
     async def history(self) -> list[Event]:
         """Return all events of the run with their times, also signals, cancellations and restarts."""
         await self._read(None)
-        return await self._records.history(self.id)
+        return await self._records.load(await self._records.history(self.id))
 
     async def arguments(self) -> tuple[list[Any], dict[str, Any]]:
         """Return the positional and the keyword arguments of the run, as plain JSON values."""
         row = await self._records.read(b"LINDEX", self._records.key(self.id, "history"), 0)
         if row is None:
             raise Refused(f"{self} does not exist, or its retention has ended")
-        stored = decode_for_display(to_events([row])[0].data, "the arguments")
+        [first] = await self._records.load(to_events([row]))
+        stored = decode_for_display(first.data, "the arguments")
         return (stored, {}) if isinstance(stored, list) else (stored["args"], stored["kwargs"])
 
     async def export(self) -> str:
@@ -154,14 +159,8 @@ class Run(Generic[T]):
 
     async def _snapshot(self) -> tuple[list[Event], deque[Event]]:
         """Return the history and the inbox as they were at one moment."""
-        while rows := await self._records.rows(self.id):
-            async with self._db.transaction() as tx:
-                tx.execute("LRANGE", self._records.key(self.id, "history"), len(rows) - 1, -1)
-                tx.execute("LRANGE", self._records.key(self.id, "inbox"), 0, -1)
-            newer, inbox = tx.replies
-            if newer[:1] == rows[-1:]:
-                return to_events(rows + newer[1:]), deque(to_events(inbox))
-        return [], deque()
+        history, inbox = await self._records.snapshot(self.id)
+        return await self._records.load(to_events(history)), deque(await self._records.load(to_events(inbox)))
 
     async def signal(self, name: str, value: object = True, *, key: str | None = None) -> None:  # noqa: FBT002
         """Send a value to the workflow. It is kept until the workflow asks for it.
@@ -240,8 +239,8 @@ class Run(Generic[T]):
         check_type(kind, f"the result of {what}")
         timeout_s = None if timeout is None else to_seconds(timeout, "timeout")
         key = f"{self._db.executor.rng.getrandbits(128):032x}" if key is None else check_name(key, "key")
-        values = [msgspec.Raw(encode(value, f"an argument of {what}")) for value in args]
-        named = {word: msgspec.Raw(encode(value, f"an argument of {what}")) for word, value in kwargs.items()}
+        values = [to_data(value, f"an argument of {what}") for value in args]
+        named = {word: to_data(value, f"an argument of {what}") for word, value in kwargs.items()}
         data = to_data(arguments.pack(values, named), f"the arguments of {what}")
         request = Event("signalled", "", "update", name, data, key=key)
         address = (await self._read(None)).address

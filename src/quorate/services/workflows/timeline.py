@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.client import Database
-from quorate.services.workflows.history import NULL, Address, Event, StepInfo, summarise
+from quorate.services.workflows.history import HAS_REFERENCE, NULL, Address, Event, StepInfo, summarise
 from quorate.services.workflows.records import PAGE_ROW_COUNT, Records, child_address
 
 ITEM_COUNT: Final = 50
@@ -77,7 +77,7 @@ class Timeline:
             records.read(b"LLEN", records.key(self._address.id, "inbox")),
             records.read(b"LINDEX", self._key, 0),
         )
-        self.arguments = _EVENTS.decode(first).data if first else NULL
+        self.arguments = _to_event(first).data if first else NULL
 
     async def start_before(self, end: int) -> int:
         """Return the start of the page that ends in front of an index."""
@@ -119,7 +119,11 @@ class Timeline:
     async def _read(self, start: int, stop: int) -> list[tuple[int, Event]]:
         await asyncio.sleep(0)  # a local read is answered at once
         args = [b"LRANGE", self._key, b"%d" % start, b"%d" % (stop - 1)]
-        return list(enumerate(map(_EVENTS.decode, await self._records.db.executor.read(args, "local")), start))
+        return list(enumerate(map(_to_event, await self._records.db.executor.read(args, "local")), start))
+
+
+def _to_event(row: bytes) -> Event:
+    return _EVENTS.decode(row.removeprefix(HAS_REFERENCE))
 
 
 def _begins_item(event: Event) -> bool:

@@ -1,7 +1,7 @@
 """Databases: SQLite runs in the client, on immutable pages in the cluster. See docs/decisions/0040-databases.md."""
 
+from quorate.api import Location, parse_url, shared_client
 from quorate.sql.databases.connection import Database, Source, drop, names, open_
-from quorate.sql.databases.urls import Location, parse_url, shared_client
 
 open = open_  # noqa: A001
 

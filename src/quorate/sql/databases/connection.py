@@ -8,7 +8,15 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 import apsw
 
 from quorate import client
-from quorate.api import App, SyncDatabase, SyncRangeKeyspace, SyncRangeTransaction, SyncTransaction
+from quorate.api import (
+    App,
+    SyncDatabase,
+    SyncRangeKeyspace,
+    SyncRangeTransaction,
+    SyncTransaction,
+    parse_url,
+    shared_client,
+)
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, QuorateError, UsageError
 from quorate.sql import dbapi
@@ -20,7 +28,6 @@ from quorate.sql.databases.outbox import ADD, Outbox
 from quorate.sql.databases.reads import catch_up
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import cache_of, list_names, store_of
-from quorate.sql.databases.urls import parse_url, shared_client
 from quorate.sql.databases.vfs import open_engine
 from quorate.sql.dbapi.statements import Statement
 

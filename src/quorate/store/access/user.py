@@ -32,6 +32,7 @@ _SERVICES: Final = {
     "queue": "~quorate:queues:{NAME} ~quorate:queue:{NAME}:*",
     "workflow": "~quorate:workflow:{workflow.NAME}:* queue=workflow.NAME",
     "database": "~quorate:sql:{NAME}:*",
+    "bucket": "~quorate:objects:{NAME}:*",
     "stream": "~quorate:stream:{NAME}:*",
     "service": "~quorate:service:{NAME}:* ~quorate:release:{NAME}*",
 }

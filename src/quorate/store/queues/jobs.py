@@ -19,7 +19,16 @@ from quorate.kernel import Malformed
 from quorate.store.bodies import BodyCodec
 from quorate.store.queues.index import Edits, Index
 from quorate.store.queues.limits import Groups, Limiting, Waiting
-from quorate.store.queues.messages import HEADER_PREFIX, PRIORITY_MAX, NewJob, Policy, parts_prefix
+from quorate.store.queues.messages import (
+    BLOB_GRACE_MS,
+    HEADER_PREFIX,
+    PRIORITY_MAX,
+    NewJob,
+    Policy,
+    blob_prefix,
+    from_reference,
+    parts_prefix,
+)
 from quorate.store.reply import CommandError, printable
 from quorate.store.state.space import Space
 from quorate.store.state.values import Hash, List
@@ -285,6 +294,7 @@ class Jobs:
         job = Record(self.header.last_id, given, self.header.now_ms + given.delay_ms, group=group)
         if given.key:
             self.space.put(self.prefix + b"key:" + given.key, job.id.to_bytes(8))
+        self._keep_blob(job, 0)
         if len(given.payload) > _INLINE_BYTES_MAX:
             self.space.put(self._payload_key(job), given.payload)
             given.payload = b""
@@ -331,6 +341,14 @@ class Jobs:
         self.space.remove(b"%bjob:%d" % (self.prefix, job.id))
         if not job.given.payload:
             self.space.delete(self._payload_key(job))
+        self._keep_blob(job, self.space.store.time_ms + BLOB_GRACE_MS)
+
+    def _keep_blob(self, job: Record, expires_ms: int) -> None:
+        """If a job has a large payload, set the end of its lease; 0: never. Clients collect it after that."""
+        if (reference := from_reference(job.given.payload)) and self.space.store.format >= 3:
+            key = blob_prefix(self.key) + b"until:" + reference[0]
+            if self.space.value(key, bytes):
+                self.space.put(key, b"job", expires_ms)  # so a commit that is sent twice cannot put a second job
 
     def _release(self, job: Record, keep_key_ms: int) -> None:
         """Pass a job's turn on, and begin the retention of its deduplication key."""

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from quorate.store.queues.jobs import JOB_COST, Jobs, Record
-from quorate.store.queues.messages import BATCH_BYTES_MAX, BATCH_COUNT_MAX, Found, Page, result_key
+from quorate.store.queues.messages import BATCH_BYTES_MAX, BATCH_COUNT_MAX, Found, Page, result_key, size_of
 from quorate.store.reply import CommandError, printable
 
 
@@ -26,7 +26,7 @@ def list_jobs(queue: Jobs, state: bytes, cursor: bytes, count_max: int) -> Page:
         visited_count += 1
         if job is not None:
             page.jobs.append(_describe(queue, job))
-            size_bytes += len(page.jobs[-1].payload)
+            size_bytes += size_of(page.jobs[-1].payload)
     queue.space.store.spend(JOB_COST * visited_count)
     return page
 

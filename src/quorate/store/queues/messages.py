@@ -1,8 +1,9 @@
 """The arguments and replies of the queue commands, in MessagePack, and their limits."""
 
+import re
 from typing import Annotated, Final, Literal, TypeAlias
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Raw, Struct
 
 HEADER_PREFIX: Final = b"quorate:queues:"
 """The key that names a queue in commands is this prefix and `{name}`."""
@@ -13,6 +14,11 @@ CAPACITY_MAX: Final = 10_000_000
 PRIORITY_MAX: Final = 1_000
 ERROR_BYTES_MAX: Final = 1_000
 GROUP_BYTES_MAX: Final = 128
+BLOB_GRACE_MS: Final = 600_000
+"""How long a large payload outlasts its job, for clients that are reading it."""
+
+# A mark (`payloads/marks.py`), so a reader that does not know references refuses it, whatever type it expects.
+REFERENCE: Final = re.compile(rb'\[1e999,"object","([0-9a-f]{32})",([0-9]{1,12})\]')
 
 _Number: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 48)]
 _Label: TypeAlias = Annotated[bytes, Meta(max_length=64)]
@@ -43,6 +49,27 @@ def job_key(queue: bytes, job_id: int) -> bytes:
 def result_key(queue: bytes, job_id: int) -> bytes:
     """Return the key to which a worker writes the result of a job, together with the acknowledgement."""
     return b"%bresult:%d" % (parts_prefix(queue), job_id)
+
+
+def blob_prefix(queue: bytes) -> bytes:
+    """Return the prefix of the keys of large payloads; see `services/objects/payloads.py`."""
+    return parts_prefix(queue) + b"objects:"
+
+
+def to_reference(blob: bytes, size_bytes: int) -> bytes:
+    """Return what takes the place of a large payload."""
+    return b'[1e999,"object","%b",%d]' % (blob, size_bytes)
+
+
+def from_reference(payload: bytes | Raw) -> tuple[bytes, int] | None:
+    """Return the blob and the size of a large payload; None if the payload is not a reference."""
+    found = REFERENCE.fullmatch(payload)
+    return None if found is None else (bytes(found[1]), int(found[2]))
+
+
+def size_of(payload: bytes) -> int:
+    """Return the size of a payload, or of the one that it refers to."""
+    return reference[1] if (reference := from_reference(payload)) else len(payload)
 
 
 class NewJob(Struct, array_like=True, gc=False, forbid_unknown_fields=True):

@@ -1,4 +1,4 @@
-"""URLs of databases, and the client that all connections with the same URL share."""
+"""URLs of SQL databases and buckets, and the client that all connections with the same URL share."""
 
 import atexit
 import contextlib
@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote
 
-from quorate.api import SyncDatabase, connect_sync, open_sync
+from quorate.api.blocking.database import SyncDatabase, connect_sync, open_sync
 from quorate.kernel.errors import UsageError
 
 _SCHEME: Final = "quorate://"

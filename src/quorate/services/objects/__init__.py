@@ -1,0 +1,9 @@
+"""Objects: values of any size, in chunks that are named by their hash.
+
+`chunks` stores and collects them. `bucket` gives them names, and `payloads` gives them to jobs and runs.
+"""
+
+from quorate.services.objects.bucket import Bucket, Content, ObjectInfo, ObjectPage, ObjectReader, Upload, pieces_of
+from quorate.services.objects.chunks import CHUNK_BYTES
+
+__all__ = ["CHUNK_BYTES", "Bucket", "Content", "ObjectInfo", "ObjectPage", "ObjectReader", "Upload", "pieces_of"]
