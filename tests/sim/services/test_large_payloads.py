@@ -179,6 +179,19 @@ def test_a_commit_that_comes_after_the_lease_of_its_upload_is_refused(small, pau
     run(main)
 
 
+def test_an_upload_that_is_repeated_after_a_lost_reply_counts_each_chunk_once(small):
+    async def main(db):
+        db.queue("q").put_in(tx := db.transaction(), large(1))
+        [attachment] = tx.participants.values()
+        for _ in range(2):
+            attachment.stored_count = 0
+            await attachment.prepare()
+        await settle()
+        assert await stored(db) == 0
+
+    run(main)
+
+
 def test_the_values_of_a_run_stay_until_its_retention_ends(small):
     async def main(db):
         first = await db.start(parent, large("a"), end="!", id="p")

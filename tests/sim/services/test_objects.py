@@ -9,6 +9,7 @@ import random
 
 import pytest
 
+from quorate.client import Transaction
 from quorate.kernel.errors import Corrupt, OperationError, Refused, UsageError
 from quorate.lab.campaigns import Fleet
 from quorate.server import Keyspace, Placement
@@ -210,26 +211,29 @@ def test_a_collector_that_has_listed_an_upload_spares_it_after_its_commit():
 
 
 @pytest.mark.parametrize("keyspaces", [None, RANGES], ids=["default", "ranges"])
-def test_a_chunk_is_reused_at_every_moment_of_its_collection(keyspaces, monkeypatch):
+@pytest.mark.parametrize("slow_one", ["upload", "collector"])
+def test_a_chunk_survives_if_it_is_reused_during_its_collection(keyspaces, slow_one, monkeypatch):
+    """One of the two does all its work between the reads and the commit of the other."""
     monkeypatch.setattr(chunks.Chunks, "collect_soon", lambda _: None)
+    commit, waiting = Transaction.commit, []
+
+    async def commit_late(tx):
+        if waiting:
+            await waiting.pop()
+        return await commit(tx)
 
     async def main(db, bucket):
-        async def put_after(number):
-            await asyncio.sleep(number * 0.001)
-            await bucket.put(str(number), b"%4d" % number)
-
-        for number in range(20):
-            await bucket.put("old", b"%4d" % number)
-            await db.run(lambda tx: retire_now(tx, bucket))
-            await asyncio.sleep(0.01)
-            await asyncio.gather(put_after(number), bucket.collect())
+        await bucket.put("old", b"same")
+        await bucket.delete("old")
+        await asyncio.sleep(GRACE_S + 1)
+        work = {"upload": bucket.put("new", b"same"), "collector": bucket.collect()}
+        slow = work.pop(slow_one)
+        waiting.extend(work.values())
+        await slow
+        assert await bucket.get("new") == b"same"
         await check_stored(db, bucket)
 
-    async def retire_now(tx, bucket):
-        stored = await tx.get(key := bucket._key("old"), buckets._Stored)
-        bucket._chunks.retire(tx, stored.blob.encode(), 0.001)
-        tx.delete(key)
-
+    monkeypatch.setattr(Transaction, "commit", commit_late)
     run(main, keyspaces=keyspaces)
 
 
