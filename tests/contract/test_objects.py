@@ -9,6 +9,7 @@ import random
 import subprocess
 import sys
 import zipfile
+from pathlib import Path
 
 import dask.dataframe
 import fsspec
@@ -176,5 +177,6 @@ print([line.split()[1] for line in open("/proc/self/status") if line.startswith(
 def test_a_gigabyte_needs_constant_memory(make_cluster):
     (cluster := make_cluster(1)).start()
     peak_mib = int(subprocess.check_output([sys.executable, "-c", GIGABYTE, cluster.url], timeout=550)) // 1024
-    print(f"peak memory of the client: {peak_mib} MiB")
+    status = Path(f"/proc/{cluster.nodes[1].process.pid}/status").read_text().splitlines()
+    print(f"peak memory of the client: {peak_mib} MiB; the node:", [one for one in status if one[:3] in ("VmH", "Rss")])
     assert peak_mib < 150
