@@ -8,7 +8,9 @@ import itertools
 import os
 import random
 import socket
+import sys
 import time
+import types
 from typing import Any
 
 import pytest
@@ -94,3 +96,19 @@ def test_plain_objects_hash_by_birth() -> None:
 
     assert max(on_host(program)) <= 1
     assert [before[key] for key in before] + [after[key] for key in after] == ["before", "after"]
+
+
+def test_a_lazy_proxy_in_a_module_is_not_evaluated(monkeypatch):
+    """Django's settings raise an error at their first use, unless they are configured."""
+
+    class Lazy:
+        @property
+        def __class__(self):
+            raise LookupError("not configured")
+
+    async def program():
+        return socket.gethostname()
+
+    monkeypatch.setitem(sys.modules, "lazy_settings", module := types.ModuleType("lazy_settings"))
+    module.settings = Lazy()
+    assert on_host(program) == "a"

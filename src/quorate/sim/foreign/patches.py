@@ -95,7 +95,8 @@ def _rebind(table: dict[int, tuple[Any, Any]], names: set[str], undo: list[Calla
                 undo.append(partial(space.__setitem__, name, value))
             elif type(value) is types.FunctionType:
                 _rebind_defaults(value, table, undo)
-            elif isinstance(value, type) and value.__module__ == module_name:
+            # By `type`, because `isinstance` would run the code of a lazy proxy, such as Django's settings.
+            elif issubclass(type(value), type) and value.__module__ == module_name:
                 _rebind_class(value, table, undo)
 
 
