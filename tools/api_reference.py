@@ -15,6 +15,7 @@ MODULES = (
     ".sync",
     ".services.workflows",
     ".services",
+    ".services.objects",
     ".client",
     ".sql",
     ".testing",

@@ -31,7 +31,7 @@ def test_topics_share_a_command_only_if_they_are_the_same_concept():
     for chapter in tour.select("all").values():
         for name, topic in chapter.topics.items():
             topics[topic.command].add(name)
-    shared = [names for names in topics.values() if len(names - {"bigtable", "netflix"}) > 1]
+    shared = [names for names in topics.values() if len(names) > 1]
     assert shared == [{"peer-to-peer", "bittorrent"}]
 
 

@@ -28,7 +28,7 @@ EventType: TypeAlias = Literal[
 
 # Above the first limit a value is stored in chunks. Both leave room for the job that carries an event.
 VALUE_BYTES_MAX: Final = 512 * 1024
-LARGE_VALUE_BYTES_MAX: Final = 64_000_000
+LARGE_VALUE_BYTES_MAX: Final = 63 << 20
 HAS_REFERENCE: Final = b"@"
 """Begins a stored event whose value is in chunks. Release 08a2ed9 cannot parse it, so its worker leaves the run to
 another one. If it read the event, it would record the signal as failed."""
