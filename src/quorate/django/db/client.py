@@ -9,6 +9,7 @@ from django.db.backends.base.client import BaseDatabaseClient
 from quorate.django.locations import locate_database
 
 _LOGIN: Final = ("user", "password")
+_TLS: Final = ("authority", "certificate", "key")
 
 
 class DatabaseClient(BaseDatabaseClient):
@@ -22,5 +23,6 @@ class DatabaseClient(BaseDatabaseClient):
     ) -> tuple[list[str], dict[str, str]]:
         """Return the command and its environment, which has the password, because all users can read arguments."""
         location = locate_database(settings_dict)
-        login = {f"QUORATE_{word.upper()}": text for word, text in location.options.items() if word in _LOGIN}
+        # Empty values hide the caller's variables, which Django itself ignores and which may be for another cluster.
+        login = {f"QUORATE_{word.upper()}": location.options.get(word, "") for word in _LOGIN + _TLS}
         return [sys.executable, "-P", "-m", "quorate", "sql", location.url_without(*_LOGIN), *parameters], login

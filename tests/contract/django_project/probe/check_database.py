@@ -105,4 +105,6 @@ class Settings(SimpleTestCase):
         one = wrapper("quorate://ann@127.0.0.1:1/shop", PASSWORD="a&b c")
         args, environment = one.client.settings_to_cmd_args_env(one.settings_dict, ["SELECT 1"])
         assert args[-3:] == ["sql", "quorate://127.0.0.1:1/shop", "SELECT 1"]
-        assert environment == {"QUORATE_USER": "ann", "QUORATE_PASSWORD": "a&b c"}
+        # The TLS files of another cluster, from the caller's environment, must not apply.
+        hidden = dict.fromkeys(["QUORATE_AUTHORITY", "QUORATE_CERTIFICATE", "QUORATE_KEY"], "")
+        assert environment == {"QUORATE_USER": "ann", "QUORATE_PASSWORD": "a&b c", **hidden}
