@@ -11,7 +11,7 @@ import hiredis
 from quorate.client.tracing import request_span
 from quorate.deprecated import warn_deprecated
 from quorate.env import Address, Streams
-from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable, from_code
+from quorate.kernel.errors import ConnectionLost, QuorateError, Refused, TimedOut, Unreachable, from_code
 
 NO_REPLY = object()
 """Returned by the parser while a reply is incomplete."""
@@ -79,8 +79,10 @@ class Connection(asyncio.Protocol):
             raise Unreachable(f"no node answers at {address}: {cause}") from cause
         try:
             await connection.request(hello(user, password))
-        except BaseException:
+        except BaseException as cause:
             connection.close()
+            if isinstance(cause, Refused) and str(cause).startswith("HELLO must be called"):  # the text of Redis
+                raise Refused(f"{address} requires a login, but no password was given") from None
             raise
         return connection
 

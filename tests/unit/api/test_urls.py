@@ -26,6 +26,8 @@ def test_a_client_and_an_app_log_in_with_the_url(monkeypatch):
             assert await get(quorate.connect(f"quorate://default@{at}", password=PASSWORD)) == b"value"
             with pytest.raises(QuorateError, match="invalid username-password"):
                 await get(quorate.connect(f"quorate://ann:{ENCODED}@{at}"))
+            with pytest.raises(QuorateError, match="no password was given"):
+                await get(quorate.connect(f"quorate://{at}"))
             monkeypatch.setenv("QUORATE_PASSWORD", "of another cluster")
             app = quorate.App("quorate://127.0.0.1:1", password="also of another cluster")
             app._connection.use_url(f"quorate://default:{ENCODED}@{at}")
