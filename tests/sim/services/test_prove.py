@@ -266,6 +266,13 @@ def test_wrong_input_is_explained() -> None:
             call()
 
 
+@pytest.mark.parametrize("name", ["book", "order"])
+def test_a_missing_scenario_is_named(name: str) -> None:
+    Path("prove_shop.py").unlink()
+    with pytest.raises(UsageError, match=rf"{name} = Scenario.* into prove_shop\.py"):
+        prove(f"shop.py:{name}")
+
+
 def test_the_page_on_locks_shows_the_comparison() -> None:
     header, *rows = (f"| {' | '.join(row)} |\n" for row in compare_locks())
     page = (ROOT / "docs" / "services" / "locks.md").read_text(encoding="utf-8")

@@ -110,6 +110,8 @@ class Source:
         self.setup = top.name if isinstance(top, _Function) and top is not node else ""
         self.line = node.lineno
         self.kind = _guess_kind(node)
+        # The default scenario gives a handler one job, and any other function no arguments.
+        self._needs_inputs = isinstance(node, _Function) and self.kind != "queue" and _has_required_input(node.args)
         instrument = _Instrument()
         self._code = compile(ast.fix_missing_locations(instrument.visit(tree)), self.path, "exec")
         self.awaits = instrument.awaits
@@ -133,6 +135,11 @@ class Source:
     def scenario(self) -> Scenario:
         """Return the scenario with the name of the target in prove_FILE.py; the default if that file is missing."""
         path = self.path.with_name(f"prove_{self.path.name}")
+        if self._needs_inputs and not path.exists():
+            raise UsageError(
+                f"{self.name} needs arguments; write `{self.name} = Scenario(inputs=[…])` into {path.name}, "
+                "next to its file (see docs/prove.md)"
+            )
         try:
             found = runpy.run_path(str(path)).get(self.name) if path.exists() else Scenario()
         except Exception as cause:
@@ -150,6 +157,11 @@ class Source:
         self._module_names.add(module.__name__)
         exec(self._code, vars(module))
         return vars(module)
+
+
+def _has_required_input(parameters: ast.arguments) -> bool:
+    positional = [*parameters.posonlyargs, *parameters.args]
+    return any(one.arg != "db" for one in positional[: len(positional) - len(parameters.defaults)])
 
 
 def _guess_kind(node: _Function | ast.ClassDef) -> str:
