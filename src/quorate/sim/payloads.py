@@ -36,7 +36,7 @@ class Decoder:
         self._is_grpc = False
 
     def describe(self, payload: bytes) -> str:
-        """Return the messages that a packet completes, as one line. Never raises."""
+        """Return the messages that a packet completes, as one line; "…" for other parts. Never raises."""
         if not payload:
             return "FIN"
         data, self._pending = self._pending + payload, b""
@@ -50,9 +50,11 @@ class Decoder:
                     self._pending = data[start:]
                 else:
                     self._read = _read_rest
-                texts.append(printable(data[max(start, len(data) - len(payload)) :]))
+                # A part of a binary message is not readable. The packet that completes it shows the whole message.
+                is_binary_part = self._pending and self._read != self._read_any
+                texts.append("…" if is_binary_part else printable(data[max(start, len(data) - len(payload)) :]))
                 break
-        return "; ".join(filter(None, texts))[:TEXT_BYTES_MAX]
+        return "; ".join(filter(None, texts))[:TEXT_BYTES_MAX] or "…"
 
     def _read_any(self, reader: BytesIO) -> str:
         data, start = reader.getvalue(), reader.tell()

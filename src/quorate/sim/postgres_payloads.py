@@ -10,7 +10,7 @@ from quorate.sim.payloads import Decoder, _take, printable
 
 PORT: Final = 5432
 _OF_CLIENT: Final = {b"X": "terminate", b"d": "copy data", b"c": "copy done", b"f": "copy failed"}
-_OF_SERVER: Final = {b"R": "logged in", b"1": "prepared", b"G": "ready to copy", b"d": "copy data", b"s": "more rows"}
+_OF_SERVER: Final = {b"R": "logged in", b"1": "prepared", b"G": "ready to copy", b"d": "copy data", b"s": "row limit"}
 
 
 def decoder_for(stream: Any) -> Decoder:

@@ -10,6 +10,7 @@ import pytest
 from quorate.kernel.errors import UsageError
 from quorate.sim import FaultSchedule, Heal, Mix, Observer, Partition, Planned, Setup, World, campaign, settings
 from quorate.sim.payloads import Decoder
+from quorate.sim.postgres_payloads import PORT, decoder_for
 
 pytestmark = pytest.mark.usefixtures("patched_once")
 
@@ -41,6 +42,12 @@ def test_packets_are_decoded_and_damaged_ones_do_no_harm(packets: list[bytes], t
     for _ in range(50):
         damaged = [bytes(dice.randrange(256) if dice.random() < 0.05 else byte for byte in one) for one in packets]
         assert all(map(Decoder().describe, damaged))
+
+
+def test_parts_of_messages_are_neither_garbled_nor_blank() -> None:
+    decoder = decoder_for((("postgres", PORT), ("shop", 40_000)))
+    assert [decoder.describe(part) for part in (b"C\0\0\0\nB", b"EGIN\0")] == ["…", "BEGIN"]
+    assert Decoder().describe(b"\n") == "…"
 
 
 def test_a_long_run_is_shown_around_its_faults_and_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
