@@ -4,8 +4,11 @@ No I/O, so every host, real or simulated, shares this code.
 """
 
 from collections import deque
+from typing import Final
 
 from quorate.kernel.effects import Deliver, Effect, Persist, Send
+
+_HELD: Final = (Send, Deliver)
 
 
 class Outbox:
@@ -36,16 +39,16 @@ class Outbox:
         if self.persisted_count == self.persist_count:
             # Fast path for the most common case: no write is in flight and this step adds none.
             for effect in effects:
-                if isinstance(effect, Persist):
+                if type(effect) is Persist:
                     break
             else:
                 return effects
         now: list[Effect] = []
         for effect in effects:
-            if isinstance(effect, Persist):
+            if type(effect) is Persist:
                 self.persist_count += 1
                 now.append(effect)
-            elif self.persisted_count < self.persist_count and isinstance(effect, Send | Deliver) and not effect.eager:
+            elif self.persisted_count < self.persist_count and isinstance(effect, _HELD) and not effect.eager:
                 self._held.append((self.persist_count, effect))
             else:
                 now.append(effect)

@@ -91,13 +91,12 @@ class Shell(ABC, Generic[M]):
             elif type(effect) is SetTimer:
                 self._set_timer(effect.timer, later(now, effect.after) if effect.after > 0 else now)
             else:
-                match effect:
-                    case Deliver(output):
-                        self._deliver(output)
-                    case Persist(records):
-                        self._persist(records)
-                    case CancelTimer(timer):
-                        self._cancel_timer(timer)
+                if type(effect) is Deliver:
+                    self._deliver(effect.output)
+                elif type(effect) is Persist:
+                    self._persist(effect.records)
+                elif type(effect) is CancelTimer:
+                    self._cancel_timer(effect.timer)
                 if self._life != life:
                     return
 

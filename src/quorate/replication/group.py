@@ -383,19 +383,23 @@ class Group:
 
     def on_output(self, output: Output) -> None:
         """Handle an output of the machine."""
+        if type(output) is Committed:
+            self.commit_index = output.entries[-1].index
+            self._turn.ask()  # before the work, so that it counts for the length of the turn
+            self.applying.entries.extend(output.entries)
+            self._apply()
+        elif type(output) is Proposed:
+            self._on_proposed(output.token, output.epoch)
+        elif type(output) is ReadReady:
+            if self.reads.on_ready(output.token, output.index):
+                self.serve_reads()
+        else:
+            self._on_rare_output(output)
+
+    def _on_rare_output(self, output: Output) -> None:
         match output:
-            case Committed(entries):
-                self.commit_index = entries[-1].index
-                self._turn.ask()  # before the work, so that it counts for the length of the turn
-                self.applying.entries.extend(entries)
-                self._apply()
-            case Proposed(token, _first_index, epoch):
-                self._on_proposed(token, epoch)
             case Refused(token, _leader, reason):
                 self._on_refused(token, reason)
-            case ReadReady(token, index):
-                if self.reads.on_ready(token, index):
-                    self.serve_reads()
             case ReadFailed(token):
                 self.reads.on_failed(token)
             case RoleChanged(role, epoch, leader):
@@ -454,9 +458,9 @@ class Group:
         """Apply entries for at most one turn's time, and serve the reads that waited for them."""
         if self.is_paused or self._budget.spent_by:
             return
-        began_at, has_work = self.env.clock.now(), bool(self.applying)
-        until = began_at + TURN_TIME
-        while self.applying:
+        began_at = now = self.env.clock.now()
+        had_work = has_work = bool(self.applying)
+        while has_work:
             try:
                 applied = self.applying.step()
             except StorageError as cause:
@@ -467,12 +471,13 @@ class Group:
                 return
             if applied is not None:
                 self._on_applied(applied)
-            if self.env.clock.now() > until or self.state.element_count > TURN_ELEMENT_COUNT:
+            now, has_work = self.env.clock.now(), bool(self.applying)
+            if now - began_at > TURN_TIME or self.state.element_count > TURN_ELEMENT_COUNT:
                 self._budget.spent_by = "entries"
                 break
-        if has_work:
-            self._timings.record("apply", self.env.clock.now() - began_at)
-        if self.applying or self._commands or self._budget.spent_by:
+        if had_work:
+            self._timings.record("apply", now - began_at)
+        if has_work or self._commands or self._budget.spent_by:
             self._turn.ask()
         self.serve_reads()
 

@@ -131,7 +131,7 @@ class Host(Shell[Any]):  # Any: the machine of one protocol
         self._links.send(to, Kind.MESSAGE, self._last_payload)
 
     def _persist(self, records: tuple[Record, ...]) -> None:
-        ordinal = self._log.append(self.group, [self._records.encode(record) for record in records])
+        ordinal = self._log.append(self.group, list(map(self._records.encode, records)))
         self._ordinals.append(ordinal)
         self._on_persist(records, ordinal)
 

@@ -146,6 +146,8 @@ class Reads:
 
     def serve(self, applied_index: int) -> None:
         """Serve, in order, the reads whose barrier is applied, for at most one turn's work."""
+        if not self._batches:
+            return
         wall_ms = self._clock.wall_ns() // 1_000_000
         while self._batches and not self._budget.spent_by:
             batch = self._batches[0]

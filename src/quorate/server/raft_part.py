@@ -20,6 +20,8 @@ from quorate.protocols.ordering import (
     Entry,
     PeerBusy,
     PeerLost,
+    Proposed,
+    ReadReady,
     Replicator,
     SnapshotMarker,
     TransferLeadership,
@@ -283,10 +285,10 @@ class Replica(Part):
     def _on_output(self, output: Output) -> None:
         had_leader = self.group.leader is not None
         self._tentative.on_output(output)
-        if isinstance(output, Committed):
+        if type(output) is Committed:
             if self.on_committed is not None:
                 self.on_committed(output.entries)
-        else:
+        elif type(output) not in (Proposed, ReadReady):
             self.news.note(output, had_leader=had_leader)
 
     def _on_persist(self, records: tuple[Record, ...], ordinal: int) -> None:

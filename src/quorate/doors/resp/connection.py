@@ -175,13 +175,13 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Process received bytes. Every complete request is in flight, waiting or answered when this returns."""
-        server = self.server
-        server.received_bytes += len(data)
+        server, size_bytes = self.server, len(data)
+        server.received_bytes += size_bytes
         if self._final is not None or self.transport is None:
             return
         if self._input_bytes > _COUNTED_BYTES:
             self.report_memory()
-        self._input_bytes += len(data)
+        self._input_bytes += size_bytes
         self.last_received_ns = self._turn_began_ns = server.clock.now()
         self._in_turn = True
         requests = self.parser.take_whole(data)

@@ -37,8 +37,8 @@ class Leading(RaftState):
             self._answer(Proposed(call.token, first_index, self.term))
 
     def _is_overloaded(self, role: Leader, payloads: tuple[bytes, ...]) -> bool:
-        added_bytes = sum([len(payload) for payload in payloads])
-        return role.uncommitted_bytes > 0 and (self.config.uncommitted_bytes_max < role.uncommitted_bytes + added_bytes)
+        held_bytes = role.uncommitted_bytes
+        return held_bytes > 0 and self.config.uncommitted_bytes_max < held_bytes + sum(map(len, payloads))
 
     def _append_own(self, role: Leader, kind: int, payloads: tuple[bytes, ...]) -> None:
         """Append entries of this term and start to write them; the caller sends them in parallel."""
@@ -65,10 +65,8 @@ class Leading(RaftState):
     def _send_entries(self, role: Leader, peer: NodeId, progress: Progress, shared: Shared) -> bool:
         """Send one peer its missing entries, as far as its window allows; return whether anything was sent."""
         phase = progress.phase
-        if isinstance(phase, Probe) and not phase.is_waiting:
-            return self._send_probe(role, peer, progress)
         if not isinstance(phase, Replicate):
-            return False
+            return isinstance(phase, Probe) and not phase.is_waiting and self._send_probe(role, peer, progress)
         config = self.config
         sent = False
         while progress.next_index <= self.log.last_index:
@@ -175,19 +173,14 @@ class Leading(RaftState):
             self._note_refusal(role, sender, progress, message)
             return False
         is_news = progress.matched(message.match_index, role.round)
-        match progress.phase:
-            case Probe():
-                # The answer to the current probe, or a match right before `next_index` (after an installed snapshot).
-                if progress.since_round <= message.round or (
-                    is_news and progress.next_index == message.match_index + 1
-                ):
-                    progress.phase = Replicate()
-            case Replicate():
-                pass
-            case Snapshotting():
-                # Use the index that the peer reports, because it may have installed a newer or older snapshot.
-                if self.log.base_index < progress.next_index and is_news:
-                    progress.phase = Replicate()
+        kind = type(progress.phase)
+        if kind is Probe:
+            # The answer to the current probe, or a match right before `next_index` (after an installed snapshot).
+            if progress.since_round <= message.round or (is_news and progress.next_index == message.match_index + 1):
+                progress.phase = Replicate()
+        elif kind is Snapshotting and is_news and self.log.base_index < progress.next_index:
+            # Use the index that the peer reports, because it may have installed a newer or older snapshot.
+            progress.phase = Replicate()
         return is_news
 
     def _note_refusal(self, role: Leader, sender: NodeId, progress: Progress, message: AppendResult) -> None:
@@ -225,6 +218,8 @@ class Leading(RaftState):
         §5.4.2, Figure 8: a later leader can overwrite an entry of an older term even if a majority has it. So replicas
         are counted only for entries of the leader's own term, which also commit all earlier entries.
         """
+        if self.commit_index == self.log.last_index:
+            return False
         reached = self._replicated_index(role)
         if reached <= self.commit_index or not self._may_commit(role, reached):
             return False
@@ -261,7 +256,7 @@ class Leading(RaftState):
             if not isinstance(progress.phase, Replicate) or self._send_entries(role, peer, progress, shared):
                 continue
             is_awaited = progress.awaited_index > 0
-            if progress.awaited_index <= self.commit_index:
+            if is_awaited and progress.awaited_index <= self.commit_index:
                 progress.awaited_index = LogIndex(0)
             if (is_awaited or self.config.notify_commit) and self.log.base_index < progress.next_index:
                 key = (progress.next_index, 0)

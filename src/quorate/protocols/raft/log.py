@@ -12,8 +12,8 @@ from quorate.protocols.raft.records import Append
 class RaftLog(msgspec.Struct):
     """The entries after a base index, the newest checkpoint, and the configurations of both.
 
-    Invariants: `base_index <= snapshot.index <= last_index`; entries are contiguous and their terms never fall;
-    `configurations` has the one of the snapshot, then one per CONFIGURATION entry after the snapshot.
+    Invariants: `base_index <= snapshot.index <= last_index == base_index + len(entries)`; entries are contiguous and
+    their terms never fall; `configurations` has the one of the snapshot, then one per CONFIGURATION entry after it.
     """
 
     # The newest checkpoint of the state machine.
@@ -25,17 +25,17 @@ class RaftLog(msgspec.Struct):
     # (index, configuration), ascending. The last one is in force: a configuration takes effect as soon as it is in the
     # log (§6), and is reverted if its entry is truncated.
     configurations: list[tuple[LogIndex, Configuration]]
+    # Index of the last entry, including compacted ones. A field, because a write reads it some thirty times.
+    last_index: LogIndex = LogIndex(0)
+
+    def __post_init__(self) -> None:
+        self.last_index = LogIndex(self.base_index + len(self.entries))
 
     @classmethod
     def empty(cls, configuration: Configuration) -> "RaftLog":
         """Return the log of a new node."""
         marker = SnapshotMarker(LogIndex(0), 0, configuration)
         return cls(marker, LogIndex(0), 0, [], [(LogIndex(0), configuration)])
-
-    @property
-    def last_index(self) -> LogIndex:
-        """Index of the last entry, including compacted ones."""
-        return LogIndex(self.base_index + len(self.entries))
 
     @property
     def last_term(self) -> int:
@@ -97,6 +97,7 @@ class RaftLog(msgspec.Struct):
         assert entries[0].index == self.last_index + 1, "a log has no gaps"
         assert self.last_term <= entries[0].epoch, "terms never fall along a log"
         self.entries.extend(entries)
+        self.last_index = entries[-1].index
         for entry in entries:
             if entry.kind == CONFIGURATION:
                 self.configurations.append((entry.index, CONFIGURATIONS.decode(entry.payload)))
@@ -105,6 +106,7 @@ class RaftLog(msgspec.Struct):
         """Remove all entries from an index on. Complexity: O(entries removed)."""
         assert self.snapshot.index < first_index, "entries covered by a checkpoint are committed"
         del self.entries[first_index - self.base_index - 1 :]
+        self.last_index = LogIndex(self.base_index + len(self.entries))
         while self.configurations[-1][0] >= first_index:
             self.configurations.pop()
 
@@ -113,6 +115,8 @@ class RaftLog(msgspec.Struct):
 
         Complexity: O(overlap).
         """
+        if entries[0].index == self.last_index + 1:
+            return 0
         overlap = min(self.last_index - entries[0].index + 1, len(entries))
         for offset in range(overlap):
             if not self.has(entries[offset].index, entries[offset].epoch):
@@ -157,7 +161,7 @@ class RaftLog(msgspec.Struct):
         """Replace the whole log by a snapshot."""
         self.snapshot = marker
         self.base_index, self.base_term = marker.index, marker.epoch
-        self.entries = []
+        self.entries, self.last_index = [], marker.index
         self.configurations = [(marker.index, marker.configuration)]
 
     def replay_marker(self, marker: SnapshotMarker, *, trailing_entry_count: int, trailing_bytes_max: int) -> None:
@@ -176,7 +180,7 @@ class RaftLog(msgspec.Struct):
             # The log was written again after compaction: these are the entries kept before the marker. The first
             # becomes the base.
             self.base_index, self.base_term = entries[0].index, entries[0].epoch
-            self.entries = list(entries[1:])
+            self.entries, self.last_index = list(entries[1:]), entries[-1].index
             self._find_configurations()
             return
         if entries[0].index <= self.last_index:

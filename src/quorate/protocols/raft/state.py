@@ -264,7 +264,7 @@ class RaftState(Replicator):
         """Report a new role, term or leader to the host. Eager: it makes no promise."""
         # Called at every step, so without the properties `role_name` and `leader`.
         role, kind = self.role, type(self.role)
-        leader = role.leader if isinstance(role, Follower) else self.node if kind is Leader else None
+        leader = role.leader if type(role) is Follower else self.node if kind is Leader else None
         current = (ROLE_NAMES[kind], self.term, leader)
         if current != self._announced:
             self._announced = current
@@ -279,7 +279,7 @@ class RaftState(Replicator):
 
     def _deliver_committed(self) -> None:
         """Deliver the entries that are committed and on this node's own disk."""
-        reached = LogIndex(min(self.commit_index, self.durable_index))
+        reached = min(self.durable_index, self.commit_index)
         if reached <= self.delivered_index:
             return
         entries = self.log.slice(self.delivered_index + 1, reached)
@@ -395,4 +395,7 @@ class RaftState(Replicator):
 
 def entries_bytes(entries: tuple[Entry, ...]) -> int:
     """Return the payload bytes of entries. Complexity: O(n)."""
-    return sum([len(entry.payload) for entry in entries])
+    total = 0
+    for entry in entries:
+        total += len(entry.payload)
+    return total

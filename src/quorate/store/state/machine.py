@@ -268,8 +268,8 @@ class KeyValueStore:
         self.is_querying = True
         self._command_element_count = 0
         self.element_count += LOOKED_UP
-        if wall_ms:
-            self.horizon_ms = max(self.horizon_ms, wall_ms + self.log_time.offset_ms)
+        if wall_ms and (horizon_ms := wall_ms + self.log_time.offset_ms) > self.horizon_ms:
+            self.horizon_ms = horizon_ms
         try:
             return self.run(command)
         except NeedsLogError:

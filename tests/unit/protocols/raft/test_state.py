@@ -109,7 +109,7 @@ def test_a_leader_without_a_committed_entry_is_noticed() -> None:
     cluster.settle()
     history = ClusterHistory()
     check_cluster([cluster.machine(2)], history)
-    del cluster.machine(1).log.entries[1:]
+    cluster.machine(1).log.truncate(LogIndex(2))
     cluster.machine(1).commit_index = LogIndex(1)
     with pytest.raises(InvariantBroken, match="leader completeness"):
         check_cluster([cluster.machine(1)], history)
