@@ -46,6 +46,7 @@ class QuorateSystem(StartedSystem):
         settings: str = "",
         timeout_s: float = 1.0,
         has_carts: bool = False,
+        has_admin: bool = True,
     ) -> None:
         super().__init__("quorate" if design == "raft" else design, timeout_s=timeout_s)
         self._extra = extra + (CARTS if has_carts else "")
@@ -53,7 +54,9 @@ class QuorateSystem(StartedSystem):
         self._listen: dict[NodeId, str] = {}
         self.has_carts = has_carts
         self.design = Design.parse(design)
-        table = {"by": self.design.name, **self.design.options}
+        # Benchmarks also start the first release, which knows neither `replication` nor `admin_password`.
+        settings += f'admin_password = "{_ADMIN_PASSWORD}"\n' if has_admin else ""
+        table = {} if design == "raft" else {"by": self.design.name, **self.design.options}
         self._settings = settings + "".join(f"replication.{key} = {value!r}\n" for key, value in table.items())
 
     async def setup(self, directory: Path, nodes: Sequence[NodeId], links: Links) -> None:
@@ -131,7 +134,6 @@ def _configuration(
         f"node = {node}",
         'cluster = "trial"',
         f'data = "{home}"',
-        f'admin_password = "{_ADMIN_PASSWORD}"',
         "[listen]",
         f'peer = "{peer}"',
         f'redis = "{doors[node]}"',
