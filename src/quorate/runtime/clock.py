@@ -5,24 +5,26 @@ import time
 from collections.abc import Callable
 
 from quorate.env import Timer
-from quorate.kernel import Duration, Instant
+from quorate.kernel import MILLISECOND, Duration, Instant
 
 
 class RealTimer:
     """A timer that never fires early: event loops cache the time and round to milliseconds, so it checks again."""
 
-    __slots__ = ("_callback", "_deadline_ns", "_handle", "_loop")
+    __slots__ = ("_callback", "_deadline_ns", "_handle", "_loop", "_wait_min_ns")
 
     def __init__(self, after: Duration, callback: Callable[[], None]) -> None:
         self._loop = asyncio.get_running_loop()
         self._callback = callback
         self._deadline_ns = time.monotonic_ns() + after
+        # uvloop turns a wait below half a millisecond into a busy loop. Only a timer that is this short is worth one.
+        self._wait_min_ns = MILLISECOND if after > MILLISECOND else 0
         self._handle = self._loop.call_later(after / 1e9, self._wake)
 
     def _wake(self) -> None:
         missing_ns = self._deadline_ns - time.monotonic_ns()
         if missing_ns > 0:
-            self._handle = self._loop.call_later(missing_ns / 1e9, self._wake)
+            self._handle = self._loop.call_later(max(missing_ns, self._wait_min_ns) / 1e9, self._wake)
         else:
             self._callback()
 
