@@ -244,7 +244,7 @@ class Links:
         frames = self._outgoing.get(to)
         if frames is None:
             frames = self._outgoing[to] = []
-            self._turn.ask()
+            self._turn.ask_for(self.flush)
         if len(payload) > LONG_FRAME_BYTES:
             self.announce_busy()
             frames += (header_of(kind, payload), payload)

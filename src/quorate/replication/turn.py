@@ -1,7 +1,8 @@
 """Batching by turns of the event loop: all requests of one turn are processed together at its end.
 
 Stages at the end of a turn: groups propose the collected commands, links write (so that followers sync in parallel),
-the log writes and syncs, callers receive their replies. Each stage may request another turn.
+the log writes and syncs, links write what waited for that sync, callers receive their replies. Each stage may request
+another turn.
 """
 
 from collections.abc import Callable
@@ -20,6 +21,8 @@ class Turn:
         self._clock = clock
         self._asked_at = Instant(0)
         self._stages: list[Callable[[], None]] = []
+        # While a turn ends, the stages that have not begun yet.
+        self._coming: list[Callable[[], None]] = []
         self._is_asked = False
 
     def add(self, stage: Callable[[], None]) -> None:
@@ -33,11 +36,20 @@ class Turn:
             self._asked_at = self._clock.now()
             self._clock.call_soon(self._end)
 
+    def ask_for(self, stage: Callable[[], None]) -> None:
+        """Like `ask`, for work of only one stage: no further turn is needed if that stage is about to run."""
+        if not self._is_asked and stage not in self._coming:
+            self.ask()
+
     def _end(self) -> None:
         self._is_asked = False
         asked_at = self._asked_at
-        for stage in self._stages:
-            stage()
+        coming = self._coming = self._stages.copy()
+        try:
+            while coming:
+                coming.pop(0)()
+        finally:
+            coming.clear()
         span = Duration(self._clock.now() - asked_at)
         self.longest = max(self.longest, span)
         self.on_ended(span)

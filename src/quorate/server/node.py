@@ -163,7 +163,7 @@ class Node:
         self.time.start(is_server=bool(self.config.listen.redis or self.config.listen.etcd))
         self.members.recover_directories()
         self._open_keyspaces(StoredKeys(context, self.replicas, logged, self._make_base))
-        for stage in (self._end_turn, self.links.flush, context.wal.flush, self._flush_callers):
+        for stage in (self._end_turn, self.links.flush, context.wal.flush, self.links.flush, self._flush_callers):
             self.turn.add(stage)
         self.links.on_frame(Kind.MESSAGE, self._on_message)
         self.links.on_busy = self._on_busy
@@ -357,13 +357,15 @@ class Node:
             self.tracer.end_steps()
         for part in self.parts.values():
             part.stable(ordinal)
-        self.turn.ask()
+        if len(self.parts) > len(self.replicas):  # a replica asks for a turn itself, and only if it needs one
+            self.turn.ask()
 
     def _on_message(self, sender: NodeId, payload: bytes) -> None:
         part = self.parts.get(GroupId(int.from_bytes(payload[:4], "big")))
         if part is not None:
             part.receive(sender, payload[4:])
-            self.turn.ask()
+            if part.group_id not in self.replicas:
+                self.turn.ask()
 
     def _on_frame(self, kind: Kind, sender: NodeId, payload: bytes) -> None:
         is_piece = kind is Kind.SNAPSHOT

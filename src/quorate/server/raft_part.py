@@ -133,7 +133,6 @@ class Replica(Part):
             on_output=self._on_output,
             on_persist=self._on_persist,
         )
-        self.host.ask_for_turn = context.turn.ask
         self.group.attach(self.host)
         self._reconfiguration = Reconfiguration(context, self.group, self.machine)
         self._leases = Leases(context.env.clock, self.group, self.state)
@@ -293,6 +292,7 @@ class Replica(Part):
 
     def _on_persist(self, records: tuple[Record, ...], ordinal: int) -> None:
         self._journal.note(records, ordinal)
+        self.context.turn.ask_for(self.context.wal.flush)
 
     def adapt_to_space(self) -> None:
         """Set which writes the group accepts on this node, and transfer leadership if another voter has space."""
