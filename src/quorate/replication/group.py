@@ -260,15 +260,8 @@ class Group:
     def end_turn(self) -> None:
         """Propose the writes and request a barrier for the reads of this turn. A stage of the turn."""
         self.state.element_count = 0
-        spent_by = self._budget.renew()
-        if spent_by is None:
-            self._turn.ask()
-        else:
-            if spent_by == "entries":  # entries and reads take turns, so that neither starves the other
-                self.serve_reads()
-            if spent_by or self.applying:
-                self._apply()
-            self._budget.close()
+        if self._budget.spent_by or self.applying.entries or self.applying.unfinished:
+            self._continue_work()
         can_propose = self.leader is not None and not self._is_held
         if self._commands and can_propose and self._inflight_count < self.config.inflight_batch_max:
             if self._gathering.waits(len(self._commands)):
@@ -276,6 +269,17 @@ class Group:
             else:
                 self._propose()
         self.reads.end_turn()
+
+    def _continue_work(self) -> None:
+        spent_by = self._budget.renew()
+        if spent_by is None:
+            self._turn.ask()
+            return
+        if spent_by == "entries":  # entries and reads take turns, so that neither starves the other
+            self.serve_reads()
+        if spent_by or self.applying:
+            self._apply()
+        self._budget.close()
 
     # -- proposing --------
 

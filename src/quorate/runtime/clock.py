@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Callable
+from typing import cast
 
 from quorate.env import Timer
 from quorate.kernel import MILLISECOND, Duration, Instant
@@ -36,9 +37,8 @@ class RealTimer:
 class RealClock:
     """Monotonic and wall clock of the operating system; timers of the running loop."""
 
-    def now(self) -> Instant:
-        """Return the monotonic time in nanoseconds since the machine started."""
-        return time.monotonic_ns()  # type: ignore[return-value]  # `Instant(...)` would double the cost
+    # The monotonic time in nanoseconds since the machine started. Not a method, because a write reads it forty times.
+    now = staticmethod(cast("Callable[[], Instant]", time.monotonic_ns))
 
     def wall_ns(self) -> int:
         """Return nanoseconds since 1970-01-01 UTC."""
