@@ -36,6 +36,7 @@ class QuorateSystem(StartedSystem):
         settings: top-level TOML keys inserted at the start of every node's configuration.
         timeout_s: client timeout, seconds.
         has_carts: whether to add the leaderless keyspace for the second act.
+        has_admin: whether to set `admin_password`, which `administer` needs.
     """
 
     def __init__(
