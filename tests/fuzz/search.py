@@ -17,7 +17,7 @@ MODULES = {
     "http": ("doors.http.request", "doors.http.framing", "env.trace_context", "h11"),
     "dns": ("doors.dns", "env.trace_context"),
     "protobuf": ("doors.etcd.codec",),
-    "http2": ("doors.etcd.grpc", "doors.etcd.call", "hpack.hpack"),
+    "http2": ("doors.etcd.grpc", "doors.etcd.call", "doors.etcd.headers"),
     "json-gateway": ("doors.etcd.gateway", "doors.etcd.codec", "doors.http.framing", "h11"),
     "edn": ("check.formats",),
     "histories": ("check.formats", "check.history"),

@@ -148,7 +148,7 @@ class Wire:
     def __init__(self, kind):
         self.server, self.running, self.is_writable, self.is_held = self, {}, True, False
         self.calls, self.output, self.is_closed = [], bytearray(), False
-        self.begin, self.write = self.calls.append, self.output.extend
+        self.begin, self.write = self.calls.extend, self.output.extend
         self.session = kind(self)
 
     def data_received(self, data):
@@ -164,6 +164,9 @@ class Wire:
     def note_bytes(self, _count):
         pass
 
+    def try_pace(self, _count):
+        return True
+
     async def pace(self, _count):
         pass
 
@@ -173,10 +176,12 @@ class Wire:
         for call in self.calls:
             if call.is_complete and call.name in etcd.METHODS and not self.is_closed:
                 try:
-                    found += await call.receive()
-                    call.send(etcd.METHODS[call.name].response())
-                    call.finish(None)
+                    peeked = call.peek()
+                    found += (requests := await call.receive())
+                    assert peeked is None or call.is_closed or requests == [peeked]
+                    call.respond(etcd.METHODS[call.name].response())
                 except etcd.EtcdError as error:
+                    assert peeked is None
                     call.finish(error)
         return found
 

@@ -25,6 +25,7 @@ async def open_etcd_port(node: Node, users: Users, tls: ssl.SSLContext | None) -
     config, limits = node.config, node.config.limits
     if tls is None and users.is_secured and config.tls.certificate:
         log.warning("the etcd port receives passwords and tokens without TLS; set tls.etcd = true")
+    node.await_commits()  # serializable reads and new watches use the state of this node as it is
     replica = Replica(
         env=node.context.env,
         node=node,

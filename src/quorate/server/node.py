@@ -118,6 +118,7 @@ class Node:
         self._make_base = make_base
         self._replica_class = replica_class
         self._watchers: dict[Callable[[Change], None], None] = {}
+        self._awaits_commits = False
         self._administration = Administration(config, self.members, self.parts, self.keyspaces)
         self.actions = self._administration.actions
         if not config.audit:
@@ -438,7 +439,11 @@ class Node:
         if not self._watchers:
             for replica in self.replicas.values():
                 replica.state.on_change = None
-                replica.machine.has_listeners = False
+                replica.machine.has_listeners = replica is self.first and self._awaits_commits
+
+    def await_commits(self) -> None:
+        """Keep the first group as current as `watch` does, without the cost of reporting each change."""
+        self._awaits_commits = self.first.machine.has_listeners = True
 
     def subscribe(
         self, db: int, prefix: bytes, listener: Callable[[Change | None], None]

@@ -2,7 +2,7 @@
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from quorate.env import Span
@@ -16,7 +16,7 @@ STREAMING: Final = ("Watch", "LeaseKeepAlive", "Observe")
 LASTING: Final = (*STREAMING, "Lock", "Campaign")
 """Calls that may wait without a limit."""
 # Its task, headers and other objects.
-_CALL_BYTES: Final = 16 << 10
+CALL_BYTES: Final = 16 << 10
 
 
 def too_large() -> etcd.EtcdError:
@@ -30,6 +30,9 @@ class Budget(Protocol):
     def note_bytes(self, size_bytes: int) -> None:
         """Count memory that a connection may now hold."""
 
+    def try_pace(self, size_bytes: int) -> bool:
+        """Return whether this turn has time to decode a request, and if so count it."""
+
     async def pace(self, size_bytes: int) -> None:
         """Wait for a turn that has time to decode a request."""
 
@@ -38,7 +41,8 @@ class Carrier(Protocol):
     """A connection, as its calls and its HTTP session see it."""
 
     host: str
-    running: "dict[Call, asyncio.Task[None]]"
+    # The calls that have begun and not ended, with their task if they have one.
+    running: "dict[Call, asyncio.Task[None] | None]"
     is_writable: bool
 
     @property
@@ -51,8 +55,8 @@ class Carrier(Protocol):
     def hold_input(self, *, is_held: bool) -> None:
         """Stop or continue reading."""
 
-    def begin(self, call: "Call") -> None:
-        """Start to answer a call."""
+    def begin(self, calls: "Sequence[Call]") -> None:
+        """Start to answer calls."""
 
     def write(self, data: bytes) -> None:
         """Send bytes."""
@@ -70,27 +74,28 @@ class Call(ABC):
         headers: By name in lower case.
     """
 
+    # Of a request over HTTP/1.1.
+    target = ""
+    # Set when its token has been checked.
+    user, is_authorized = "", False
+    span: Span | None = None
+    # Whether the client has sent everything / whether nothing can be sent to it.
+    is_complete = is_closed = False
+    # Called when `is_writable` may have become true.
+    on_writable: Callable[[], None] = staticmethod(lambda: None)
+    _taken_bytes = 0
+    _waiter: "asyncio.Future[None] | None" = None
+
     def __init__(self, connection: Carrier, name: str, headers: dict[bytes, bytes]) -> None:
         self.connection = connection
         self.name = name
         self.headers = headers
-        # Of a request over HTTP/1.1.
-        self.target = ""
-        # Set when its token has been checked.
-        self.user, self.is_authorized = "", False
-        self.span: Span | None = None
         self.input = bytearray()
-        # Whether the client has sent everything / whether nothing can be sent to it.
-        self.is_complete = self.is_closed = False
-        # Called when `is_writable` may have become true.
-        self.on_writable: Callable[[], None] = lambda: None
-        self._taken_bytes = 0
-        self._waiter: asyncio.Future[None] | None = None
 
     @property
     def held_bytes(self) -> int:
         """The approximate memory that the call uses."""
-        return _CALL_BYTES + len(self.input) + 2 * self._taken_bytes
+        return CALL_BYTES + len(self.input) + 2 * self._taken_bytes
 
     @property
     def is_writable(self) -> bool:
@@ -128,6 +133,18 @@ class Call(ABC):
                 break
             await self.changed()
         return []
+
+    def peek(self) -> Any:
+        """Return the only request if it is complete and valid, and this turn has time for it; otherwise None.
+
+        `receive` still returns the request, or its error.
+        """
+        return None
+
+    def respond(self, response: Any) -> None:
+        """Send the only response and close the call, unless it is closed."""
+        self.send(response)
+        self.finish(None)
 
     @abstractmethod
     def _ready_bytes(self) -> int:

@@ -5,9 +5,11 @@ message field that occurs twice is replaced, not merged.
 """
 
 from base64 import b64decode
-from functools import cache
+from functools import cache, lru_cache
 from types import UnionType
 from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin, get_type_hints
+
+from msgspec.structs import astuple
 
 from quorate.store import etcd
 
@@ -17,7 +19,6 @@ m = etcd.messages
 _FIELD_COUNT_MAX: Final = 10_000
 _DEPTH_MAX: Final = 64
 _VARINT, _FIXED_64, _BYTES, _FIXED_32 = 0, 1, 2, 5
-_SMALL: Final = [bytes((number,)) for number in range(128)]
 _NUMERIC: Final = (int, bool)
 
 
@@ -43,10 +44,9 @@ def _fields(shape: type) -> dict[int, _Field]:
     return found
 
 
+@lru_cache(maxsize=1 << 12)
 def _varint(number: int) -> bytes:
-    if 0 <= number < 128:
-        return _SMALL[number]
-    number, data = number % (1 << 64), bytearray()
+    number, data = number % (1 << 64), []
     while number >= 128:
         data.append(number & 127 | 128)
         number >>= 7
@@ -57,6 +57,8 @@ def _varint(number: int) -> bytes:
 def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
     if data[offset] < 128:
         return data[offset], offset + 1
+    if data[offset + 1] < 128:
+        return data[offset] & 127 | data[offset + 1] << 7, offset + 2
     number = 0
     for place, byte in enumerate(data[offset : offset + 10]):
         number |= (byte & 127) << 7 * place
@@ -65,18 +67,32 @@ def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
     raise ValueError("an integer has no end")
 
 
+@cache
+def _tagged(shape: type) -> list[tuple[bytes, type, _Field]]:
+    """Return the encoded tag, the form and the description of each field. The form is list, or else the kind."""
+    return [
+        (_varint(number << 3 | (_VARINT if one.kind in _NUMERIC else _BYTES)), list if one.is_list else one.kind, one)
+        for number, one in _fields(shape).items()
+    ]
+
+
 def to_protobuf(message: Any) -> bytes:
     """Encode a message, without the fields that have their default."""
     parts: list[bytes] = []
-    for number, (name, kind, choices, is_list, default) in _fields(message.__class__).items():
-        if (value := getattr(message, name)) == default:
+    for value, (tag, form, field) in zip(astuple(message), _tagged(type(message))):  # noqa: B905  (a keyword is slow)
+        if not value:
             continue
-        for item in value if is_list else (value,):
-            if kind in _NUMERIC:
-                parts += _varint(number << 3), _varint(choices.index(item) if choices else item)
-            else:
-                data = item if kind is bytes else item.encode() if kind is str else to_protobuf(item)
-                parts += _varint(number << 3 | _BYTES), _varint(len(data)), data
+        if type(value) is int:
+            parts += tag, _varint(value)
+            continue
+        for item in value if form is list else (value,):
+            if (kind := field.kind) is bytes:
+                parts += tag, _varint(len(item)), item
+            elif kind not in _NUMERIC:
+                data = item.encode() if kind is str else to_protobuf(item)
+                parts += tag, _varint(len(data)), data
+            elif item != field.default:
+                parts += tag, _varint(field.choices.index(item) if field.choices else int(item))
     return b"".join(parts)
 
 
@@ -103,6 +119,12 @@ def _spellings(shape: type) -> dict[str, _Field]:
     return found
 
 
+@cache
+def _byte_strings(shape: type) -> dict[int, str]:
+    """Return the names of the fields that are one string of bytes, by their tag if that is one byte."""
+    return {tag[0]: field.name for tag, form, field in _tagged(shape) if form is bytes and len(tag) == 1}
+
+
 def _number(field: _Field, number: int) -> Any:
     if field.choices:
         if not 0 <= number < len(field.choices):
@@ -114,8 +136,7 @@ def _number(field: _Field, number: int) -> Any:
 class Decoder:
     """Decodes untrusted messages, ignoring unknown fields. Raises ValueError or IndexError."""
 
-    def __init__(self) -> None:
-        self._field_count = 0
+    _field_count = 0
 
     def _count(self, depth: int) -> None:
         self._field_count += 1
@@ -124,9 +145,15 @@ class Decoder:
 
     def protobuf(self, shape: type, data: bytes, depth: int = 0) -> Any:
         """Return the message in some bytes."""
-        message, fields, offset = shape(), _fields(shape), 0
-        while offset < len(data):
+        message, fields, strings, offset, end = shape(), _fields(shape), _byte_strings(shape), 0, len(data)
+        while offset < end:
             self._count(depth)
+            if name := strings.get(data[offset]):  # keys and values, which are most fields
+                size_bytes, start = _read_varint(data, offset + 1)
+                if (offset := start + size_bytes) > end:
+                    raise ValueError(f"{name} is cut off")
+                setattr(message, name, data[start:offset])
+                continue
             tag, offset = _read_varint(data, offset)
             wire, field = tag & 7, fields.get(tag >> 3)
             if field is None and wire in (_FIXED_64, _FIXED_32):

@@ -147,4 +147,4 @@ class GatewaySession:
                 raise too_large()
         else:
             call.input, call.is_complete = call.input.strip() or bytearray(b"{}"), True
-            self.connection.begin(call)
+            self.connection.begin([call])

@@ -6,13 +6,14 @@ validated, because they are never passed on; priorities and `grpc-timeout` are i
 
 import asyncio
 import struct
-from typing import Any, Final, cast
+from typing import Any, Final
 from urllib.parse import quote
 
 import hpack
 
 from quorate.doors.etcd.call import BATCH_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_BYTES_MAX, Call, Carrier, too_large
 from quorate.doors.etcd.codec import Decoder, to_protobuf
+from quorate.doors.etcd.headers import HeaderDecoder
 from quorate.store import etcd
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -23,7 +24,9 @@ PROTOCOL_ERROR, FLOW_ERROR, SIZE_ERROR, REFUSED, COMPRESSION_ERROR, CALM_DOWN, N
 STREAM_COUNT_MAX: Final = 1_000
 _CREDIT: Final = 3 * STREAM_COUNT_MAX
 """Frames per second that need not lead to a response. Each frame of a response allows a few more."""
+_FRAME_CREDIT: Final = 4
 _TURN_FRAME_COUNT: Final = 512
+_REPEATED_COUNT_MAX: Final = 4
 _FRAME_BYTES: Final = 16_384
 _WINDOW_BYTES: Final = 4 << 20
 _FIRST_WINDOW_BYTES, _WINDOW_BYTES_MAX = 65_535, (1 << 31) - 1
@@ -45,6 +48,10 @@ def header_block(headers: dict[str, str]) -> bytes:
 # It first sets the size of the dynamic table to 0, which satisfies every limit that a client may announce.
 _RESPONSE: Final = b"\x20" + header_block({":status": "200", "content-type": "application/grpc"})
 _SUCCESS: Final = header_block({"grpc-status": "0"})
+# A frame with `_RESPONSE`, and the start of a DATA frame up to its message; a frame with `_SUCCESS`.
+_OPENING: Final = struct.Struct(f">IBI{len(_RESPONSE)}sIBIxI")
+_CLOSING: Final = struct.Struct(f">IBI{len(_SUCCESS)}s")
+_OPENING_WORD, _CLOSING_WORD = len(_RESPONSE) << 8 | HEADERS, len(_SUCCESS) << 8 | HEADERS
 
 
 class _Violation(Exception):
@@ -52,17 +59,17 @@ class _Violation(Exception):
 
 
 class _Stream(Call):
-    def __init__(self, session: "GRPCSession", number: int, headers: dict[bytes, bytes]) -> None:
-        path = headers.get(b":path", b"")
-        super().__init__(session.connection, _NAMES.get(path) or "/" + path[1:100].decode("latin-1"), headers)
+    # What it may still send, in addition to the initial window of the session.
+    window_bytes = 0
+    # Received and consumed, but not yet returned to the client's window.
+    consumed_bytes = 0
+    _trailers: bytes | None = None
+    _has_begun = False
+
+    def __init__(self, session: "GRPCSession", number: int, name: str, headers: dict[bytes, bytes]) -> None:
+        Call.__init__(self, session.connection, name, headers)
         self._session, self._number = session, number
-        # What it may still send, in addition to the initial window of the session.
-        self.window_bytes = 0
         self._output = bytearray()
-        self._trailers: bytes | None = None
-        self._has_begun = False
-        # Received and consumed, but not yet returned to the client's window.
-        self.consumed_bytes = 0
 
     @property
     def held_bytes(self) -> int:
@@ -96,19 +103,53 @@ class _Stream(Call):
             requests.append(decoder.protobuf(shape, data[start:end]))
         return requests
 
+    def peek(self) -> Any:
+        data = self.input
+        size_bytes = int.from_bytes(data[:5])  # with the flag of compression, so that such a size never fits
+        is_whole = self.is_complete and size_bytes == len(data) - 5 and size_bytes <= _FRAME_BYTES
+        if is_whole and self.connection.server.try_pace(size_bytes + 5):
+            try:
+                return Decoder().protobuf(etcd.METHODS[self.name].request, bytes(data[5:]))
+            except (ValueError, IndexError, RecursionError):
+                pass
+        return None
+
     def _write(self, kind: int, flags: int, payload: bytes | bytearray) -> None:
-        self._session.credit += 4
+        self._session.credit += _FRAME_CREDIT
         self.connection.write(frame(kind, flags, self._number, payload))
 
     def send(self, response: Any) -> None:
         if not self.is_closed:
-            if not self._has_begun:
-                self._has_begun = True
-                self._write(HEADERS, END_HEADERS, _RESPONSE)
-            data = to_protobuf(response)
-            self._output += len(data).to_bytes(5) + data
-            self.connection.server.note_bytes(len(data))
-            self.drain()
+            self._send(to_protobuf(response))
+
+    def _send(self, data: bytes) -> None:
+        if not self._has_begun:
+            self._has_begun = True
+            self._write(HEADERS, END_HEADERS, _RESPONSE)
+        self._output += len(data).to_bytes(5) + data
+        self.connection.server.note_bytes(len(data))
+        self.drain()
+
+    def respond(self, response: Any) -> None:
+        if self.is_closed:
+            return
+        session, number, data = self._session, self._number, to_protobuf(response)
+        size_bytes = len(data) + 5
+        room_bytes = min(_FRAME_BYTES, session.window_bytes, session.initial_bytes + self.window_bytes)
+        if size_bytes > room_bytes or self._has_begun or not self.is_complete:
+            self._send(data)
+            self.finish(None)
+            return
+        # The same three frames at once.
+        self.is_closed = True
+        session.window_bytes -= size_bytes
+        session.credit += 3 * _FRAME_CREDIT
+        del session.calls[number]
+        self.connection.write(
+            _OPENING.pack(_OPENING_WORD, END_HEADERS, number, _RESPONSE, size_bytes << 8, 0, number, len(data))
+            + data
+            + _CLOSING.pack(_CLOSING_WORD, END_HEADERS | END_STREAM, number, _SUCCESS)
+        )
 
     def finish(self, error: etcd.EtcdError | None) -> None:
         if not self.is_closed:
@@ -146,13 +187,16 @@ class GRPCSession:
         self.window_bytes = self.initial_bytes = _FIRST_WINDOW_BYTES
         self._has_new_window = False
         self._call_count_max = STREAM_COUNT_MAX
-        self._input = bytearray()
+        # Received bytes, and the position of the first frame in them that has not been handled.
+        self._input, self._offset = b"", 0
+        # The streams that `feed` has opened so far. They begin at its end, when most have their request.
+        self._opened: list[_Stream] = []
         self._consumed_bytes = self._last_stream = 0
         # Stream, flags and bytes of a header block that continues in the next frame.
         self._block: tuple[int, int, bytes] | None = None
-        self._decoder = hpack.Decoder(max_header_list_size=HEAD_BYTES_MAX)
-        # The last header block and its content, if it did not change the decoder's table.
-        self._repeated: dict[bytes, dict[bytes, bytes]] = {}
+        self._decoder = HeaderDecoder()
+        # The name and headers of some blocks that arrived since the decoder's table last changed.
+        self._repeated: dict[bytes, tuple[str, dict[bytes, bytes]]] = {}
         settings = struct.pack(">HIHIHI", 3, STREAM_COUNT_MAX, 4, _WINDOW_BYTES, 6, HEAD_BYTES_MAX)
         connection.write(frame(SETTINGS, 0, 0, settings) + frame(WINDOW_UPDATE, 0, 0, _WINDOW_BYTES.to_bytes(4)))
 
@@ -167,13 +211,17 @@ class GRPCSession:
 
     def feed(self, data: bytes) -> None:
         """Handle received bytes. After many frames, continue in the next turn of the event loop."""
-        self._input += data
+        if data:
+            self._input, self._offset = self._input[self._offset :] + data, 0
         try:
             has_more = self._read_frames()
         except _Violation as cause:
             self.go_away(*cause.args)
             self.connection.close()
             return
+        if self._opened:
+            opened, self._opened = self._opened, []
+            self.connection.begin(opened)
         self.connection.hold_input(is_held=has_more)
         if has_more:
             asyncio.get_running_loop().call_soon(self.connection.data_received, b"")
@@ -184,23 +232,29 @@ class GRPCSession:
                 stream.on_writable()
 
     def _read_frames(self) -> bool:
-        data, work_count = self._input, 0
-        while len(data) >= _HEAD.size and work_count < _TURN_FRAME_COUNT:
-            word, flags, number = _HEAD.unpack_from(data)
-            size_bytes, kind = divmod(word, 256)
-            if size_bytes > _FRAME_BYTES or size_bytes != _SIZES.get(kind, size_bytes):
+        data, offset, work_count = self._input, self._offset, 0
+        while (start := offset + 9) <= len(data) and work_count < _TURN_FRAME_COUNT:
+            word, flags, number = _HEAD.unpack_from(data, offset)
+            size_bytes, kind, number = word >> 8, word & 255, number & _WINDOW_BYTES_MAX
+            if size_bytes > _FRAME_BYTES or (kind in _SIZES and size_bytes != _SIZES[kind]):
                 raise _Violation(SIZE_ERROR, "a frame has the wrong size")
-            if len(data) < _HEAD.size + size_bytes:
+            if start + size_bytes > len(data):
                 break
-            payload = bytes(data[_HEAD.size : _HEAD.size + size_bytes])
-            del data[: _HEAD.size + size_bytes]
+            offset = start + size_bytes
             work_count += 1 if kind == DATA else 1 + size_bytes // 16
-            if kind != DATA or not payload:
+            if kind != DATA or not size_bytes:
                 self.credit -= 1
                 if self.credit < 0:
                     raise _Violation(CALM_DOWN, "too many frames that lead to no response")
-            self._on_frame(kind, flags, number & _WINDOW_BYTES_MAX, payload)
-        return work_count >= _TURN_FRAME_COUNT
+            if self._block is None and kind == DATA and number in self.calls:
+                self._on_data(self.calls[number], flags, data[start:offset])
+            elif self._block is None and kind == HEADERS and flags == END_HEADERS:
+                self._on_headers(number, flags, data[start:offset])
+            else:
+                self._on_frame(kind, flags, number, data[start:offset])
+        has_more = work_count >= _TURN_FRAME_COUNT
+        self._input, self._offset = (data, offset) if has_more else (data[offset:], 0)
+        return has_more
 
     def _on_frame(self, kind: int, flags: int, number: int, payload: bytes) -> None:
         if self._block is not None and kind == CONTINUATION and number == self._block[0]:
@@ -212,7 +266,7 @@ class GRPCSession:
         elif kind in (DATA, RESET) and not 0 < number <= self._last_stream:
             raise _Violation(PROTOCOL_ERROR, "the stream was never opened")
         elif kind == DATA:
-            self._on_data(self.calls.get(number), flags, payload)
+            self._on_data(None, flags, payload)
         elif kind == RESET and number in self.calls:
             self.calls.pop(number).close()
         elif kind == WINDOW_UPDATE and (owner := self.calls.get(number) if number else self):
@@ -236,25 +290,31 @@ class GRPCSession:
             raise _Violation(PROTOCOL_ERROR, "headers must open a new stream")
         self._block = None if flags & END_HEADERS else (number, flags, block)
         if self._block is None:
-            headers, self._last_stream = self._repeated.get(block) or self._decode(block), number
-            if headers.get(b":path", b"").startswith((b"/health", b"/version", b"/v3/")):
-                # An error of gRPC has the status 200, which other clients would take for success.
-                raise _Violation(NEEDS_HTTP_1, "the JSON gateway needs HTTP/1.1")
+            (name, headers), self._last_stream = self._repeated.get(block) or self._decode(block), number
             # A call that was reset counts as long as it runs: otherwise resets would lift the limit.
-            if len(self.calls) >= self._call_count_max or len(self.connection.running) >= 2 * STREAM_COUNT_MAX:
+            running_count = len(self.connection.running) + len(self._opened)
+            if len(self.calls) >= self._call_count_max or running_count >= 2 * STREAM_COUNT_MAX:
                 self.connection.write(frame(RESET, 0, number, REFUSED.to_bytes(4)))
                 return
-            stream = self.calls[number] = _Stream(self, number, headers)
-            stream.is_complete = bool(flags & END_STREAM)
-            self.connection.begin(stream)
+            stream = self.calls[number] = _Stream(self, number, name, headers)
+            stream.is_complete = flags & END_STREAM != 0
+            self._opened.append(stream)
 
-    def _decode(self, block: bytes) -> dict[bytes, bytes]:
+    def _decode(self, block: bytes) -> tuple[str, dict[bytes, bytes]]:
         try:
-            headers = dict(cast("list[tuple[bytes, bytes]]", self._decoder.decode(block, raw=True)))
-        except (hpack.HPACKError, ValueError, IndexError) as cause:
+            headers, is_repeatable = self._decoder.decode(block)
+        except ValueError as cause:
             raise _Violation(COMPRESSION_ERROR, "the headers are damaged or too large") from cause
-        self._repeated = {block: headers} if min(block, default=0) >= 128 else {}  # only references to the table
-        return headers
+        path = headers.get(b":path", b"")
+        if path.startswith((b"/health", b"/version", b"/v3/")):
+            # An error of gRPC has the status 200, which other clients would take for success.
+            raise _Violation(NEEDS_HTTP_1, "the JSON gateway needs HTTP/1.1")
+        found = _NAMES.get(path) or "/" + path[1:100].decode("latin-1"), headers
+        if not is_repeatable or len(self._repeated) >= _REPEATED_COUNT_MAX:
+            self._repeated.clear()
+        if is_repeatable:
+            self._repeated[block] = found
+        return found
 
     def _on_data(self, stream: _Stream | None, flags: int, payload: bytes) -> None:
         self._consumed_bytes += len(payload)
@@ -262,12 +322,12 @@ class GRPCSession:
             self.connection.write(frame(WINDOW_UPDATE, 0, 0, self._consumed_bytes.to_bytes(4)))
             self._consumed_bytes = 0
         if stream is not None:
-            data = _unpadded(flags, payload)
+            data = _unpadded(flags, payload) if flags & PADDED else payload
             if stream.is_complete or len(stream.input) + len(data) > _WINDOW_BYTES:
                 raise _Violation(FLOW_ERROR, "data after the end of the stream or of its window")
             stream.input += data
             stream.consumed_bytes += len(payload) - len(data)
-            stream.is_complete = bool(flags & END_STREAM)
+            stream.is_complete = flags & END_STREAM != 0
             stream.wake()
 
 

@@ -21,6 +21,11 @@ m = etcd.messages
 _TOKEN: Final = re.compile(rb"(?:Bearer )?(\d{1,9})\.(\w+(?:\.(\d{1,3})\.([\w.@-]+))?)")
 
 
+def token_of(call: Call) -> bytes:
+    """Return the token of a call; empty if it has none."""
+    return call.headers.get(b"token") or call.headers.get(b"authorization", b"")
+
+
 class Logins:
     """Identifies the clients of the etcd port."""
 
@@ -36,7 +41,7 @@ class Logins:
 
     def credentials(self, call: Call) -> etcd.Credentials:
         """Return what the state machine needs to check a call."""
-        token = call.headers.get(b"token") or call.headers.get(b"authorization", b"")
+        token = token_of(call)
         found = _TOKEN.fullmatch(token)
         if found is None:
             return etcd.Credentials(self.users.is_secured, 0, token and b"invalid")
@@ -48,20 +53,19 @@ class Logins:
         """Return the rights of a client, as far as this node has applied the log. Raise EtcdError."""
         return etcd.rights_of(self._replica.store.spaces[self._replica.db], self.credentials(call), now_ms)
 
+    def identify(self, call: Call) -> etcd.Rights:
+        """Set `call.user`, and return its rights. Raise EtcdError if this node does not know a valid token of it."""
+        rights = self.current_rights(call, now_ms=self._replica.wall_ms + self._replica.store.log_time.offset_ms)
+        call.user, call.is_authorized = rights.user, True
+        return rights
+
     async def authorize(self, call: Call, check: Callable[[etcd.Rights], None] = lambda _rights: None) -> None:
         """Set `call.user`. Raise EtcdError if the token or the check fails, even after this node has caught up."""
-
-        def attempt() -> None:
-            now_ms = self._replica.wall_ms + self._replica.store.log_time.offset_ms
-            rights = self.current_rights(call, now_ms=now_ms)
-            call.user, call.is_authorized = rights.user, True
-            check(rights)
-
         try:
-            attempt()
+            check(self.identify(call))
         except etcd.EtcdError:
             await self._catch_up()
-            attempt()
+            check(self.identify(call))
 
     async def _catch_up(self) -> None:
         await self._replica.barrier()

@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from msgspec.msgpack import decode
+from msgspec.msgpack import Decoder
 
 from quorate.env import Address, Env, Span, Tracer
 from quorate.kernel import NodeId
@@ -27,6 +27,7 @@ _ERRORS: Final = {
     "DISKFULL": NO_SPACE,
     "TOOLARGE": (Code.RESOURCE_EXHAUSTED, "the request touches too many keys or bytes; use a limit or smaller ranges"),
 }
+_RESPONSES: Final = {name: Decoder(method.response) for name, method in etcd.METHODS.items()}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -94,12 +95,16 @@ class Replica:
                 except QuorateError:
                     reply = answer.reply
             if not (isinstance(reply, ReplyError) and reply.code == etcd.AGAIN):
-                break
+                return self.response(name, reply)
+
+    def response(self, name: str, reply: Any) -> Any:
+        """Return the response in a reply of the group, or raise EtcdError."""
         if isinstance(reply, ReplyError):
             if isinstance(from_code(reply.code, reply.text), IndefiniteError):
                 raise etcd.EtcdError(Code.UNAVAILABLE, "request timed out")
             code = Code.__members__.get(reply.code, Code.FAILED_PRECONDITION)
             raise etcd.EtcdError(*_ERRORS.get(reply.code, (code, reply.text)))
-        response = decode(reply, type=etcd.METHODS[name].response)
-        response.header = self.header(response.header.revision)
+        response = _RESPONSES[name].decode(reply)
+        header = response.header
+        header.cluster_id, header.member_id, header.raft_term = self.cluster_id, self.env.node, self.group.epoch
         return response

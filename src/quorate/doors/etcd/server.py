@@ -5,11 +5,12 @@ import contextlib
 import socket
 import ssl
 from collections import deque
+from collections.abc import Sequence
 from itertools import count
 from typing import Final, cast
 
 from quorate.doors.access import Users
-from quorate.doors.etcd.call import LASTING, Call
+from quorate.doors.etcd.call import CALL_BYTES, LASTING, Call
 from quorate.doors.etcd.gateway import GatewaySession
 from quorate.doors.etcd.grpc import PREFACE, GRPCSession
 from quorate.doors.etcd.logins import Logins
@@ -20,7 +21,7 @@ from quorate.store import etcd
 
 PROGRESS_INTERVAL_S: Final = 5
 _LEADERLESS_S_MAX: Final = 3
-_GOAWAY_S: Final = 0.1
+_GOAWAY_S, _GOAWAY_COUNT_MAX = 0.1, 10
 _TURN_BYTES: Final = 128 << 10
 _MEASURE_AFTER_BYTES: Final = 16 << 20
 
@@ -54,7 +55,6 @@ class EtcdServer:
         host = f"[{public_host}]" if ":" in public_host else public_host
         url = f"{'https' if tls else 'http'}://{host}:{self._listener.address.port}"
         self._tasks = [asyncio.create_task(self._tick()), asyncio.create_task(self._maintain(url))]
-        self.replica.node.watch(self.service.watches.on_change)
         self.replica.node.on_missed[self.service.watches.look] = None
         return self._listener.address
 
@@ -62,18 +62,18 @@ class EtcdServer:
         """Give pending calls a second to finish, and close all connections."""
         if self._listener is not None:
             self._listener.close()
-        self.replica.node.unwatch(self.service.watches.on_change)
-        pending = [task for one in self.connections for call, task in one.running.items() if call.name not in LASTING]
         for connection in list(self.connections):
             if isinstance(connection.session, GRPCSession):
                 connection.session.go_away()
             # Without this status, etcd's client gives up a watch instead of continuing it on another node.
             for call in [call for call in connection.running if call.name in LASTING]:
                 call.finish(etcd.EtcdError(etcd.Code.UNAVAILABLE, "server stopped"))
-        if self.connections:
-            await asyncio.wait([*pending, asyncio.create_task(asyncio.sleep(_GOAWAY_S))], timeout=1)
+        for _ in range(_GOAWAY_COUNT_MAX if self.connections else 0):
+            await asyncio.sleep(_GOAWAY_S)
+            if all(call.name in LASTING for one in self.connections for call in one.running):
+                break
         for connection in list(self.connections):
-            self._tasks += connection.running.values()
+            self._tasks += filter(None, connection.running.values())
             connection.abort()
         for task in self._tasks:
             task.cancel()
@@ -140,24 +140,25 @@ class EtcdServer:
                     self.dropped_count += 1
                     connection.abort()
 
-    async def pace(self, size_bytes: int) -> None:
-        """Wait for a turn of the event loop that has time to decode a request, so that heartbeats are not delayed."""
-        if self._turn_bytes < _TURN_BYTES:
-            self._spend(size_bytes)
-        else:
-            self._paced.append((asyncio.get_running_loop().create_future(), size_bytes))
-            await self._paced[-1][0]
-
-    def _spend(self, size_bytes: int) -> None:
+    def try_pace(self, size_bytes: int) -> bool:
+        """Return whether this turn of the event loop has time to decode a request, and if so count it."""
+        if self._turn_bytes >= _TURN_BYTES:
+            return False
         if not self._turn_bytes:
             asyncio.get_running_loop().call_soon(self._next_turn)
         self._turn_bytes += size_bytes
+        return True
+
+    async def pace(self, size_bytes: int) -> None:
+        """Wait for a turn of the event loop that has time to decode a request, so that heartbeats are not delayed."""
+        if not self.try_pace(size_bytes):
+            self._paced.append((asyncio.get_running_loop().create_future(), size_bytes))
+            await self._paced[-1][0]
 
     def _next_turn(self) -> None:
         self._turn_bytes = 0
-        while self._paced and self._turn_bytes < _TURN_BYTES:
-            future, size_bytes = self._paced.popleft()
-            self._spend(size_bytes)
+        while self._paced and self.try_pace(self._paced[0][1]):
+            future, _size_bytes = self._paced.popleft()
             if not future.done():
                 future.set_result(None)
 
@@ -169,7 +170,7 @@ class Connection(asyncio.Protocol):
         self.server = server
         self.host = ""
         self.session: GRPCSession | GatewaySession | None = None
-        self.running: dict[Call, asyncio.Task[None]] = {}
+        self.running: dict[Call, asyncio.Task[None] | None] = {}
         self.is_writable = True
         self._first_bytes = b""
         self._output = bytearray()
@@ -219,14 +220,14 @@ class Connection(asyncio.Protocol):
         calls: set[Call] = {*self.running, *(self.session.calls.values() if self.session else ())}
         return sum(call.held_bytes for call in calls) + len(self._output) + self._transport.get_write_buffer_size()
 
-    def begin(self, call: Call) -> None:
-        """Start to answer a call."""
+    def begin(self, calls: Sequence[Call]) -> None:
+        """Start to answer calls."""
         if not self._is_closed:
             server = self.server
-            server.call_count += 1
+            server.call_count += len(calls)
             server.connections[self] = server.connections.pop(self)
-            self.running[call] = asyncio.create_task(server.service.serve(call))
-            server.note_bytes(call.held_bytes)
+            server.service.begin(calls)
+            server.note_bytes(CALL_BYTES * len(calls))
 
     def hold_input(self, *, is_held: bool) -> None:
         """Stop or continue reading."""

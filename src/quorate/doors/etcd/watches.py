@@ -117,6 +117,7 @@ class Watches:
             watch_id, stream.next_id = stream.next_id, stream.next_id + 1
         if not self.watcher_count:
             self._revision = state.revision
+            self._replica.node.watch(self._on_change)  # only while it is needed, because it slows down every write
         watcher = _Watcher(stream, watch_id, request, span, request.start_revision or state.revision + 1)
         stream.watchers[watch_id], stream.behind[watcher] = watcher, None
         self._index.setdefault(watcher.index_key, {})[watcher] = None
@@ -132,14 +133,15 @@ class Watches:
 
     def _remove(self, watcher: _Watcher) -> None:
         self.watcher_count -= 1
+        if not self.watcher_count:
+            self._replica.node.unwatch(self._on_change)
         watcher.stream.behind.pop(watcher, None)
         del watcher.stream.watchers[watcher.id], self._index[watcher.index_key][watcher]
         if not self._index[watcher.index_key]:
             del self._index[watcher.index_key]
 
-    def on_change(self, change: Change) -> None:
-        """Handle a change of any key of the node."""
-        if change.key == ETCD_STATE and self.watcher_count:
+    def _on_change(self, change: Change) -> None:
+        if change.key == ETCD_STATE:
             self.look()
 
     def look(self) -> None:

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from msgspec.msgpack import decode, encode
+from msgspec.msgpack import Decoder, decode, encode
 
 from quorate.store.etcd import messages as m
 from quorate.store.etcd.errors import Code, EtcdError
@@ -19,6 +19,7 @@ _TOKEN_COUNT_MAX: Final = 100_000
 _ACCOUNTS_BYTES_MAX: Final = 256 << 10
 _ACCOUNTS, _TOKEN, _LAST_SLOT = b"etcd:users", b"etcd:t%d", b"etcd:slot"
 _ROOT: Final = "root"
+_LOGINS: Final = Decoder(m.Login)
 
 
 class Credentials(msgspec.Struct, array_like=True, frozen=True):
@@ -54,6 +55,9 @@ class Rights(NamedTuple):
         """Raise EtcdError unless the client may do everything."""
         if not self.is_root:
             raise EtcdError(Code.PERMISSION_DENIED, "permission denied")
+
+
+ALL_RIGHTS: Final = Rights()
 
 
 class _User(msgspec.Struct, array_like=True):
@@ -93,17 +97,20 @@ def _decoded(data: bytes) -> Accounts:
 
 def accounts_of(space: Space) -> Accounts:
     """Return the users and roles. The caller must not modify them."""
-    return _decoded(space.value(_ACCOUNTS, bytes))
+    data = space.value(_ACCOUNTS, bytes)
+    if not data:
+        space.note_absent(_ACCOUNTS)  # every request asks
+    return _decoded(data)
 
 
 def rights_of(space: Space, credentials: Credentials, now_ms: int, *, renews: bool = False) -> Rights:
     """Return the rights of a client. Raise EtcdError if it needs a token and has no valid one."""
     accounts = accounts_of(space)
     if not (accounts.is_enabled or credentials.is_secured):
-        return Rights()
+        return ALL_RIGHTS
     _expect(credentials.digest, "user name is empty", Code.INVALID_ARGUMENT)
     data = space.value(_TOKEN % credentials.slot, bytes)
-    login = decode(data, type=m.Login) if data else m.Login()
+    login = _LOGINS.decode(data) if data else m.Login()
     user = accounts.users.get(login.name, _User(""))
     is_current = login.is_administrator or login.password_hash == user.password_hash
     now_ms += space.store.log_time.skipped_ms  # no sweep reaches tokens

@@ -4,12 +4,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from msgspec.msgpack import decode, encode
+from msgspec.msgpack import Decoder, encode
 
 from quorate.store.command import Command
 from quorate.store.etcd import auth, keys, leases
 from quorate.store.etcd import messages as m
-from quorate.store.etcd.auth import Credentials, Rights
+from quorate.store.etcd.auth import ALL_RIGHTS, Credentials, Rights
 from quorate.store.etcd.errors import Code, EtcdError
 from quorate.store.etcd.history import History
 from quorate.store.state.space import Space
@@ -104,6 +104,11 @@ METHODS: Final = {
     "Login": Method("", "", m.Login, m.Token, auth.log_in),
     "Restore": Method("", "", m.Compact, m.Done, _restore),
 }
+# The function and the decoder of the request, by the name in a command.
+_EXECUTED: Final = {
+    name.encode(): (method.function, Decoder(method.request)) for name, method in METHODS.items() if method.function
+}
+_CREDENTIALS: Final = Decoder(Credentials)
 
 
 def command_of(
@@ -116,14 +121,11 @@ def command_of(
 
 def execute(space: Space, args: list[bytes]) -> bytes:
     """Execute a command from `command_of`."""
-    method, store, history, rights = METHODS[args[1].decode()], space.store, History(space), Rights()
-    assert method.function is not None, "the port sends only methods of the state machine"
+    (function, requests), store, history, rights = _EXECUTED[args[1]], space.store, History(space), ALL_RIGHTS
     if args[3]:
-        rights = auth.rights_of(
-            space, decode(args[3], type=Credentials), store.horizon_ms, renews=not store.is_querying
-        )
-    response = method.function(history, rights, decode(args[2], type=method.request)) or m.Done()
+        rights = auth.rights_of(space, _CREDENTIALS.decode(args[3]), store.horizon_ms, renews=not store.is_querying)
+    response = function(history, rights, requests.decode(args[2])) or m.Done()
     if not store.is_querying:
         history.save()
-    response.header = history.header()
+    response.header = m.Header(0, 0, history.state.revision)
     return encode(response)

@@ -98,7 +98,7 @@ class History:
 
     def header(self) -> m.Header:
         """Return a header with the current revision."""
-        return m.Header(revision=self.state.revision)
+        return m.Header(0, 0, self.state.revision)
 
     def require(self, revision: int) -> None:
         """Raise EtcdError unless a revision can be read."""
@@ -173,15 +173,21 @@ class History:
             self.state.revision += 1
         self._changed.append(key)
         if old := self.space.value(_CURRENT + key, bytes):
-            self.space.put(_past(key, self.state.revision), old)
+            self._add(_past(key, self.state.revision), old)
         self.state.history_bytes += len(old) + _CHANGE_BYTES
         return self.state.revision
+
+    def _add(self, name: bytes, value: bytes) -> None:
+        """Store a record of the new revision. Revisions only rise, so no checkpoint has its name."""
+        self.space.note_absent(name)
+        self.space.put(name, value)
 
     def save(self) -> None:
         """Finish a command that succeeded."""
         if self._changed:
-            self.space.put(_CHANGED + self.state.revision.to_bytes(8), encode(self._changed))
-            self.collect(self.state.revision, kept_bytes=HISTORY_BYTES_MAX)
+            self._add(_CHANGED + self.state.revision.to_bytes(8), encode(self._changed))
+            if self.state.history_bytes > HISTORY_BYTES_MAX:
+                self.collect(self.state.revision, kept_bytes=HISTORY_BYTES_MAX)
             observer = OBSERVERS.get(self.space)
             if observer and observer.revision == self.state.revision - 1 and self.space.store.undo is None:
                 observer.revision += 1

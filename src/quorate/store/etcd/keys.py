@@ -39,11 +39,14 @@ def operations_of(request: Any) -> Iterator[Any]:
 
 def check_request(request: Any) -> None:
     """Raise EtcdError if a request is invalid in every state. Only requests that pass may enter the log."""
+    if type(request) is not m.Txn:
+        if problem := _problem(request):
+            raise EtcdError(Code.INVALID_ARGUMENT, problem)
+        return
     for count, one in enumerate(operations_of(request)):
         if problem := "too many operations in txn request" if count > _OPERATION_COUNT_MAX else _problem(one):
             raise EtcdError(Code.INVALID_ARGUMENT, problem)
-    if type(request) is m.Txn:
-        _writes(request, _BRANCH_COUNT_MAX)
+    _writes(request, _BRANCH_COUNT_MAX)
 
 
 def _problem(request: Any) -> str | None:
@@ -173,6 +176,13 @@ def _version(history: History, key: bytes, revision: int) -> m.KeyValue:
 
 
 def _range(history: History, request: m.Range) -> m.RangeResponse:
+    key, store = request.key, history.space.store
+    # The usual read, of one current key. Applied commands must keep the steps of their cost, so they do not come here.
+    if store.is_querying and request == m.Range(key, serializable=request.serializable) and len(key) <= KEY_BYTES_MAX:
+        if (current := history.get(key)) is None:
+            return m.RangeResponse(history.header())
+        store.spend(_LISTED + _READ + len(current.value) // _BYTES_PER_ELEMENT)
+        return m.RangeResponse(history.header(), [current], count=1)
     revision = 0 if request.revision == history.state.revision else max(request.revision, 0)
     if revision:
         history.require(revision)
@@ -205,10 +215,13 @@ def _replaced(history: History, request: m.Put) -> Any:
 
 
 def _put(history: History, request: m.Put) -> m.PutResponse:
-    leases.require(history, request.lease)
+    if request.lease:
+        leases.require(history, request.lease)
     old = _replaced(history, request)
-    lease = old.lease if request.ignore_lease else request.lease
-    leases.move_key(history, request.key, old=old.lease if old else 0, new=lease)
+    old_lease = old.lease if old else 0
+    lease = old_lease if request.ignore_lease else request.lease
+    if lease != old_lease:
+        leases.move_key(history, request.key, old=old_lease, new=lease)
     history.put(request.key, old.value if request.ignore_value else request.value, lease, old)
     return m.PutResponse(history.header(), old if request.prev_kv else None)
 

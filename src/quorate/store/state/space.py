@@ -165,6 +165,10 @@ class Space:
         """Return the entry of a key, even if it has expired."""
         return self.table[key] if key in self.table else self._load(key)
 
+    def note_absent(self, key: bytes) -> None:
+        """Record that the base certainly does not have a key, so that `find` and `put` need not search it."""
+        self.table.setdefault(key, None)
+
     def find_as(self, key: bytes, kind: type[V]) -> Entry[V] | None:
         """Return the entry of a key, or None; raise WrongTypeError if the value has another type."""
         entry = self.find(key)
