@@ -5,6 +5,7 @@ message field that occurs twice is replaced, not merged.
 """
 
 from base64 import b64decode
+from collections.abc import Callable
 from functools import cache, lru_cache
 from types import UnionType
 from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin, get_type_hints
@@ -77,7 +78,11 @@ def _tagged(shape: type) -> list[tuple[bytes, type, _Field]]:
 
 
 def to_protobuf(message: Any) -> bytes:
-    """Encode a message, without the fields that have their default."""
+    """Encode a message. Fields that have their default may be left out."""
+    return _ENCODERS.get(type(message), _encode_any)(message)
+
+
+def _encode_any(message: Any) -> bytes:
     parts: list[bytes] = []
     for value, (tag, form, field) in zip(astuple(message), _tagged(type(message))):  # noqa: B905  (a keyword is slow)
         if not value:
@@ -94,6 +99,50 @@ def to_protobuf(message: Any) -> bytes:
             elif item != field.default:
                 parts += tag, _varint(field.choices.index(item) if field.choices else int(item))
     return b"".join(parts)
+
+
+# The messages of most responses have their own functions, which are three times as fast as `_encode_any`. A tag is
+# 8 times the number of its field, plus 2 if a length follows.
+
+
+def _encode_version(version: m.KeyValue) -> bytes:
+    key, created, modified, number, value, lease = astuple(version)
+    return b"\x0a%b%b\x10%b\x18%b\x20%b\x2a%b%b%b" % (
+        _varint(len(key)),
+        key,
+        _varint(created),
+        _varint(modified),
+        _varint(number),
+        _varint(len(value)),
+        value,
+        b"\x30" + _varint(lease) if lease else b"",
+    )
+
+
+@lru_cache(maxsize=16)
+def _header_field(cluster_id: int, member_id: int, revision: int, term: int) -> bytes:
+    data = b"\x08%b\x10%b\x18%b\x20%b" % (_varint(cluster_id), _varint(member_id), _varint(revision), _varint(term))
+    return b"\x0a%c%b" % (len(data), data)
+
+
+def _encode_put(response: m.PutResponse) -> bytes:
+    if response.header is None or response.prev_kv:
+        return _encode_any(response)
+    return _header_field(*astuple(response.header))
+
+
+def _encode_range(response: m.RangeResponse) -> bytes:
+    if response.header is None or response.more or len(response.kvs) != 1:
+        return _encode_any(response)
+    header, data = _header_field(*astuple(response.header)), _encode_version(response.kvs[0])
+    return b"%b\x12%b%b\x20%b" % (header, _varint(len(data)), data, _varint(response.count))
+
+
+_ENCODERS: Final[dict[type, Callable[[Any], bytes]]] = {
+    m.KeyValue: _encode_version,
+    m.PutResponse: _encode_put,
+    m.RangeResponse: _encode_range,
+}
 
 
 def to_json(message: Any) -> dict[str, Any]:
