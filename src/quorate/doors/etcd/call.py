@@ -15,6 +15,7 @@ BATCH_COUNT_MAX: Final = 256
 STREAMING: Final = ("Watch", "LeaseKeepAlive", "Observe")
 LASTING: Final = (*STREAMING, "Lock", "Campaign")
 """Calls that may wait without a limit."""
+INTERNAL: Final = (etcd.Code.INTERNAL, "internal error; the request may have been executed")
 # Its task, headers and other objects.
 CALL_BYTES: Final = 16 << 10
 

@@ -107,7 +107,7 @@ class _Stream(Call):
         data = self.input
         size_bytes = int.from_bytes(data[:5])  # with the flag of compression, so that such a size never fits
         is_whole = self.is_complete and size_bytes == len(data) - 5 and size_bytes <= _FRAME_BYTES
-        if is_whole and self.connection.server.try_pace(size_bytes + 5):
+        if is_whole and not self.is_closed and self.connection.server.try_pace(size_bytes + 5):
             try:
                 return Decoder().protobuf(etcd.METHODS[self.name].request, bytes(data[5:]))
             except (ValueError, IndexError, RecursionError):

@@ -226,7 +226,7 @@ class Connection(asyncio.Protocol):
             server = self.server
             server.call_count += len(calls)
             server.connections[self] = server.connections.pop(self)
-            server.service.begin(calls)
+            server.service.submissions.begin(calls)
             server.note_bytes(CALL_BYTES * len(calls))
 
     def hold_input(self, *, is_held: bool) -> None:

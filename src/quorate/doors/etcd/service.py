@@ -1,29 +1,24 @@
 """Answers calls."""
 
 import asyncio
-import logging
-from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from quorate.doors.etcd.call import STREAMING, Call
+from quorate.doors.etcd.call import INTERNAL, STREAMING, Call
 from quorate.doors.etcd.locks import Contender
-from quorate.doors.etcd.logins import Logins, token_of
+from quorate.doors.etcd.logins import Logins
 from quorate.doors.etcd.probes import PROBES, probe
 from quorate.doors.etcd.replica import NO_LEADER, NO_SPACE, OVERLOADED, Replica
+from quorate.doors.etcd.submissions import KEY_METHODS, Submissions, checked
 from quorate.doors.etcd.watches import Watches
 from quorate.env import TraceContext
 from quorate.kernel.errors import Overloaded, StorageError
-from quorate.store import Command, ReplyError, etcd
-
-log = logging.getLogger("quorate.etcd")
+from quorate.store import etcd
 
 m = etcd.messages
 Code = etcd.Code
 
 API_VERSION: Final = "3.5.0"
-_KEY_METHODS: Final = frozenset(("Range", "Put", "DeleteRange", "Txn"))
-_INTERNAL: Final = (Code.INTERNAL, "internal error; the request may have been executed")
 
 
 def requires_leader(call: Call) -> bool:
@@ -31,86 +26,19 @@ def requires_leader(call: Call) -> bool:
     return call.headers.get(b"hasleader") == b"true"
 
 
-def _checked(request: Any) -> tuple[bool, bool]:
-    """Return whether a request about keys only reads, and whether it needs space. Raise EtcdError if it is invalid."""
-    etcd.check_request(request)
-    if type(request) is not m.Txn:
-        return type(request) is m.Range, type(request) is m.Put
-    kinds = set(map(type, etcd.operations_of(request)))
-    return kinds.isdisjoint((m.Put, m.Delete)), m.Put in kinds
-
-
-class _Submission:
-    """A call without a task. It is the group's `Caller` for its command, and responds at the end of the turn."""
-
-    __slots__ = ("_call", "_command", "_reply", "_service")
-    defers_reads = False
-
-    def __init__(self, service: "Service", call: Call, command: Command) -> None:
-        self._service, self._call, self._command = service, call, command
-        self._reply: Any = None
-
-    def complete(self, reply: Any) -> None:
-        self._reply = reply
-
-    def flush(self) -> None:
-        call, reply, replica, self._reply = self._call, self._reply, self._service.replica, None
-        if reply is None:  # a group also flushes the rest of a batch that it has served in part
-            return
-        if type(reply) is ReplyError and reply.code == etcd.AGAIN:
-            replica.group.read(self._command, self)
-            return
-        del call.connection.running[call]
-        try:
-            call.respond(replica.response(call.name, reply))
-        except etcd.EtcdError as error:
-            self._service.fail(call, error)
-        except Exception:  # the other callers of the group must still get their replies
-            log.exception("internal error in etcd %s", call.name)
-            call.finish(etcd.EtcdError(*_INTERNAL))
-
-
 class Service:
     """The methods of the API on one node."""
 
     def __init__(self, replica: Replica, logins: Logins) -> None:
-        self.replica = replica
+        self._replica = replica
         self._logins = logins
         self.watches = Watches(replica, logins)
+        self.submissions = Submissions(replica, logins, spawn=self._spawn, fail=self._fail)
 
-    def begin(self, calls: Sequence[Call]) -> None:
-        """Start to answer calls, and keep them in `running` of their connection until they end.
+    def _spawn(self, call: Call) -> None:
+        call.connection.running[call] = asyncio.create_task(self._serve(call))
 
-        A task costs more than a read. So a usual call about keys goes straight to the group. Every call that must wait
-        for something else, is traced or is refused gets a task, which starts from the beginning.
-        """
-        # The user and the credentials by token. They cannot change during this method.
-        clients: dict[bytes, tuple[str, etcd.Credentials]] = {}
-        for call in calls:
-            try:
-                is_submitted = call.name in _KEY_METHODS and self._submit(call, clients)
-            except (etcd.EtcdError, StorageError):
-                is_submitted = False
-            call.connection.running[call] = None if is_submitted else asyncio.create_task(self._serve(call))
-
-    def _submit(self, call: Call, clients: dict[bytes, tuple[str, etcd.Credentials]]) -> bool:
-        replica, group = self.replica, self.replica.group
-        if call.is_closed or group.leader is None or (replica.tracer and b"traceparent" in call.headers):
-            return False
-        if (request := call.peek()) is None or (type(request) is m.Range and request.serializable):
-            return False
-        is_read, needs_space = _checked(request)
-        if needs_space and group.write_refusal:
-            return False
-        if (token := token_of(call)) not in clients:
-            clients[token] = self._logins.identify(call).user, self._logins.credentials(call)
-        (call.user, credentials), call.is_authorized = clients[token], True
-        command = etcd.command_of(replica.db, call.name, request, credentials, is_read=is_read)
-        (group.read if is_read else group.write)(command, _Submission(self, call, command))
-        return True
-
-    def fail(self, call: Call, error: etcd.EtcdError) -> None:
-        """End a call with an error."""
+    def _fail(self, call: Call, error: etcd.EtcdError) -> None:
         if error.code is Code.PERMISSION_DENIED:
             self._logins.users.denied_count += 1
             self._logins.users.record("denied", call.user, call.connection.host, f"etcd {call.name}", is_frequent=True)
@@ -123,29 +51,29 @@ class Service:
             await self._run(call)
             call.finish(None)
         except etcd.EtcdError as error:
-            self.fail(call, error)
+            self._fail(call, error)
         except Overloaded:
             call.finish(etcd.EtcdError(*OVERLOADED))
         except StorageError as cause:
-            self.replica.fail(cause)
+            self._replica.fail(cause)
         finally:
             del call.connection.running[call]
             if call.span:
                 call.span.end()
             if not call.is_closed:
-                call.finish(etcd.EtcdError(*_INTERNAL))
+                call.finish(etcd.EtcdError(*INTERNAL))
 
     async def _run(self, call: Call) -> None:
-        if requires_leader(call) and self.replica.group.leader is None:
+        if requires_leader(call) and self._replica.group.leader is None:
             raise etcd.EtcdError(*NO_LEADER)
         if call.name == "version":
             call.send({"etcdserver": API_VERSION, "etcdcluster": API_VERSION})
         elif call.name in PROBES:
-            call.send(await probe(self.replica, call.name, call.target))
+            call.send(await probe(self._replica, call.name, call.target))
         elif call.name not in etcd.METHODS:
             raise etcd.EtcdError(Code.UNIMPLEMENTED, f"Quorate does not implement {call.name}; see docs/etcd.md")
         elif call.name not in STREAMING or call.name == "Observe":
-            if (tracer := self.replica.tracer) and (parent := call.headers.get(b"traceparent")):
+            if (tracer := self._replica.tracer) and (parent := call.headers.get(b"traceparent")):
                 context = TraceContext.parse(parent, call.headers.get(b"tracestate", b""))
                 call.span = tracer.serve(f"{etcd.METHODS[call.name].full_service}/{call.name}", context)
             requests = await call.receive()
@@ -161,7 +89,7 @@ class Service:
                     call.send(response)
 
     async def _answer(self, call: Call, name: str, request: Any) -> Any:
-        replica, method = self.replica, etcd.METHODS[name]
+        replica, method = self._replica, etcd.METHODS[name]
         if name == "Authenticate":
             return await self._logins.authenticate(call, request)
         if method.service in ("Lock", "Election"):
@@ -171,8 +99,8 @@ class Service:
         if method.service == "Auth" and not method.is_read:
             return await self._change_accounts(call, request)
         is_read, needs_space = method.is_read, name == "LeaseGrant"
-        if name in _KEY_METHODS:
-            is_read, needs_space = _checked(request)
+        if name in KEY_METHODS:
+            is_read, needs_space = checked(request)
         elif name == "LeaseGrant":
             request.ID = request.ID or replica.env.rng.randrange(1, 1 << 63)
         await self._logins.authorize(call)  # the state machine decides, but strangers must not fill the log
@@ -190,13 +118,13 @@ class Service:
             has_password = request.password and not (request.options and request.options.no_password)
             subject = m.Name(request.name)
             request.password = await users.hashed(request.password.encode()) if has_password else ""
-        response = await self.replica.ask(call.name, request, self._logins.credentials(call))
+        response = await self._replica.ask(call.name, request, self._logins.credentials(call))
         users.record(f"etcd {call.name}", call.user, call.connection.host, repr(subject))
         return response
 
     def _describe(self, name: str, request: Any) -> Any:
         """Answer a question about the cluster from what this node knows. Clients ask them before they log in."""
-        replica, group, history = self.replica, self.replica.group, self.replica.history()
+        replica, group, history = self._replica, self._replica.group, self._replica.history()
         header, learners = replica.header(history.state.revision), group.configuration.learners
         if name == "MemberList":
             members, addresses = [], replica.peer_addresses()

@@ -11,12 +11,13 @@ from quorate.store.etcd.auth import Credentials, Rights, accounts_of, rights_of
 from quorate.store.etcd.calls import CLIENT_URL, METHODS, command_of, execute
 from quorate.store.etcd.errors import AGAIN, Code, EtcdError
 from quorate.store.etcd.history import History, Span, span_of
-from quorate.store.etcd.keys import check_request, operations_of
+from quorate.store.etcd.keys import EACH_COUNT_MAX, check_request, operations_of
 from quorate.store.etcd.leases import all_leases
 
 __all__ = [
     "AGAIN",
     "CLIENT_URL",
+    "EACH_COUNT_MAX",
     "METHODS",
     "Code",
     "Credentials",

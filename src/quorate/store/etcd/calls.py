@@ -102,6 +102,8 @@ METHODS: Final = {
     "Collect": Method("", "", m.Compact, m.Done, lambda history, _, request: history.collect(request.revision)),
     "Expire": Method("", "", m.Expire, m.Done, leases.expire),
     "Login": Method("", "", m.Login, m.Token, auth.log_in),
+    "PutEach": Method("", "", m.Puts, m.PutResponses, keys.run_each),
+    "RangeEach": Method("", "", m.Ranges, m.RangeResponses, keys.run_each, is_read=True),
     "Restore": Method("", "", m.Compact, m.Done, _restore),
 }
 # The function and the decoder of the request, by the name in a command.

@@ -84,7 +84,7 @@ def _past(key: bytes, revision: int) -> bytes:
 
 
 class History:
-    """The keys as one command sees them. All its changes get the same revision."""
+    """The keys as one command sees them. All changes up to `end_revision` get the same revision."""
 
     def __init__(self, space: Space) -> None:
         self.space = space
@@ -93,6 +93,8 @@ class History:
         self._changed: list[bytes] = []
         # The keys that it has created (1) or deleted (-1).
         self._counted: list[tuple[bytes, int]] = []
+        # The size of the versions that it has decoded, which is the same on every replica.
+        self.read_bytes = 0
         # See `counts.py`.
         self.work_count = 0
 
@@ -124,6 +126,7 @@ class History:
 
     def _version(self, name: bytes) -> m.KeyValue | None:
         data = self.space.value(name, bytes)
+        self.read_bytes += len(data)
         return _VERSIONS.decode(data) if data else None
 
     def get(self, key: bytes, revision: int = 0) -> m.KeyValue | None:
@@ -182,8 +185,8 @@ class History:
         self.space.note_absent(name)
         self.space.put(name, value)
 
-    def save(self) -> None:
-        """Finish a command that succeeded."""
+    def end_revision(self) -> None:
+        """Finish the revision of the changes so far, if there are any."""
         if self._changed:
             self._add(_CHANGED + self.state.revision.to_bytes(8), encode(self._changed))
             if self.state.history_bytes > HISTORY_BYTES_MAX:
@@ -193,6 +196,11 @@ class History:
                 observer.revision += 1
                 for key, change in self._counted:
                     observer.note(key, change)
+            self._changed, self._counted = [], []
+
+    def save(self) -> None:
+        """Finish a command that succeeded."""
+        self.end_revision()
         if (data := encode(self.state)) != self._stored:
             self.space.put(ETCD_STATE, data)
 

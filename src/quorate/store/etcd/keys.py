@@ -11,8 +11,12 @@ from quorate.store.etcd.auth import Rights
 from quorate.store.etcd.counts import BLOCK_KEY_COUNT, Counts
 from quorate.store.etcd.errors import Code, EtcdError
 from quorate.store.etcd.history import KEY_BYTES_MAX, History, Span, span_of
+from quorate.store.reply import CommandError
 from quorate.store.state.undo import Undo
 
+EACH_COUNT_MAX: Final = 64
+# With these limits, `run_each` is a cheap command unless one of its values is large.
+_EACH_BYTES_MAX: Final = 256 << 10
 _BRANCH_COUNT_MAX: Final = 128
 _OPERATION_COUNT_MAX: Final = 1_024
 # Costs per key for `KeyValueStore.spend`, and the bytes of a value that cost 1.
@@ -112,6 +116,23 @@ def run(history: History, rights: Rights, request: Any) -> Any:
             history.require(one.revision)
     with Undo(history.space.store):  # a step may still exceed a limit
         return _run_branch(history, branch)
+
+
+def run_each(history: History, rights: Rights, batch: m.Puts | m.Ranges) -> m.PutResponses | m.RangeResponses:
+    """Execute Puts, or Ranges of one key, as if each were a command: every Put has its own revision.
+
+    A request that fails is skipped, and so are all after many bytes have been read. The port repeats them one by one.
+    """
+    responses: list[Any] = [None] * len(batch.requests)
+    for place, request in enumerate(batch.requests):
+        if history.read_bytes > _EACH_BYTES_MAX:
+            break
+        try:
+            responses[place] = run(history, rights, request)
+        except CommandError:  # these requests fail only before their first change
+            continue
+        history.end_revision()
+    return m.PutResponses(None, responses) if type(batch) is m.Puts else m.RangeResponses(None, responses)
 
 
 class _Branch(NamedTuple):

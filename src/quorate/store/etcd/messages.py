@@ -375,6 +375,30 @@ class Expire(Message):
     renewed_index: int = 0
 
 
+class Ranges(Message):
+    """Independent reads of one client. Only nodes send it."""
+
+    requests: list[Range] = []
+
+
+class RangeResponses(Done):
+    """The response to each read; None if it was skipped."""
+
+    responses: list[RangeResponse | None] = []
+
+
+class Puts(Message):
+    """Independent writes of one client. Only nodes send it, from format 3 on."""
+
+    requests: list[Put] = []
+
+
+class PutResponses(Done):
+    """The response to each write; None if it was skipped."""
+
+    responses: list[PutResponse | None] = []
+
+
 class Login(Message):
     """A token as it is stored. Only nodes send it."""
 
