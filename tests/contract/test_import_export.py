@@ -16,6 +16,8 @@ from base64 import b64decode, b64encode
 
 import pytest
 import redis
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 from quorate.lab.processes.programs import program
 from quorate.runtime import make_certificates
@@ -395,8 +397,9 @@ def test_following_keeps_up_with_a_source_that_is_written_during_the_copy(
     assert content(cluster.port, keys) == content(source, keys)
 
 
-def etcd(url, path, **body):
+def etcd(url, path, token="", **body):
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    opener.addheaders = [("Authorization", token)] if token else []
     with opener.open(
         f"{url}/v3/{path}", json.dumps(body, default=lambda data: b64encode(data).decode()).encode()
     ) as reply:
@@ -408,26 +411,20 @@ def etcd_keys(url):
     return {b64decode(one["key"]): (one.get("value"), one.get("lease")) for one in found}
 
 
-def test_keys_and_leases_of_etcd_go_in_and_out(quorate, cluster, start_quorate, tmp_path):
+@contextlib.contextmanager
+def running_etcd(directory, *options, secure_url=None):
     url, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
-    options = [
-        "--listen-client-urls",
-        url,
-        "--advertise-client-urls",
-        url,
-        "--listen-peer-urls",
-        peer,
-        "--initial-advertise-peer-urls",
-        peer,
-    ]
+    urls = f"{url},{secure_url}" if secure_url else url
     with running(
-        program("etcd", package="etcd-server"),
-        "--data-dir",
-        tmp_path / "etcd",
-        "--initial-cluster",
-        f"default={peer}",
-        *options,
+        *(program("etcd", package="etcd-server"), "--data-dir", directory / "etcd", *options),
+        *("--listen-client-urls", urls, "--advertise-client-urls", urls, "--initial-cluster", f"default={peer}"),
+        *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
     ):
+        yield url
+
+
+def test_keys_and_leases_of_etcd_go_in_and_out(quorate, cluster, start_quorate, tmp_path):
+    with running_etcd(tmp_path) as url:
         wait_until(lambda: etcd(url, "lease/grant", ID=1 << 62, TTL=600))
         etcd(url, "kv/txn", success=[{"request_put": {"key": b"k\xff%d" % n, "value": b"v" * n}} for n in range(120)])
         for key in (b"lock/z", b"lock/a", b"mine"):
@@ -452,3 +449,50 @@ def test_keys_and_leases_of_etcd_go_in_and_out(quorate, cluster, start_quorate, 
     etcd(cluster.etcd, "kv/deleterange", key=b"\0", range_end=b"\0")
     quorate("import", tmp_path / "keys.jsonl", "--etcd", cluster.etcd)
     assert etcd_keys(cluster.etcd) == wanted
+
+
+def without_common_name(directory, name):
+    old = x509.load_pem_x509_certificate((directory / f"{name}.pem").read_bytes())
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, name)])
+    times = old.not_valid_before_utc, old.not_valid_after_utc
+    builder = x509.CertificateBuilder(old.issuer, subject, old.public_key(), 1, *times, list(old.extensions))
+    new = builder.sign(serialization.load_pem_private_key((directory / "ca.key").read_bytes(), None), hashes.SHA256())
+    (directory / "nameless.pem").write_bytes(new.public_bytes(serialization.Encoding.PEM))
+    return directory / "nameless.pem"
+
+
+@pytest.mark.parametrize("needs_certificate", [False, pytest.param(True, marks=pytest.mark.soak)])
+def test_a_user_of_etcd_imports_and_follows_over_tls(quorate, cluster, start_quorate, tmp_path, needs_certificate):
+    make_certificates(tmp_path, ["server", "me"])
+    address, authority = f"127.0.0.1:{free_ports(1)[0]}", tmp_path / "ca.pem"
+    options = ["--cert-file", tmp_path / "server.pem", "--key-file", tmp_path / "server.key", "--bcrypt-cost", 4]
+    options += ["--client-cert-auth", "--trusted-ca-file", authority] * needs_certificate
+    source, target = f"etcds://ada:p%40ss@{address}", ["--etcd", cluster.etcd, "--replace", "--prune"]
+    tls = ["--source-authority", authority]
+    with running_etcd(tmp_path, *options, secure_url=f"https://{address}") as url:
+        wait_until(lambda: etcd(url, "lease/grant", ID=9, TTL=600))
+        etcd(url, "kv/put", key=b"leased", value=b"1", lease=9)
+        for name, key, end in (("root", b"a", b"b"), ("ada", b"\0", b"\0"), ("bob", b"a", b"b")):
+            etcd(url, "auth/user/add", name=name, password="p@ss")
+            etcd(url, "auth/role/add", name=name)
+            etcd(url, "auth/role/grant", name=name, perm={"permType": "READ", "key": key, "range_end": end})
+            etcd(url, "auth/user/grant", user=name, role=name)
+        etcd(url, "auth/enable")
+        if needs_certificate:
+            tls += ["--source-key", tmp_path / "me.key", "--source-certificate"]
+            assert "without a common name" in quorate("import", source, *target, *tls, tmp_path / "me.pem", status=3)
+            tls.append(without_common_name(tmp_path, "me"))
+        # With certificates, a client without a login gets the name in the certificate of etcd's gateway.
+        anonymous = "denied" if needs_certificate else "name is empty"
+        for login, text in [("", anonymous), ("ada:x@", "authentication failed"), ("bob:p%40ss@", "denied")]:
+            assert text in quorate("import", f"etcds://{login}{address}", *target, *tls, status=3)
+        assert "certificate verify failed" in quorate("import", source, *target, status=3)
+        assert "if it needs TLS" in quorate("import", source.replace("etcds", "etcd"), *target, status=3)
+        process = start_quorate("import", source, *target, *tls, "--follow")
+        read_until(process, "caught up")
+        token = etcd(url, "auth/authenticate", name="root", password="p@ss")["token"]
+        etcd(url, "kv/put", token=token, key=b"later", value=b"2")
+        process.send_signal(signal.SIGTERM)
+        said = process.stdout.read()
+        assert process.wait() == 0, said
+    assert etcd_keys(cluster.etcd) == {b"leased": ("MQ==", "9"), b"later": ("Mg==", None)}

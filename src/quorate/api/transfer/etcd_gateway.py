@@ -51,13 +51,14 @@ class Gateway:
 
     @contextlib.contextmanager
     def _translated(self) -> Iterator[None]:
+        hint = "" if self.login.tls else " (if it needs TLS, use etcds:// or https://)"
         try:
             yield
         except (OSError, http.client.HTTPException) as cause:
             self.close()
-            raise Unreachable(f"no answer from etcd at {self.login.address}: {cause!r}") from cause
+            raise Unreachable(f"no answer from etcd at {self.login.address}: {cause!r}{hint}") from cause
         except msgspec.DecodeError as cause:
-            raise Unreachable(f"{self.login.address} does not answer as the JSON gateway of etcd does") from cause
+            raise Unreachable(f"{self.login.address} does not answer as the JSON gateway of etcd does{hint}") from cause
 
     def call(self, path: str, body: Any) -> dict[str, Any]:
         """Return the response to a request. Log in first if there is a user, and again if the token has expired."""
@@ -84,6 +85,11 @@ class Gateway:
                     raise
                 self.close()  # the server closes idle connections; all our requests can be repeated
                 data = self._post(self._connection, path, body).read()
+            if data.startswith(b"CommonName of client"):  # plain text, from an etcd with users
+                raise Denied(
+                    f"etcd at {self.login.address} does not accept a login by certificate on its JSON gateway; "
+                    "give a user with a password, and a client certificate without a common name (CN)"
+                )
             return self._checked(msgspec.json.decode(data, type=dict[str, Any]))
 
     def _checked(self, response: dict[str, Any]) -> dict[str, Any]:
