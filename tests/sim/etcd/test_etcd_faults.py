@@ -275,3 +275,16 @@ def test_history_is_freed_and_a_restore_keeps_keys_but_skips_revisions() -> None
     found = apply("Collect", 10**12)
     assert (found.get(b"kept").value, found.state.history_bytes, found.state.oldest) == (b"value", 0, 10**12)
     assert not [name for name in found.names(b"etcd:") if name[0] in b"dvr"]
+
+
+@simulated(3)
+async def test_a_follower_without_watchers_applies_writes_before_the_next_heartbeat(cluster: Cluster) -> None:
+    """Serializable reads and new watches see its state as it is."""
+    writer, reader = cluster.client(cluster.leader()), cluster.client(cluster.follower())
+    for revision in range(2, 12):
+        await writer.Put(b"a")
+        await asyncio.sleep(0.01)
+        assert (await reader.Range(b"a", serializable=True)).header.revision == revision
+        if revision == 6:
+            async with reader.watch(b"a"):
+                pass

@@ -84,7 +84,7 @@ def to_protobuf(message: Any) -> bytes:
 
 def _encode_any(message: Any) -> bytes:
     parts: list[bytes] = []
-    for value, (tag, form, field) in zip(astuple(message), _tagged(type(message))):  # noqa: B905  (a keyword is slow)
+    for value, (tag, form, field) in zip(astuple(message), _tagged(message.__class__), strict=True):
         if not value:
             continue
         if type(value) is int:
