@@ -64,6 +64,7 @@ from quorate.store.reply import (
     ReplySet,
     SimpleString,
     format_double,
+    reply_bytes,
     unknown_command,
     wrong_arity,
 )
@@ -151,6 +152,7 @@ __all__ = [
     "queue_counts",
     "queue_messages",
     "range_calls",
+    "reply_bytes",
     "slot_of",
     "stream_read",
     "tenure_counts",

@@ -13,16 +13,18 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from quorate.kernel import RequestKey
 from quorate.protocols.transactions import born_at
 from quorate.store.command import Command
 from quorate.store.reply import OK, Reply, ReplyError, SimpleString
+from quorate.store.state.evicted_sessions import may_begin
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore
 
 FORMAT: Final = 3
 DECIDE: Final = b"QUORATE.DECIDE"
-"""`parts note database transaction`; see `decide`."""
+"""`parts note database transaction`; see `decide`. Or `parts note sessions`; see `decide_for_all`."""
 OUTCOME: Final = b"QUORATE.OUTCOME"
 """`keyspace id`: returns the commit time or 0, and the birth time up to which undecided ids are refused."""
 FORGET: Final = b"QUORATE.FORGET"
@@ -32,6 +34,7 @@ ADVANCE: Final = b"QUORATE.ADVANCE"
 COMMANDS: Final = (DECIDE, OUTCOME, FORGET, ADVANCE)
 DECIDED: Final = SimpleString("DECIDED")
 TOO_LATE: Final = ReplyError("OVERLOADED", "the ranges have given up waiting for this transaction; nothing was done")
+REPEATED: Final = ReplyError("OVERLOADED", "a request in the shared commit was a repetition; nothing was done")
 RECORD_PREFIX: Final = b"decision:"
 CLOCK_PREFIX: Final = b"decided:"
 """Alone, the key of the latest commit time. With a keyspace, that of the birth time up to which ids are refused."""
@@ -47,6 +50,7 @@ class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 _PREPARED: Final = msgspec.msgpack.Decoder(list[Prepared])
+_NOTES: Final = msgspec.msgpack.Decoder(list[tuple[RequestKey, bytes]])
 
 
 def decide(parts: list[Prepared], note: bytes, own: Command | None) -> list[bytes]:
@@ -57,6 +61,14 @@ def decide(parts: list[Prepared], note: bytes, own: Command | None) -> list[byte
     """
     transaction = [b"%d" % own.db, own.args[1]] if own is not None else []
     return [DECIDE, msgspec.msgpack.encode(parts), note, *transaction]
+
+
+def decide_for_all(parts: list[Prepared], notes: list[tuple[RequestKey, bytes]]) -> list[bytes]:
+    """Return the command that commits prepared parts for the requests of several sessions, or else replies REPEATED.
+
+    Each session stores the reply that `decide` would have given with its note.
+    """
+    return [*decide(parts, b"", None), msgspec.msgpack.encode(notes)]
 
 
 def own_part(command: Command) -> Command | None:
@@ -96,6 +108,9 @@ def _decide(store: "KeyValueStore", command: Command) -> Reply:
     parts = _PREPARED.decode(command.args[1])
     if any(born_at(part.id) <= _clock(store, part.keyspace) for part in parts):
         return TOO_LATE
+    notes = _NOTES.decode(command.args[3]) if len(command.args) == 4 else []
+    if notes and not _are_new(store, [key for key, _note in notes]):
+        return REPEATED
     # A decision uses up its time even if it fails. So a restore can stop before it without knowing its result.
     time = max([decided_until(store) + 1, *(part.time for part in parts)])
     for part in parts:
@@ -108,7 +123,19 @@ def _decide(store: "KeyValueStore", command: Command) -> Reply:
         return replies
     for part in parts:
         store.system_space.put(RECORD_PREFIX + part.id, b"%d" % time)
-    return [DECIDED, [part.id for part in parts], [time] * len(parts), command.args[2], replies]
+    decided: list[Reply] = [DECIDED, [part.id for part in parts], [time] * len(parts)]
+    for key, note in notes:
+        store.sessions.record(key, [*decided, note, []])
+    return [*decided, command.args[2], replies]
+
+
+def _are_new(store: "KeyValueStore", keys: list[RequestKey]) -> bool:
+    """Return whether each of the requests would be executed if they came one by one, in any order."""
+    sessions = store.sessions
+    return len({key.client for key in keys}) == len(keys) and all(
+        sessions.is_new(key) if key.client in sessions else key.sequence == 1 and may_begin(store, key.client)
+        for key in keys
+    )
 
 
 def _outcome(store: "KeyValueStore", keyspace: str, transaction: bytes) -> Reply:

@@ -107,6 +107,11 @@ class Call(NamedTuple):
         return any(args[0] in WITH_VERSIONS for args in self.commands)
 
     @property
+    def can_share(self) -> bool:
+        """Whether it can be in one commit with the calls of other clients. A check of a span reads only one new key."""
+        return not any(args[0] in WITH_VERSIONS or args[0] == phantoms.COMMAND for args in self.commands)
+
+    @property
     def is_read(self) -> bool:
         """Whether it has only read-only commands."""
         return all(COMMANDS[args[0]].is_readonly for args in self.commands)

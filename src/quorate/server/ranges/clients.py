@@ -1,6 +1,7 @@
 """Clients: validates the requests of Python and Redis clients, and runs them on the gateway.
 
-The Redis commands of one connection run in order. Those that arrive together form one transaction.
+The Redis commands of one connection run in order. Those that arrive together form one transaction, which
+other connections may share; see `SharedCommits`.
 """
 
 import asyncio
@@ -18,6 +19,7 @@ from quorate.kernel.errors import (
     Conflict,
     HistoryCollected,
     OperationError,
+    Overloaded,
     Refused,
     StorageError,
     TimedOut,
@@ -54,14 +56,15 @@ from quorate.protocols.transactions import (
 from quorate.server.ranges.call_reads import read_for
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
+from quorate.server.ranges.joint import commit_together
 from quorate.server.ranges.key_listing import KeyListing
 from quorate.server.ranges.key_turns import KeyTurns
 from quorate.server.ranges.script_cache import cached_scripts
+from quorate.server.ranges.shared_commits import SharedCommits
 from quorate.store import (
     ARGUMENT_BYTES_MAX,
     DEFECT,
     OK,
-    Answer,
     Caller,
     CommandError,
     Reply,
@@ -96,6 +99,8 @@ class Clients:
         self.gateway = gateway
         self.indexer = Indexer(gateway.run, gateway.new_id)
         self.turns = KeyTurns()
+        self.joint_commits = SharedCommits(shared, commit_together)
+        self._commits = SharedCommits(shared, self._transact_together)
         self._listing = KeyListing(gateway, shared.context.cluster)
         self._name = name
         self._prefix = shared.keyspace.prefix.encode()
@@ -288,20 +293,30 @@ class Clients:
                     break
                 batch.append(queue.popleft())
             calls = [call for call, _ in batch]
-            is_single_write = isinstance(connection, Answer) and not first.is_read
-            replies = await (self._replies_in_turn(first) if is_single_write else self._replies(calls))
+            only_reads = first.is_listing or all(call.is_read for call in calls)
+            replies = await (self._replies(calls) if only_reads else self._replies_in_turn(calls))
             for (_call, caller), reply in zip(batch, replies, strict=True):
                 self._answer(caller, reply)
             self._record(began_at, len(batch), (args[0] for call, _ in batch for args in call.commands))
         del self._queues[connection]
 
-    async def _replies_in_turn(self, call: range_calls.Call) -> list[Reply]:
-        """Run a write of a client in this process. It has no pipeline, so it takes turns as those of sessions do."""
+    async def _replies_in_turn(self, calls: list[range_calls.Call]) -> list[Reply]:
+        """Run the writes of a connection together with others on the same keys, or else after them."""
         try:
-            async with self.turns.take(call.keys, self._shared.context.config.request_timeout / 1e9):
-                return await self._replies([call])
-        except OperationError as cause:
-            return [_to_reply(cause)]
+            if all(call.can_share for call in calls):
+                return await self._commits.run(calls, calls)
+            keys = [key for call in calls for key in call.keys]
+            async with self.turns.take(keys, self._shared.context.config.request_timeout / 1e9):
+                return await self._replies(calls)
+        except Exception as cause:  # noqa: BLE001  (the callers must get replies)
+            return [_to_reply(cause)] * len(calls)
+
+    async def _transact_together(self, pipelines: list[list[range_calls.Call]]) -> list[list[Reply]]:
+        if len(pipelines) == 1:
+            return [await self._replies(pipelines[0])]
+        await self.wait_for_clock()
+        replies = iter(await self._transact([call for calls in pipelines for call in calls], is_shared=True))
+        return [[next(replies) for _ in calls] for calls in pipelines]
 
     async def _run_local(self, call: range_calls.Call, caller: Caller) -> None:
         try:
@@ -343,7 +358,7 @@ class Clients:
                 return [reply for call in calls for reply in await self._replies([call])]
             return [_to_reply(cause)] * len(calls)
 
-    async def _transact(self, calls: Sequence[range_calls.Call]) -> list[Reply]:
+    async def _transact(self, calls: Sequence[range_calls.Call], *, is_shared: bool = False) -> list[Reply]:
         """Run calls as one strictly serializable transaction, again after each conflict."""
         gateway, rng = self.gateway, self._shared.context.env.rng
         keys = sorted({key for call in calls for key in call.keys})
@@ -351,22 +366,35 @@ class Clients:
         deadline = self._shared.now() + self._shared.context.config.request_timeout
         for attempt in count():
             if not attempt or await gateway.claim(Claim(owner, keys)) == DONE:
-                read, compared = await self.read_for(calls)
-                replies, writes = await self.run_calls(calls, read)
+                since, compared, (replies, writes) = await self.read_and_run(calls, is_shared=is_shared)
                 if not writes and attempt:
                     await gateway.claim(Claim(owner, keys, is_release=True))
                 if not writes:
                     return replies
-                if time := await self._maybe_commit(compared, read.at, writes, owner):
+                if time := await self._maybe_commit(compared, since, writes, owner):
                     return [call.dated(reply, time) for call, reply in zip(calls, replies, strict=True)]
             if self._shared.now() > deadline:
                 break
             await asyncio.sleep(rng.random() * min(1 + attempt, 16) / 1_000)
         raise Conflict("other clients kept changing the keys of this request; it was not executed")
 
-    async def read_for(self, calls: Sequence[range_calls.Call]) -> tuple[Rows, Keys]:
-        """Return the rows for calls, and the keys that their commit must compare."""
-        return await read_for(self.gateway, calls, self._prefix)
+    async def read_and_run(
+        self, calls: Sequence[range_calls.Call], *, is_shared: bool = False
+    ) -> tuple[int, Keys, range_calls.Outcome]:
+        """Return the time of a read, the keys that a commit must compare, and the outcome of calls.
+
+        Calls of several clients must not fail because of each other. They raise a definite error, to be divided.
+        """
+        is_mixed = is_shared and any(call.keys != calls[0].keys for call in calls)
+        try:
+            async with asyncio.timeout(self._shared.election_timeout / 1e9 if is_mixed else None):
+                read, compared = await read_for(self.gateway, calls, self._prefix)
+        except TimeoutError:
+            raise Unreachable("a range did not answer in time; nothing was done") from None
+        replies, writes = await self.run_calls(calls, read)
+        if is_shared and any(isinstance(reply, ReplyError) and reply.code == "OVERLOADED" for reply in replies):
+            raise Overloaded("too many expensive commands at once; this one was not executed, try again")
+        return read.at, compared, (replies, writes)
 
     async def run_calls(self, calls: Sequence[range_calls.Call], read: Rows) -> range_calls.Outcome:
         """Return the replies to calls and their writes. Raise Unreachable for an expiry that would come too early."""

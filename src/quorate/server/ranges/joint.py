@@ -2,6 +2,7 @@
 
 The group also holds the sessions of clients. So each write that a client may repeat is a joint commit, even if all its
 keys are in ranges, and each of its final replies passes through the session: an earlier attempt may have committed.
+Such writes can share a commit, whose decision passes through all their sessions.
 """
 
 import asyncio
@@ -19,14 +20,26 @@ from quorate.kernel.errors import (
     DefiniteError,
     HistoryCollected,
     Overloaded,
+    TooLarge,
     UsageError,
     from_code,
 )
 from quorate.protocols.transactions import COMMAND, DONE, Claim, Commit, Keys, Vote
 from quorate.server.part import PartContext
 from quorate.server.ranges.joint_parts import NO_ID, Part, Unit, units_of
+from quorate.server.ranges.shared_commits import BATCH_BYTES
 from quorate.server.routing.shares import Share
-from quorate.store import NIL_ARRAY, CommandError, Reply, ReplyError, decisions, named_keys, place_of, range_calls
+from quorate.store import (
+    NIL_ARRAY,
+    CommandError,
+    Reply,
+    ReplyError,
+    decisions,
+    named_keys,
+    place_of,
+    range_calls,
+    reply_bytes,
+)
 
 if TYPE_CHECKING:
     from quorate.server.ranges.clients import Clients
@@ -58,6 +71,9 @@ class JointCommit:
         self._group = self._find_group()
         try:
             self._parts = [await self._parse(share) for share in self._shares if share.keyspace]
+            first = self._parts[0]
+            if self._key is not None and len(self._shares) == 1 and first.call is not None and first.call.can_share:
+                return await first.clients.joint_commits.run(self, [first.call], self._group)
             return await self._in_turn(sorted({part.share.keyspace for part in self._parts}))
         except (CommandError, DefiniteError, UsageError) as cause:
             reply = cause.reply if isinstance(cause, CommandError) else ReplyError(cause.code, str(cause))
@@ -113,12 +129,15 @@ class JointCommit:
     async def _attempt(self, *, is_first: bool) -> Any:
         for part in self._parts:
             if part.call is not None and not (is_first and part.maybe_write_blindly(part.clients.gateway.read_copy)):
-                reply = await self._run_call(part, part.call, is_first=is_first)
-                if reply is _AGAIN:
-                    return reply
+                if (replies := await self._run_calls(part, [part.call], is_first=is_first)) is None:
+                    return _AGAIN
+                (reply,) = replies
                 if part.share.places is not None and type(reply) is not list:
                     return await self._refuse(reply)
                 part.replies = [reply] if part.share.places is None else reply
+        return await self._commit()
+
+    async def _commit(self) -> Any:
         first = self._parts[0]
         is_one_read = len(self._shares) == 1 and first.call is not None and not first.commit.writes
         units = [] if is_one_read else units_of(self._parts)
@@ -134,21 +153,21 @@ class JointCommit:
             raise
         return await self._decide(units)
 
-    async def _run_call(self, part: Part, call: range_calls.Call, *, is_first: bool) -> Any:
+    async def _run_calls(self, part: Part, calls: list[range_calls.Call], *, is_first: bool) -> list[Any] | None:
+        """Make the commit of a part, and return the replies; None if another attempt is needed."""
         gateway = part.clients.gateway
         if part.keys and not is_first:
             # One owner for each keyspace, so that parts which are prepared as one hold their locks together.
             owners = [one.commit.owner for one in self._parts if one.clients is part.clients and one.commit.owner]
             part.commit.owner, part.is_claimed = part.commit.owner or (owners or [gateway.new_id()])[0], True
             if await gateway.claim(Claim(part.commit.owner, sorted(set(part.keys)))) != DONE:
-                return _AGAIN
+                return None
         try:
-            read, compared = await part.clients.read_for([call])
+            since, compared, (replies, writes) = await part.clients.read_and_run(calls, is_shared=len(calls) > 1)
         except Conflict:  # it has found no strict snapshot
-            return _AGAIN
-        (reply,), writes = await part.clients.run_calls([call], read)
-        part.commit = Commit(NO_ID, read.at, compared, writes, part.commit.owner)
-        return reply
+            return None
+        part.commit = Commit(NO_ID, since, compared, writes, part.commit.owner)
+        return replies
 
     async def _prepare(self, unit: Unit) -> Vote:
         gateway = unit.clients.gateway
@@ -179,10 +198,7 @@ class JointCommit:
             await asyncio.sleep(
                 self._context.env.rng.random() * 4 * self._context.config.timing.election_timeout_ms / 1e3
             )
-        # Only a session needs the replies in the log.
-        stored = b"" if self._key is None else _encode(note)
-        args = decisions.decide(prepared, stored, self._own.command if self._own else None)
-        reply = await self._context.ask_group(self._group, args, self._key)
+        reply = await self._context.ask_group(self._group, self._decision(prepared, note), self._key)
         if isinstance(reply, ReplyError) and (reply == decisions.TOO_LATE or _is_in_doubt(reply)):
             for unit in units:  # the answer also tells the gateway which ids are too old
                 if unit.coordinator is not None:
@@ -196,6 +212,10 @@ class JointCommit:
                 part.is_claimed &= part.commit.owner != unit.commit.owner  # the ranges have released the keys
             await unit.clients.gateway.wait_for_commit(times[one.id])
         return _final(reply, note if is_own or self._key is None else None)
+
+    def _decision(self, prepared: list[decisions.Prepared], note: _Note) -> list[bytes]:
+        stored = b"" if self._key is None else _encode(note)  # only a session needs the replies in the log
+        return decisions.decide(prepared, stored, self._own.command if self._own else None)
 
     async def _refuse(self, reply: Reply) -> Reply:
         """Return a reply without any effect, or that of an earlier attempt."""
@@ -217,6 +237,43 @@ class JointCommit:
             for place, args, reply in zip(places, part.call.commands, part.replies, strict=True):
                 entries[place] = [reply, number if args[0] in range_calls.WITH_VERSIONS else -1]
         return self._shares[0].places is not None, [entries[place] for place in sorted(entries)]
+
+
+class _SharedCommit(JointCommit):
+    """The calls of several sessions in one keyspace, as one request whose reply is the list of their replies."""
+
+    def __init__(self, members: list[JointCommit]) -> None:
+        first, calls = members[0], [call for one in members if (call := one._parts[0].call)]
+        super().__init__(first._context, first._keyspaces, first._shares, None)
+        self._group, self._calls = first._group, calls
+        self._keys = [one._key for one in members if one._key]
+        all_keys = range_calls.Call([], [key for call in calls for key in call.keys], None)
+        self._parts = [Part(first._parts[0].clients, first._shares[0], all_keys, Commit(NO_ID, 0, Keys(), {}))]
+
+    async def _attempt(self, *, is_first: bool) -> Any:
+        if (replies := await self._run_calls(self._parts[0], self._calls, is_first=is_first)) is None:
+            return _AGAIN
+        if (size_bytes := reply_bytes(replies)) > BATCH_BYTES:
+            raise TooLarge(f"the replies of a shared commit may have {BATCH_BYTES:,} bytes, got {size_bytes:,}")
+        self._parts[0].replies = replies
+        if (reply := await self._commit()) == decisions.REPEATED:
+            raise Overloaded(reply.text)
+        return [reply] * len(replies) if isinstance(reply, ReplyError) else reply
+
+    def _note(self, units: list[Unit]) -> _Note:
+        del units  # no reply has a version
+        return True, [[reply, -1] for reply in self._parts[0].replies]
+
+    def _decision(self, prepared: list[decisions.Prepared], note: _Note) -> list[bytes]:
+        notes = [_encode((False, [entry])) for entry in note[1]]
+        return decisions.decide_for_all(prepared, list(zip(self._keys, notes, strict=True)))
+
+
+async def commit_together(members: list[JointCommit]) -> list[Reply]:
+    """Return the replies to requests that each have a session and one call, in the same keyspace and group."""
+    commit = members[0] if len(members) == 1 else _SharedCommit(members)
+    reply: Any = await commit._in_turn([commit._shares[0].keyspace])
+    return [reply] if len(members) == 1 else list(reply)
 
 
 def _prepared(unit: Unit) -> decisions.Prepared:

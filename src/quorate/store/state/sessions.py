@@ -81,6 +81,14 @@ class Sessions:
         self._store(key.client, key.sequence, reply if is_kept else _FORGOTTEN)
         return reply
 
+    def is_new(self, key: RequestKey) -> bool:
+        """Return whether a request of an open session comes after its last one."""
+        return key.sequence > self._last[key.client][0]
+
+    def record(self, key: RequestKey, reply: Reply) -> None:
+        """Store the reply to a new request that was applied together with others."""
+        self._store(key.client, key.sequence, reply)
+
     def _store(self, client: int, sequence: int, reply: Reply) -> None:
         self._forget_long(client)
         self._last.pop(client, None)

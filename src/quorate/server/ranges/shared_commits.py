@@ -1,0 +1,123 @@
+"""SharedCommits: requests that write the same key through one gateway share a commit, instead of repeating their own.
+
+While a commit is in progress, later requests for one of its keys form a batch. The batch then runs as one transaction,
+in the order of arrival, and each request gets its own reply.
+
+Invariants  A batch is closed before its first read, so that read includes everything that was acknowledged before any
+            of its requests began. A connection has one request here at a time, so the requests of a batch are
+            concurrent, and any order of them is correct. A request runs again only after a definite error.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Generic, TypeVar
+
+from quorate.kernel import marks
+from quorate.kernel.errors import Conflict, DefiniteError, Overloaded, StorageError, Unreachable
+from quorate.protocols.transactions import Keys
+from quorate.server.ranges.host import Shared
+from quorate.server.ranges.key_turns import KEY_COUNT_MAX, KeyTurns
+from quorate.store import CommandError, range_calls
+
+Request = TypeVar("Request")
+Result = TypeVar("Result")
+
+_BATCH_KEY_COUNT: Final = 1_024
+BATCH_BYTES: Final = 1 << 20
+"""Limits the arguments of a batch, and the replies that it stores in sessions."""
+
+
+@dataclass(slots=True)
+class _Member(Generic[Request, Result]):
+    request: Request
+    # Sorted.
+    keys: tuple[bytes, ...]
+    result: asyncio.Future[Result]
+
+
+@dataclass(slots=True)
+class _Batch(Generic[Request, Result]):
+    members: list[_Member[Request, Result]] = field(default_factory=list)
+    key_count: int = 0
+    size_bytes: int = 0
+
+
+class SharedCommits(Generic[Request, Result]):
+    """The batches of one kind of request. `commit` runs one or more requests as a transaction."""
+
+    def __init__(self, shared: Shared, commit: Callable[[list[Request]], Awaitable[list[Result]]]) -> None:
+        self._shared = shared
+        self._commit = commit
+        self._turns = KeyTurns()
+        # The batches that have not begun, by the lane and the keys of their first request.
+        self._open: dict[Hashable, _Batch[Request, Result]] = {}
+
+    def run(self, request: Request, calls: Sequence[range_calls.Call], group: int = 0) -> asyncio.Future[Result]:
+        """Add a request to a batch, and return its result or error. `group` is the shared group that decides it."""
+        keys = sorted({key for call in calls for key in call.keys})
+        key_count = sum([len(call.keys) for call in calls])
+        size_bytes = sum([len(arg) for call in calls for args in call.commands for arg in args])
+        lane = group, self._without_leader(keys)
+        names = [(lane, key) for key in keys[:KEY_COUNT_MAX]]
+        for batch in filter(None, map(self._open.get, names)):
+            if batch.key_count + key_count <= _BATCH_KEY_COUNT and batch.size_bytes + size_bytes <= BATCH_BYTES:
+                break
+        else:
+            batch = _Batch()
+            self._open |= dict.fromkeys(names, batch)
+            self._shared.spawn(self._run_in_turn(batch, names))
+        result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        batch.members.append(_Member(request, tuple(keys), result))
+        batch.key_count += key_count
+        batch.size_bytes += size_bytes
+        return result
+
+    def _without_leader(self, keys: list[bytes]) -> tuple[int, ...]:
+        """Return the ranges of some keys that seem unavailable. Requests that do not need them must not wait."""
+        reports = self._shared.directory.cover(Keys(keys)) if len(keys) > 1 else None
+        return tuple(to.id for to in reports or () if to.leader is None or not self._shared.exchange.is_up(to.leader))
+
+    async def _run_in_turn(self, batch: _Batch[Request, Result], names: Sequence[Hashable]) -> None:
+        deadline = self._shared.now() + self._shared.context.config.request_timeout
+        # The earlier batch may be waiting for a range that this one does not need.
+        async with self._turns.take(names, self._shared.election_timeout / 1e9, is_optional=True):
+            for name in names:
+                if self._open.get(name) is batch:
+                    del self._open[name]
+            await self._run(batch.members, deadline)
+
+    async def _run(self, members: list[_Member[Request, Result]], deadline: int) -> None:
+        if len(members) > 1:
+            marks.hit("ranges: requests shared a commit")
+        try:
+            results = await self._commit([member.request for member in members])
+        except StorageError:
+            raise  # it stops the node
+        except Exception as cause:  # noqa: BLE001  (every member must get a result)
+            is_late = isinstance(cause, (Conflict, Overloaded, Unreachable)) and self._shared.now() > deadline
+            parts = _divided(members, is_late=is_late) if isinstance(cause, (DefiniteError, CommandError)) else []
+            for part in parts:
+                marks.hit("ranges: a refused batch was divided")
+                self._shared.spawn(self._run(part, deadline))
+            for member in () if parts else members:
+                if not member.result.cancelled():
+                    member.result.set_exception(cause)
+        else:
+            for member, result in zip(members, results, strict=True):
+                if not member.result.cancelled():
+                    member.result.set_result(result)
+
+
+def _divided(members: list[_Member[Request, Result]], *, is_late: bool) -> list[list[_Member[Request, Result]]]:
+    """Return smaller batches, so that a refusal reaches only the request that causes it.
+
+    There are none for a single request, and for requests with the same keys whose time is over.
+    """
+    by_keys: dict[tuple[bytes, ...], list[_Member[Request, Result]]] = {}
+    for member in members:
+        by_keys.setdefault(member.keys, []).append(member)
+    if len(by_keys) > 1:
+        return list(by_keys.values())
+    middle = len(members) // 2
+    return [members[:middle], members[middle:]] if middle and not is_late else []
