@@ -1,20 +1,31 @@
 """Claims: advisory locks in the memory of a leader. Losing them causes retries, never a wrong result.
 
-An older transaction takes a key from a younger one, and a younger one waits, so there are no deadlocks.
+An older transaction takes a key from a younger one, and a younger one waits, so there are no deadlocks. Claims that
+wait here get a released key in the order of their age, before a newer transaction can take it and lose it again.
 
 Source      Rosenkrantz, Stearns & Lewis 1978 (wound-wait).
 """
 
+from bisect import insort
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.kernel import milliseconds, seconds
 from quorate.protocols.transactions import DONE, Claim, Commit, Vote
+from quorate.server.ranges.exchange import Respond
 
 _LEASE: Final = seconds(2)
 _KEY_COUNT_MAX: Final = 100_000
+_QUEUED_FOR: Final = milliseconds(100)
+_QUEUED_COUNT_MAX: Final = 256
 # Longer than the pause of a writer between its attempts.
 _WANTED_FOR: Final = milliseconds(200)
+
+
+class _Queued(NamedTuple):
+    claim: Claim
+    deadline: int
+    respond: Respond
 
 
 class Claims:
@@ -23,11 +34,12 @@ class Claims:
     def __init__(self) -> None:
         # Key → owner, and the end of its lease.
         self._held: dict[bytes, tuple[bytes, int]] = {}
+        self._queued: list[_Queued] = []
 
     def take(self, claim: Claim, now: int) -> Vote:
         """Take, renew or release all keys of a claim, or return the key that it must wait for."""
         if claim.is_release:
-            self.release(claim.owner, claim.keys)
+            self.release(claim.owner, claim.keys, now)
             return DONE
         for key in claim.keys:
             if key in self._held and self._held[key][0] < claim.owner:
@@ -36,11 +48,35 @@ class Claims:
             self._held.update(dict.fromkeys(claim.keys, (claim.owner, now + _LEASE)))
         return DONE
 
-    def release(self, owner: bytes, keys: Iterable[bytes]) -> None:
-        """Release those of the keys that an owner holds."""
+    def queue(self, claim: Claim, now: int, respond: Respond) -> None:
+        """Like `take`, but wait a short time for the keys."""
+        vote = self.take(claim, now)
+        if vote == DONE or len(self._queued) >= _QUEUED_COUNT_MAX:
+            respond(vote)
+        else:
+            insort(self._queued, _Queued(claim, now + _QUEUED_FOR, respond), key=lambda one: one.claim.owner)
+
+    def responders(self) -> list[Respond]:
+        """Return the receivers of the queued claims."""
+        return [one.respond for one in self._queued]
+
+    def _serve(self, now: int, ended: bytes | None = None) -> None:
+        """Answer the queued claims that get their keys, whose time is over, or whose owner has ended."""
+        queued, self._queued = self._queued, []
+        for one in queued:
+            if one.claim.owner == ended:
+                one.respond(Vote("conflict"))
+            elif (vote := self.take(one.claim, now)) == DONE or now >= one.deadline:
+                one.respond(vote)
+            else:
+                self._queued.append(one)
+
+    def release(self, owner: bytes, keys: Iterable[bytes], now: int) -> None:
+        """Release those of the keys that an owner holds, and end its queued claims."""
         for key in keys:
             if key in self._held and self._held[key][0] == owner:
                 del self._held[key]
+        self._serve(now, owner)
 
     def against(self, owner: bytes, keys: Iterable[bytes]) -> bytes | None:
         """Return one of the keys that another owner holds."""
@@ -49,6 +85,7 @@ class Claims:
     def expire(self, now: int) -> None:
         """Release the keys whose lease has ended."""
         self._held = {key: held for key, held in self._held.items() if now < held[1]}
+        self._serve(now)
 
     def __bool__(self) -> bool:
         return bool(self._held)

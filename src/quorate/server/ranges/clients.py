@@ -99,8 +99,8 @@ class Clients:
         self.gateway = gateway
         self.indexer = Indexer(gateway.run, gateway.new_id)
         self.turns = KeyTurns()
-        self.joint_commits = SharedCommits(shared, commit_together)
-        self._commits = SharedCommits(shared, self._transact_together)
+        self.joint_commits = SharedCommits(shared, gateway, commit_together)
+        self._commits = SharedCommits(shared, gateway, self._transact_together)
         self._listing = KeyListing(gateway, shared.context.cluster)
         self._name = name
         self._prefix = shared.keyspace.prefix.encode()
@@ -311,11 +311,11 @@ class Clients:
         except Exception as cause:  # noqa: BLE001  (the callers must get replies)
             return [_to_reply(cause)] * len(calls)
 
-    async def _transact_together(self, pipelines: list[list[range_calls.Call]]) -> list[list[Reply]]:
+    async def _transact_together(self, pipelines: list[list[range_calls.Call]], owner: bytes) -> list[list[Reply]]:
         if len(pipelines) == 1:
-            return [await self._replies(pipelines[0])]
+            return [await self._replies(pipelines[0], owner)]
         await self.wait_for_clock()
-        replies = iter(await self._transact([call for calls in pipelines for call in calls], is_shared=True))
+        replies = iter(await self._transact([call for calls in pipelines for call in calls], owner, is_shared=True))
         return [[next(replies) for _ in calls] for calls in pipelines]
 
     async def _run_local(self, call: range_calls.Call, caller: Caller) -> None:
@@ -346,36 +346,41 @@ class Clients:
         if keys:
             await self._replies([range_calls.Call([[b"EXISTS", self._prefix + key]], [key], None) for key in keys])
 
-    async def _replies(self, calls: Sequence[range_calls.Call]) -> list[Reply]:
+    async def _replies(self, calls: Sequence[range_calls.Call], owner: bytes = b"") -> list[Reply]:
         try:
             await self.wait_for_clock()
             if calls[0].is_listing:
                 (args,) = calls[0].commands
                 return [await (self._flush if args[0] == b"FLUSHDB" else self._listing.run)(args)]
-            return await self._transact(calls)
+            return await self._transact(calls, owner)
         except Exception as cause:  # noqa: BLE001  (the callers must get replies)
             if isinstance(cause, (TooLarge, HistoryCollected, Refused)) and len(calls) > 1:
-                return [reply for call in calls for reply in await self._replies([call])]
+                return [reply for call in calls for reply in await self._replies([call], owner)]
             return [_to_reply(cause)] * len(calls)
 
-    async def _transact(self, calls: Sequence[range_calls.Call], *, is_shared: bool = False) -> list[Reply]:
+    async def _transact(
+        self, calls: Sequence[range_calls.Call], owner: bytes, *, is_shared: bool = False
+    ) -> list[Reply]:
         """Run calls as one strictly serializable transaction, again after each conflict."""
         gateway, rng = self.gateway, self._shared.context.env.rng
         keys = sorted({key for call in calls for key in call.keys})
-        owner = gateway.new_id()
+        claim = Claim(owner or gateway.new_id(), keys)
         deadline = self._shared.now() + self._shared.context.config.request_timeout
-        for attempt in count():
-            if not attempt or await gateway.claim(Claim(owner, keys)) == DONE:
-                since, compared, (replies, writes) = await self.read_and_run(calls, is_shared=is_shared)
-                if not writes and attempt:
-                    await gateway.claim(Claim(owner, keys, is_release=True))
-                if not writes:
-                    return replies
-                if time := await self._maybe_commit(compared, since, writes, owner):
-                    return [call.dated(reply, time) for call, reply in zip(calls, replies, strict=True)]
-            if self._shared.now() > deadline:
-                break
-            await asyncio.sleep(rng.random() * min(1 + attempt, 16) / 1_000)
+        attempt = time = 0
+        try:
+            for attempt in count():
+                if not attempt or await gateway.claim(claim, is_queued=True) == DONE:
+                    since, compared, (replies, writes) = await self.read_and_run(calls, is_shared=is_shared)
+                    if not writes:
+                        return replies
+                    if time := await self._maybe_commit(compared, since, writes, claim.owner):
+                        return [call.dated(reply, time) for call, reply in zip(calls, replies, strict=True)]
+                if self._shared.now() > deadline:
+                    break
+                await asyncio.sleep(rng.random() * min(1 + attempt, 16) / 1_000)
+        finally:
+            if attempt and not time:  # a commit releases the keys
+                gateway.release(claim)
         raise Conflict("other clients kept changing the keys of this request; it was not executed")
 
     async def read_and_run(

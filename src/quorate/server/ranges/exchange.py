@@ -37,6 +37,12 @@ class Changes(Tagged):
     changes: list[Change]
 
 
+class QueuedClaim(Tagged):
+    """Like `Claim`, but the leader waits a short time for the keys before it reports a conflict. Since format 3."""
+
+    claim: Claim
+
+
 class Follow(Tagged):
     """Wait for changes of a span after a time, in the range of its start. Answered by `Written`."""
 
@@ -62,7 +68,7 @@ class Written(Tagged):
     resume: tuple[bytes, int] = (END, 0)
 
 
-Question: TypeAlias = Get | Scan | Check | Claim | Change | Changes | Piece | Follow
+Question: TypeAlias = Get | Scan | Check | Claim | QueuedClaim | Change | Changes | Piece | Follow
 Result: TypeAlias = Rows | Vote | Votes | Written | Report | None
 """A report or None means: ask again, perhaps another node. The request may have had its effect."""
 Respond: TypeAlias = Callable[[Result], None]

@@ -37,7 +37,7 @@ from quorate.protocols.transactions import (
     split_group,
 )
 from quorate.server.ranges.directory import Report
-from quorate.server.ranges.exchange import Ask, Changes, Follow, Question, Result, Written
+from quorate.server.ranges.exchange import Ask, Changes, Follow, Question, QueuedClaim, Result, Written
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.replica import RangeReplica
 from quorate.server.space import majority_short
@@ -287,10 +287,16 @@ class Gateway:
         self.clock.observe(time)
         return time
 
-    async def claim(self, claim: Claim) -> Vote:
-        """Take or release advisory locks, without waiting for their owners."""
+    async def claim(self, claim: Claim, *, is_queued: bool = False) -> Vote:
+        """Take or release advisory locks. Only a queued claim waits for their owners, and it must be released."""
         keys = Keys(claim.keys)
-        return await self._agree(keys, lambda to: replace(claim, keys=keys.within(to.start, to.end).points))
+        is_queued = is_queued and self._shared.context.links.versions().required >= decisions.FORMAT
+
+        def question(to: Report) -> Question:
+            part = replace(claim, keys=keys.within(to.start, to.end).points)
+            return QueuedClaim(part) if is_queued else part
+
+        return await self._agree(keys, question)
 
     async def commit(self, commit: Commit) -> Vote:
         """Return the outcome of a transaction after one round of consensus. It may be repeated on any node."""

@@ -160,7 +160,7 @@ class JointCommit:
             # One owner for each keyspace, so that parts which are prepared as one hold their locks together.
             owners = [one.commit.owner for one in self._parts if one.clients is part.clients and one.commit.owner]
             part.commit.owner, part.is_claimed = part.commit.owner or (owners or [gateway.new_id()])[0], True
-            if await gateway.claim(Claim(part.commit.owner, sorted(set(part.keys)))) != DONE:
+            if await gateway.claim(Claim(part.commit.owner, sorted(set(part.keys))), is_queued=True) != DONE:
                 return None
         try:
             since, compared, (replies, writes) = await part.clients.read_and_run(calls, is_shared=len(calls) > 1)
@@ -269,10 +269,12 @@ class _SharedCommit(JointCommit):
         return decisions.decide_for_all(prepared, list(zip(self._keys, notes, strict=True)))
 
 
-async def commit_together(members: list[JointCommit]) -> list[Reply]:
+async def commit_together(members: list[JointCommit], owner: bytes) -> list[Reply]:
     """Return the replies to requests that each have a session and one call, in the same keyspace and group."""
     commit = members[0] if len(members) == 1 else _SharedCommit(members)
-    reply: Any = await commit._in_turn([commit._shares[0].keyspace])
+    commit._parts[0].commit.owner = owner
+    # With advisory locks it must not wait for a turn, because the request before it may be waiting for those locks.
+    reply: Any = await commit._in_turn([] if owner else [commit._shares[0].keyspace])
     return [reply] if len(members) == 1 else list(reply)
 
 

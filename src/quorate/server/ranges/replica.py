@@ -51,7 +51,7 @@ from quorate.protocols.transactions import (
 from quorate.replication import LogHolds
 from quorate.server.ranges.claims import Claims, WaitingWriters
 from quorate.server.ranges.directory import Report
-from quorate.server.ranges.exchange import Changes, Follow, Respond, Result, Sleep
+from quorate.server.ranges.exchange import Changes, Follow, QueuedClaim, Respond, Result, Sleep
 from quorate.server.ranges.feed import Feed
 from quorate.server.ranges.host import RangeHost, Shared
 
@@ -128,6 +128,7 @@ class RangeReplica:
     def _redirect_all(self) -> None:
         changes = [change for batch in (*self._proposed.values(), self._queued) for change in batch]
         responders = [change[-1] for change in changes] + [read[-1] for read in self._reads]
+        responders += self.claims.responders()
         self._queued, self._proposed, self._writing, self._reads, self.claims = deque(), {}, {}, [], Claims()
         self._needs_entry = False
         self.feed.stop()
@@ -142,7 +143,10 @@ class RangeReplica:
     # -- requests --------
 
     def ask(
-        self, epoch: int, question: Get | Scan | Check | Claim | Change | Changes | Follow, respond: Respond
+        self,
+        epoch: int,
+        question: Get | Scan | Check | Claim | QueuedClaim | Change | Changes | Follow,
+        respond: Respond,
     ) -> None:
         """Handle a request for an epoch."""
         is_past = isinstance(question, (Get, Scan)) and self.can_read(question)
@@ -161,6 +165,9 @@ class RangeReplica:
         elif isinstance(question, Claim):
             self.host.wake()
             respond(self.claims.take(question, self._shared.now()))
+        elif isinstance(question, QueuedClaim):
+            self.host.wake()
+            self.claims.queue(question.claim, self._shared.now(), respond)
         elif isinstance(question, Changes):
             collect = _collector(len(question.changes), respond)
             for place, change in enumerate(question.changes):
@@ -347,7 +354,7 @@ class RangeReplica:
         if vote.time:
             self._writers.remove(part.writes)
             if self.claims:
-                self.claims.release(part.owner, part.keys.points)
+                self.claims.release(part.owner, part.keys.points, self._shared.now())
         elif vote.key is not None and vote.key in part.writes and self.machine.is_only_compared(vote.key):
             self._writers.add(vote.key, self._shared.now())
 

@@ -1,7 +1,8 @@
 """SharedCommits: requests that write the same key through one gateway share a commit, instead of repeating their own.
 
 While a commit is in progress, later requests for one of its keys form a batch. The batch then runs as one transaction,
-in the order of arrival, and each request gets its own reply.
+in the order of arrival, and each request gets its own reply. If its keys were shared recently, a batch first takes
+their advisory locks, and goes on growing while it waits for them. So the batches of several gateways take turns too.
 
 Invariants  A batch is closed before its first read, so that read includes everything that was acknowledged before any
             of its requests began. A connection has one request here at a time, so the requests of a batch are
@@ -9,13 +10,16 @@ Invariants  A batch is closed before its first read, so that read includes every
 """
 
 import asyncio
+import contextlib
+from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
-from quorate.kernel import marks
+from quorate.kernel import marks, milliseconds
 from quorate.kernel.errors import Conflict, DefiniteError, Overloaded, StorageError, Unreachable
-from quorate.protocols.transactions import Keys
+from quorate.protocols.transactions import Claim, Keys
+from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.key_turns import KEY_COUNT_MAX, KeyTurns
 from quorate.store import CommandError, range_calls
@@ -23,6 +27,7 @@ from quorate.store import CommandError, range_calls
 Request = TypeVar("Request")
 Result = TypeVar("Result")
 
+_HOT_FOR: Final = milliseconds(200)
 _BATCH_KEY_COUNT: Final = 1_024
 BATCH_BYTES: Final = 1 << 20
 """Limits the arguments of a batch, and the replies that it stores in sessions."""
@@ -44,14 +49,22 @@ class _Batch(Generic[Request, Result]):
 
 
 class SharedCommits(Generic[Request, Result]):
-    """The batches of one kind of request. `commit` runs one or more requests as a transaction."""
+    """The batches of one kind of request.
 
-    def __init__(self, shared: Shared, commit: Callable[[list[Request]], Awaitable[list[Result]]]) -> None:
+    `commit` runs one or more requests as a transaction, with the owner of the advisory locks that they hold, or b"".
+    """
+
+    def __init__(
+        self, shared: Shared, gateway: Gateway, commit: Callable[[list[Request], bytes], Awaitable[list[Result]]]
+    ) -> None:
         self._shared = shared
+        self._gateway = gateway
         self._commit = commit
         self._turns = KeyTurns()
         # The batches that have not begun, by the lane and the keys of their first request.
         self._open: dict[Hashable, _Batch[Request, Result]] = {}
+        # The keys that several requests of a batch had, and until when they count as hot; in that order.
+        self._hot: dict[bytes, int] = {}
 
     def run(self, request: Request, calls: Sequence[range_calls.Call], group: int = 0) -> asyncio.Future[Result]:
         """Add a request to a batch, and return its result or error. `group` is the shared group that decides it."""
@@ -82,16 +95,41 @@ class SharedCommits(Generic[Request, Result]):
         deadline = self._shared.now() + self._shared.context.config.request_timeout
         # The earlier batch may be waiting for a range that this one does not need.
         async with self._turns.take(names, self._shared.election_timeout / 1e9, is_optional=True):
+            claim = await self._claim(batch.members[0].keys)
             for name in names:
                 if self._open.get(name) is batch:
                     del self._open[name]
-            await self._run(batch.members, deadline)
+            await self._run(batch.members, deadline, claim.owner if claim else b"")
+            if claim is not None:
+                self._gateway.release(claim)
+            if len(batch.members) > 1:
+                self._note_hot(batch.members)
 
-    async def _run(self, members: list[_Member[Request, Result]], deadline: int) -> None:
+    async def _claim(self, keys: Sequence[bytes]) -> Claim | None:
+        """Try to take the advisory locks of the hot keys. Without them, a commit is only more likely to be repeated."""
+        now = self._shared.now()
+        if not (hot := [key for key in keys if self._hot.get(key, now) > now]):
+            return None
+        claim = Claim(self._gateway.new_id(), hot)
+        with contextlib.suppress(Unreachable, TimeoutError):
+            async with asyncio.timeout(self._shared.election_timeout / 1e9):
+                await self._gateway.claim(claim, is_queued=True)
+        return claim
+
+    def _note_hot(self, members: list[_Member[Request, Result]]) -> None:
+        now = self._shared.now()
+        for key, count in Counter(key for member in members for key in member.keys).items():
+            if count > 1:
+                self._hot.pop(key, None)
+                self._hot[key] = now + _HOT_FOR
+        while self._hot and self._hot[oldest := next(iter(self._hot))] <= now:
+            del self._hot[oldest]
+
+    async def _run(self, members: list[_Member[Request, Result]], deadline: int, owner: bytes = b"") -> None:
         if len(members) > 1:
             marks.hit("ranges: requests shared a commit")
         try:
-            results = await self._commit([member.request for member in members])
+            results = await self._commit([member.request for member in members], owner)
         except StorageError:
             raise  # it stops the node
         except Exception as cause:  # noqa: BLE001  (every member must get a result)
