@@ -24,7 +24,7 @@ from quorate.protocols.transactions import DONE, KEY_BYTES_MAX, Claim
 from quorate.server.ranges.claims import Claims
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.replica import RangeReplica
-from quorate.store import Answer, Command, ReplyError, range_calls
+from quorate.store import Answer, Command, Limits, ReplyError, range_calls
 from tests.searches import search
 from tests.sim.test_joint_commits import require_nothing_left
 from tests.sim.test_ranges import simulated
@@ -108,6 +108,38 @@ async def test_a_watch_sees_the_earlier_writes_of_its_commit(bed):
     pipelines = [watching("b"), watching("b"), "MULTI; INCR s:a; INCR s:c; DEL s:c; EXEC", watching("c")]
     with marks.expect(SHARED):
         assert await meet(bed, *pipelines) == [[1, 1], None, [2, 1, 1], None]
+
+
+@simulated()
+async def test_requests_that_only_read_the_same_key_do_not_share_a_commit(bed):
+    before = attempt_count(bed)
+    assert await meet(bed, *(f"MULTI; GET s:c; INCR s:{key}; EXEC" for key in "def")) == [[None, 1]] * 3
+    assert attempt_count(bed) - before == 4
+
+
+@simulated()
+async def test_the_check_of_a_span_finds_a_key_behind_one_that_another_request_deletes(bed):
+    await bed.fill(["b1", "b2"], "x")
+    _, (checked, _) = await meet(bed, "DEL s:a s:b1", "MULTI; QUORATE.ONLY s:b s:c; INCR s:a; EXEC")
+    assert checked.code == "CONFLICT"
+
+
+@simulated()
+async def test_long_replies_for_sessions_are_divided_among_several_commits(bed):
+    await bed.db.execute("SET", "s:a", "x" * 300_000)
+    with marks.expect(DIVIDED):
+        values = await asyncio.gather(*(bed.db.execute("GETEX", "s:a", "EX", 100) for _ in range(8)))
+    assert values == [b"x" * 300_000] * 8
+
+
+@simulated()
+async def test_expensive_requests_are_not_refused_because_they_meet(bed, monkeypatch):
+    monkeypatch.setattr(
+        range_calls, "_limits", lambda *_: Limits(database_count=2, system_database=1, entry_element_count_max=1)
+    )
+    lines = [f"MULTI; INCR s:a; SETRANGE s:{key} 2000000 x; DEL s:{key}; EXEC" for key in "bc"]
+    with marks.expect(DIVIDED):
+        assert sorted(await meet(bed, *lines)) == [[1, 2_000_001, 1], [2, 2_000_001, 1]]
 
 
 @simulated()

@@ -112,6 +112,17 @@ class Call(NamedTuple):
         return not any(args[0] in WITH_VERSIONS or args[0] == phantoms.COMMAND for args in self.commands)
 
     @property
+    def written_keys(self) -> list[bytes]:
+        """The keys of its commands that are not read-only."""
+        if self.watches is None:
+            return [] if self.is_read else self.keys
+        found, end = [], len(self.watches)
+        for args in self.commands:
+            start, end = end, end + len(keys_of(spec := COMMANDS[args[0]], args))
+            found += [] if spec.is_readonly else self.keys[start:end]
+        return found
+
+    @property
     def is_read(self) -> bool:
         """Whether it has only read-only commands."""
         return all(COMMANDS[args[0]].is_readonly for args in self.commands)

@@ -305,7 +305,7 @@ class Clients:
         try:
             if all(call.can_share for call in calls):
                 return await self._commits.run(calls, calls)
-            keys = [key for call in calls for key in call.keys]
+            keys = [key for call in calls for key in call.written_keys]
             async with self.turns.take(keys, self._shared.context.config.request_timeout / 1e9):
                 return await self._replies(calls)
         except Exception as cause:  # noqa: BLE001  (the callers must get replies)

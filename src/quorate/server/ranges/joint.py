@@ -247,8 +247,10 @@ class _SharedCommit(JointCommit):
         super().__init__(first._context, first._keyspaces, first._shares, None)
         self._group, self._calls = first._group, calls
         self._keys = [one._key for one in members if one._key]
-        all_keys = range_calls.Call([], [key for call in calls for key in call.keys], None)
-        self._parts = [Part(first._parts[0].clients, first._shares[0], all_keys, Commit(NO_ID, 0, Keys(), {}))]
+        written = range_calls.Call(
+            [], [key for call in calls for key in call.written_keys], None
+        )  # for turns and locks
+        self._parts = [Part(first._parts[0].clients, first._shares[0], written, Commit(NO_ID, 0, Keys(), {}))]
 
     async def _attempt(self, *, is_first: bool) -> Any:
         if (replies := await self._run_calls(self._parts[0], self._calls, is_first=is_first)) is None:

@@ -1,6 +1,6 @@
 """SharedCommits: requests that write the same key through one gateway share a commit, instead of repeating their own.
 
-While a commit is in progress, later requests for one of its keys form a batch. The batch then runs as one transaction,
+While a commit is in progress, later writes of one of its keys form a batch. The batch then runs as one transaction,
 in the order of arrival, and each request gets its own reply. If its keys were shared recently, a batch first takes
 their advisory locks, and goes on growing while it waits for them. So the batches of several gateways take turns too.
 
@@ -36,8 +36,9 @@ BATCH_BYTES: Final = 1 << 20
 @dataclass(slots=True)
 class _Member(Generic[Request, Result]):
     request: Request
-    # Sorted.
+    # Sorted: all its keys, and those that it may write. Requests that only read a key do not wait for each other.
     keys: tuple[bytes, ...]
+    written: list[bytes]
     result: asyncio.Future[Result]
 
 
@@ -61,18 +62,19 @@ class SharedCommits(Generic[Request, Result]):
         self._gateway = gateway
         self._commit = commit
         self._turns = KeyTurns()
-        # The batches that have not begun, by the lane and the keys of their first request.
+        # The batches that have not begun, by the lane and the written keys of their first request.
         self._open: dict[Hashable, _Batch[Request, Result]] = {}
-        # The keys that several requests of a batch had, and until when they count as hot; in that order.
+        # The keys that several requests of a batch wrote, and until when they count as hot; in that order.
         self._hot: dict[bytes, int] = {}
 
     def run(self, request: Request, calls: Sequence[range_calls.Call], group: int = 0) -> asyncio.Future[Result]:
         """Add a request to a batch, and return its result or error. `group` is the shared group that decides it."""
         keys = sorted({key for call in calls for key in call.keys})
+        written = sorted({key for call in calls for key in call.written_keys})
         key_count = sum([len(call.keys) for call in calls])
         size_bytes = sum([len(arg) for call in calls for args in call.commands for arg in args])
-        lane = group, self._without_leader(keys)
-        names = [(lane, key) for key in keys[:KEY_COUNT_MAX]]
+        lane = group, self._without_leader(keys)  # only requests of one lane share a commit or wait for each other
+        names = [(lane, key) for key in written[:KEY_COUNT_MAX]]
         for batch in filter(None, map(self._open.get, names)):
             if batch.key_count + key_count <= _BATCH_KEY_COUNT and batch.size_bytes + size_bytes <= BATCH_BYTES:
                 break
@@ -81,7 +83,7 @@ class SharedCommits(Generic[Request, Result]):
             self._open |= dict.fromkeys(names, batch)
             self._shared.spawn(self._run_in_turn(batch, names))
         result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
-        batch.members.append(_Member(request, tuple(keys), result))
+        batch.members.append(_Member(request, tuple(keys), written, result))
         batch.key_count += key_count
         batch.size_bytes += size_bytes
         return result
@@ -95,7 +97,7 @@ class SharedCommits(Generic[Request, Result]):
         deadline = self._shared.now() + self._shared.context.config.request_timeout
         # The earlier batch may be waiting for a range that this one does not need.
         async with self._turns.take(names, self._shared.election_timeout / 1e9, is_optional=True):
-            claim = await self._claim(batch.members[0].keys)
+            claim = await self._claim(batch.members[0].written)
             for name in names:
                 if self._open.get(name) is batch:
                     del self._open[name]
@@ -118,7 +120,7 @@ class SharedCommits(Generic[Request, Result]):
 
     def _note_hot(self, members: list[_Member[Request, Result]]) -> None:
         now = self._shared.now()
-        for key, count in Counter(key for member in members for key in member.keys).items():
+        for key, count in Counter(key for member in members for key in member.written).items():
             if count > 1:
                 self._hot.pop(key, None)
                 self._hot[key] = now + _HOT_FOR
