@@ -20,7 +20,7 @@ from quorate.kernel.errors import (
     WrongType,
 )
 from quorate.lab.campaigns.cluster import ADMIN_PASSWORD
-from quorate.protocols.transactions import DONE, KEY_BYTES_MAX, Claim
+from quorate.protocols.transactions import DONE, KEY_BYTES_MAX, STRING, Claim, Commit, Keys
 from quorate.server.ranges.claims import Claims
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.replica import RangeReplica
@@ -140,6 +140,17 @@ async def test_expensive_requests_are_not_refused_because_they_meet(bed, monkeyp
     lines = [f"MULTI; INCR s:a; SETRANGE s:{key} 2000000 x; DEL s:{key}; EXEC" for key in "bc"]
     with marks.expect(DIVIDED):
         assert sorted(await meet(bed, *lines)) == [[1, 2_000_001, 1], [2, 2_000_001, 1]]
+
+
+@simulated()
+async def test_a_shared_commit_runs_again_after_another_write(bed, monkeypatch):
+    async def write_first(gateway, request, commit=Gateway.commit):
+        if request.writes == {b"a": STRING + b"2"}:
+            await commit(gateway, Commit(gateway.new_id(), 0, Keys(), {b"a": STRING + b"10"}))
+        return await commit(gateway, request)
+
+    monkeypatch.setattr(Gateway, "commit", write_first)
+    assert await meet(bed, "INCR s:a", "INCR s:a") == [11, 12]
 
 
 @simulated()
