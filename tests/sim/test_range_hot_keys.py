@@ -27,7 +27,7 @@ from quorate.server.ranges.replica import RangeReplica
 from quorate.store import Answer, Command, Limits, ReplyError, range_calls
 from tests.searches import search
 from tests.sim.test_joint_commits import require_nothing_left
-from tests.sim.test_ranges import simulated
+from tests.sim.test_ranges import add, simulated
 
 pytestmark = pytest.mark.slow
 
@@ -281,3 +281,18 @@ async def test_pushes_to_one_list_are_linearizable_under_faults(bed, seed):
         latest_start = max(latest_start, began)
         assert type(outcome) is not int or latest_start <= ended, "a push is not after one that began after its end"
     await require_nothing_left(bed)
+
+
+@simulated()
+async def test_writes_that_cannot_share_are_not_starved_by_a_hot_key(bed):
+    async def count_up(ask):
+        while not is_over:
+            await ask("INCR s:a")
+
+    is_over, asks = False, [await bed.redis(number % 3) for number in range(9)]
+    load = asyncio.gather(*map(count_up, asks))
+    await asyncio.sleep(0.03)
+    for write in (lambda: add(bed.shop, "a", 1), lambda: bed.shop.put("a", 0), lambda: bed.db.put("s:a", 0)):
+        await asyncio.wait_for(write(), 0.2)
+    is_over = True
+    await load

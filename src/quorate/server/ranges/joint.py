@@ -198,7 +198,8 @@ class JointCommit:
             await asyncio.sleep(
                 self._context.env.rng.random() * 4 * self._context.config.timing.election_timeout_ms / 1e3
             )
-        reply = await self._context.ask_group(self._group, self._decision(prepared, note), self._key)
+        args = self._decision(prepared, note)
+        reply = await self._context.ask_group(self._group, args, self._key)
         if isinstance(reply, ReplyError) and (reply == decisions.TOO_LATE or _is_in_doubt(reply)):
             for unit in units:  # the answer also tells the gateway which ids are too old
                 if unit.coordinator is not None:
