@@ -71,6 +71,10 @@ class Job(Generic[T]):
     is_cancelled: bool = field(default=False, init=False)
     # Whether the last run of the handler has ended with a final refusal; see `Worker.on_refusal`.
     _was_refused: bool = field(default=False, init=False, repr=False)
+    # The command that `tx` begins with.
+    _acknowledgement: tuple[bytes | int, ...] = field(default=(), init=False, repr=False)
+    # Whether a transaction with its acknowledgement was applied, so that the queue needs no outcome.
+    _is_acknowledged: bool = field(default=False, init=False, repr=False)
 
     @property
     def remaining(self) -> float:
@@ -172,6 +176,19 @@ class Worker(Stoppable):
         """Return the first time at which a step would find real work, as `due_ms` does."""
         return self.due_ms
 
+    def step_if_idle(self, on_done: Callable[[], None]) -> bool:
+        """If it waits without a job, ask for jobs in the next turn of the event loop. Return whether it will.
+
+        `on_done` is called when the handlers of these jobs have begun, or the request has failed.
+        """
+        if self._shift is None or self._task.get_loop() is not asyncio.get_running_loop():  # as after fork()
+            return False
+        if not self._shift.is_waiting or self.wake.is_set():
+            return False
+        self._shift.on_stepped = on_done
+        self.wake.set()
+        return True
+
     def _start_nothing_new(self) -> list[asyncio.Task[None]]:
         if self.concurrency and (self._shift is None or self._shift.is_idle):
             self._task.cancel()  # it need not wait for a cluster that does not answer
@@ -214,6 +231,11 @@ class _Shift:
         self._outcomes: list[messages.Outcome] = []
         self._number = self._answered = 0
         self._undeclared: messages.Limits | None = None
+        # The revision of the store before the last step, and that of the queue's last call during the current one.
+        self._stepped_revision = self._called_revision = 0
+        # Whether the queue knows of a free place, and so will call when it has a job.
+        self._is_expected = self._is_stepping = False
+        self.on_stepped: Callable[[], None] | None = None
         self._is_interrupted = self._is_over = self._is_resting = False
         self.due_ms: int | None = None
         self._collected_at = asyncio.get_running_loop().time()
@@ -225,6 +247,10 @@ class _Shift:
     @property
     def is_idle(self) -> bool:
         return self._is_over or not (self._tasks or self._outcomes)
+
+    @property
+    def is_waiting(self) -> bool:
+        return self._is_resting and not (self._is_over or self._tasks)
 
     def interrupt(self) -> None:
         self._is_interrupted = True
@@ -241,9 +267,11 @@ class _Shift:
                 try:
                     await self._take()
                 except OUTAGES:
+                    self._report_step()
                     await asyncio.sleep(RETRY_S)
         finally:
             self._is_over = True
+            self._report_step()
             tasks = [listener, *self._tasks.values()]
             for task in tasks:
                 task.cancel()
@@ -258,9 +286,17 @@ class _Shift:
             with contextlib.suppress(QuorateError):
                 async with self._db.watch(self._held.name) as calls:
                     self._worker.wake.set()  # the queue may have called before the watch began
-                    async for _ in calls:
-                        self._worker.wake.set()
+                    async for call in calls:
+                        if self._is_stepping:
+                            self._called_revision = call.revision
+                        elif call.revision > self._stepped_revision:
+                            self._worker.wake.set()
             await asyncio.sleep(RETRY_S)
+
+    def _report_step(self) -> None:
+        on_stepped, self.on_stepped = self.on_stepped, None
+        if on_stepped is not None:
+            on_stepped()
 
     async def _take(self) -> None:
         """Make a step, start its jobs, and wait for a reason to make the next one."""
@@ -279,6 +315,7 @@ class _Shift:
             work = self._run_job(delivery, self._number, taken.wall_ms / 1000)
             self._tasks[delivery.id, self._number] = asyncio.create_task(work, name="run a job")
         await asyncio.sleep(0)  # short jobs finish now, and are reported in the next step
+        self._report_step()
         if worker.concurrency or self._tasks:
             wait_s = _IDLE_S_MAX if taken.wait_ms is None else min(taken.wait_ms / 1000, _IDLE_S_MAX)
             self.due_ms = None if taken.wait_ms is None else taken.wall_ms + taken.wait_ms
@@ -307,15 +344,23 @@ class _Shift:
         args = [b"QUORATE.QSTEP", self._queue.key, msgspec.msgpack.encode(step)]
         if self._queue.limits:
             args = [b"QUORATE.QLIMITSTEP", *args[1:], msgspec.msgpack.encode(self._queue.limits)]
-        reply = await self._db.executor.write(args)
+        # After a failure they stay like this until the next step, which follows without a call.
+        self._is_stepping, self._is_expected, self._called_revision = True, False, 0
+        taken = _TAKEN.decode(await self._db.executor.write(args))
         self._answered = self._number
         del self._outcomes[: len(outcomes)]
-        return _TAKEN.decode(reply)
+        self._is_stepping, self._is_expected = False, len(taken.deliveries) < free_count
+        self._stepped_revision = taken.revision
+        if self._called_revision > taken.revision:
+            self._worker.wake.set()
+        return taken
 
     async def _run_job(self, delivery: messages.Delivery, step: int, taken_at: float) -> None:
+        acknowledgement = (b"QUORATE.QACK", self._queue.key, self._name, delivery.id, step)
+
         def begin() -> Transaction:
             tx = work_transaction(self._db, self._held)
-            tx.execute("QUORATE.QACK", self._queue.key, self._name, delivery.id, step)
+            tx.execute(*acknowledgement)
             if self._queue.keep_results_ms:
                 self._keep_result(tx, delivery.id, NOT_RETURNED)  # remains only if the handler commits
             return tx
@@ -333,6 +378,7 @@ class _Shift:
                     payload = decode(data, self._worker.payload_type, "the payload", find_subclasses=True)
                     job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
                     self._jobs[delivery.id, step], job._was_refused = job, was_refused
+                    job._acknowledgement = acknowledgement
                     try:
                         is_ended = await self._maybe_end(job, outcome, contender)
                     except QuorateError as refusal:
@@ -357,6 +403,8 @@ class _Shift:
             if (last := self._jobs.pop((delivery.id, step), None)) and last._tx:
                 last._tx.leave()
         del self._tasks[delivery.id, step]
+        if last and last._is_acknowledged and self._is_expected and self._worker.concurrency:
+            return
         # Leaving returns jobs without the delay of a conflict. But the worker cannot leave while a thread runs.
         if outcome.verdict != "conflict" or not self._is_interrupted or self._worker.threads:
             self._outcomes.append(outcome)
@@ -369,7 +417,7 @@ class _Shift:
             return True
         if self._queue.keep_results_ms and not job.tx.replies:
             self._keep_result(job.tx, job.id, self._encode_result(result))
-        return job._tx is None or bool(job.tx.replies) or await self._maybe_commit(job.tx, outcome, contender)
+        return job._tx is None or bool(job.tx.replies) or await self._maybe_commit(job, outcome, contender)
 
     async def _call_handler(self, job: Job[Any]) -> object:
         """Run the handler within its time limit. The end is delayed until its threads have ended."""
@@ -415,15 +463,16 @@ class _Shift:
             data = self._queue.payloads.store(tx, data, keep_ms=self._queue.keep_results_ms)
         tx.execute("QUORATE.PUT", key, data, "TTL", self._queue.keep_results_ms)
 
-    async def _maybe_commit(self, tx: Transaction, outcome: messages.Outcome, contender: Contender) -> bool:
+    async def _maybe_commit(self, job: Job[Any], outcome: messages.Outcome, contender: Contender) -> bool:
         """Apply a job's transaction; return False if the handler should run again.
 
         Sending it again is safe, because its acknowledgement succeeds only once.
         """
-        is_in_doubt = False
+        tx, is_in_doubt = job.tx, False
         while True:
             try:
                 await tx.commit()
+                job._is_acknowledged = True
             except OUTAGES:
                 if self._is_over:
                     raise

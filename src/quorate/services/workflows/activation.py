@@ -19,8 +19,9 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.client import Contender, Held, Transaction
+from quorate.client import Contender, Transaction
 from quorate.kernel.errors import Conflict, DefiniteError, TooLarge, UsageError
+from quorate.services.queues.worker import Job
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT
 from quorate.services.telemetry import traceparent, tracestate
@@ -71,12 +72,14 @@ class Activation:
     """The work of one `Wake` job. After any exception the job is repeated, from what the store contains."""
 
     def __init__(
-        self, records: Records, held: Held, info: RunInfo, run: LiveRun, *, is_stopping: Callable[[], bool]
+        self, records: Records, job: Job[Any], info: RunInfo, run: LiveRun, *, is_stopping: Callable[[], bool]
     ) -> None:
         self._records = records
         self._db = records.db
         self._info = info
-        self._held = held
+        self._job = job
+        # Called when the run has ended or paused.
+        self.on_status: Callable[[RunInfo], None] = lambda _info: None
         self._run = run
         self._interpreter = run.interpreter
         self._is_stopping: Callable[[], bool] = lambda: is_stopping() or self._is_halted
@@ -91,7 +94,9 @@ class Activation:
         self._attempts: dict[Call[Any], _Running] = {}
         # What to call when the attempt of a step that had lost a worker is recorded; see `suspects`.
         self._admitted: dict[Call[Any], Callable[[], object]] = {}
-        self._ended: asyncio.Queue[Call[Any]] = asyncio.Queue()
+        # Steps whose attempt has ended; None when it may be time for a tick. Short steps share one timer.
+        self._ended: asyncio.Queue[Call[Any] | None] = asyncio.Queue()
+        self._timer: asyncio.TimerHandle | None = None
 
     @property
     def _is_halted(self) -> bool:
@@ -144,6 +149,7 @@ class Activation:
                 await asyncio.wait(tasks)
             raise
         finally:
+            self._stop_timer()
             self._cancel_attempts()
             for running in self._attempts.values():
                 running.tx.leave()
@@ -167,7 +173,7 @@ class Activation:
             running.task.cancel(INTERRUPT)
 
     def _transaction(self) -> Transaction:
-        return work_transaction(self._db, self._held)
+        return work_transaction(self._db, self._job.held)
 
     async def _begin_again(self, first: Event, unused: list[Event]) -> None:
         """Replace the history. Inputs that it has not used go back to the head of the inbox."""
@@ -215,16 +221,21 @@ class Activation:
             await self._checkpoint(self._transaction())
 
     async def _wait(self) -> None:
-        try:
-            async with asyncio.timeout_at(self._tick_at):
-                call = await self._ended.get()
-        except TimeoutError:
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_at(self._tick_at, self._ended.put_nowait, None)
+        if (call := await self._ended.get()) is None:
             await self._tick()
         else:
             await self._on_ended(call, self._attempts[call])
 
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
     async def _tick(self) -> None:
         """Read the inbox, and store the progress of the running steps."""
+        self._stop_timer()
         self._stop_abandoned()
         with contextlib.suppress(*OUTAGES):  # a short outage must not interrupt the steps
             await self._read_inbox()
@@ -328,8 +339,12 @@ class Activation:
             self._touch(tx)
         if info is not None:
             self._records.save(tx, info, self._info)
+            if info.has_ended:
+                tx.execute(*self._job._acknowledgement)
         await self._commit(tx)
-        self._info = info or self._info
+        if info is not None:
+            self._info, self._job._is_acknowledged = info, info.has_ended
+            self.on_status(info)
         self._run.saved_count += len(rows)
         self._run.last_row = rows[-1] if rows else self._run.last_row
         for event in events:

@@ -72,8 +72,13 @@ class LiveRuns:
         self._size_bytes = 0
         self._is_closed = False
 
-    async def take(self, records: Records, workflow: AnyWorkflow, info: RunInfo, *, version: int) -> LiveRun | None:
-        """Return a run that has replayed its history, or None if it has none. Keep it, or close its interpreter."""
+    async def take(
+        self, records: Records, workflow: AnyWorkflow, info: RunInfo, *, version: int, known: list[bytes] | None = None
+    ) -> LiveRun | None:
+        """Return a run that has replayed its history, or None if it has none. Keep it, or close its interpreter.
+
+        If the caller has the stored events of this version, it passes them as `known`.
+        """
         run_id, run = info.address.id, self._runs.get(info.address)
         rows: list[bytes] | None = None
         if run is not None and run.restart_count == info.restart_count:
@@ -85,7 +90,7 @@ class LiveRuns:
             run.last_row = rows[-1] if rows else run.last_row
         else:
             self.discard(info.address)
-            if not (rows := await records.rows(run_id)):
+            if not (rows := known or await records.rows(run_id)):
                 return None
             interpreter = Interpreter(workflow, await records.load(to_events(rows)), is_deferred=True)
             run = LiveRun(interpreter, len(rows), rows[-1], version, info.restart_count, contextvars.copy_context())

@@ -202,11 +202,14 @@ class Records:
                 else:
                     self.post(tx, address.id, message.event)
         elif info is None:
-            info = msgspec.structs.replace(message.info, started_at=self.now())
-            self.save(tx, info, None)
-            first = Event("started", name=address.workflow, data=message.arguments, at=info.started_at or 0.0)
-            self.append(tx, address.id, first)
-            self.begin(tx, info)
+            self.begin(tx, self.create(tx, message)[0])
+
+    def create(self, tx: Transaction, message: Start) -> tuple[RunInfo, bytes]:
+        """Store a run that does not exist; return its state and its first stored event. `begin` must follow."""
+        info = msgspec.structs.replace(message.info, started_at=self.now())
+        self.save(tx, info, None)
+        first = Event("started", name=info.address.workflow, data=message.arguments, at=info.started_at or 0.0)
+        return info, self.append(tx, info.address.id, first)
 
     def note_children(self, tx: Transaction, run_id: str, names: Sequence[str]) -> None:
         """Store the names of the workflows whose runs a run waits for."""

@@ -11,12 +11,12 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 
 from quorate.client import Database, SqlConnection, Transaction
-from quorate.kernel.errors import Overloaded, Refused, Stopped, UsageError
+from quorate.kernel.errors import Conflict, Overloaded, Refused, Stopped, UsageError
 from quorate.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.values import Span, check_name, check_type, decode, to_seconds
-from quorate.services.workflows import arguments, replies
+from quorate.services.workflows import arguments, eager, replies
 from quorate.services.workflows.definitions import AnyWorkflow, BoundWorkflow, Workflow
 from quorate.services.workflows.history import (
     Address,
@@ -54,6 +54,7 @@ class Run(Generic[T]):
         self._records = Records(db, self.workflow)
         self._definition = None if isinstance(workflow, str) else workflow
         self._result_type = Any if isinstance(workflow, str) else workflow.result_type
+        self._eager: eager.EagerRun | None = None
 
     def __repr__(self) -> str:
         return f"run {self.id!r} of {self.workflow!r}"
@@ -78,14 +79,25 @@ class Run(Generic[T]):
                 raise TimeoutError(f"{self} has not ended within the timeout of {timeout!r}; it continues") from None
             raise
 
+    async def _wait_while_running(self) -> RunInfo:
+        local = self._eager
+        # A state from before this call may be outdated, because the run may have been resumed or restarted.
+        if local is not None and not local.settled.is_set() and local.loop is asyncio.get_running_loop():
+            with self._db.result_wait():
+                await local.settled.wait()
+            if local.info.status != "running":
+                return local.info
+        self._eager = None
+        async with self._db.watch(self._records.key(self.id, "run")) as changes:
+            while (info := await self._read(None)).status == "running":
+                with self._db.result_wait():
+                    await anext(changes)
+        return info
+
     async def _result(self) -> T:
-        key = self._records.key(self.id, "run")
         while not self._db.is_closed:
             with contextlib.suppress(*OUTAGES):
-                async with self._db.watch(key) as changes:
-                    while (info := await self._read(None)).status == "running":
-                        with self._db.result_wait():
-                            await anext(changes)
+                info = await self._wait_while_running()
                 if info.status == "paused":
                     raise Paused(f"{self} is paused: {info.error}")
                 if info.error:
@@ -384,7 +396,10 @@ async def start_run(
     run, message = _prepare(db, call, run_id)
     start = functools.partial(run._records.receive, message=message)
     if tx is None:
-        await db.run(start)
+        try:
+            run._eager = await eager.create(run._records, message)
+        except Conflict:
+            await db.run(start)
     elif hasattr(tx, "_join"):
         tx._join(start)
     else:

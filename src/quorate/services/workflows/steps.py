@@ -5,7 +5,7 @@ import contextvars
 import copy
 import inspect
 from dataclasses import dataclass, field
-from typing import Any, Generic, NamedTuple, TypeVar, cast
+from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
@@ -21,6 +21,7 @@ from quorate.services.workflows.records import key_of, log
 Tx = TypeVar("Tx")
 
 _current: contextvars.ContextVar["Attempt[Transaction]"] = contextvars.ContextVar("step")
+_IMMUTABLE: Final = frozenset({str, bytes, int, float, bool, type(None)})
 
 
 class Original(NamedTuple):
@@ -120,7 +121,9 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pul
     own = tx if inspect.iscoroutinefunction(step.function) else cast("Transaction", watched)
     loop = asyncio.get_running_loop()
     _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, own, original, loop, pulse, db))
-    args, options = copy.deepcopy(call.arguments)  # a replay would not repeat the step's changes to them
+    args, options = call.arguments
+    if not _IMMUTABLE.issuperset(map(type, (*args, *options.values()))):
+        args, options = copy.deepcopy(call.arguments)  # a replay would not repeat the step's changes to them
     try:
         with observe(f"workflow.{call.kind}", step.name):
             # A thread runs on after its time limit. Its writes are not applied, so SQL writers must not wait for it.

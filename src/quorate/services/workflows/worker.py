@@ -11,10 +11,11 @@ from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services.queues.worker import Job
 from quorate.services.telemetry import observe
 from quorate.services.values import Span
+from quorate.services.workflows import eager
 from quorate.services.workflows.activation import Activation
 from quorate.services.workflows.definitions import AnyWorkflow
 from quorate.services.workflows.history import Error, Paused, RunInfo
-from quorate.services.workflows.live import LiveRuns
+from quorate.services.workflows.live import LiveRun, LiveRuns
 from quorate.services.workflows.missing_workers import ChildWarnings
 from quorate.services.workflows.records import Message, Records, Start, Wake, log
 from quorate.services.workflows.repair import Sweep, adopt
@@ -63,13 +64,20 @@ class _Runner:
         self._warnings = ChildWarnings(db, workflow.name)
         self.worker = self._records.queue.worker(concurrency=concurrency, lease=lease)(self._handle)
         self.worker.on_refusal = "retry"
+        self.offered: eager.EagerRun | None = None
+        eager.runners_of(db)[workflow.name] = self
 
     async def _handle(self, job: Job[Message]) -> None:
         message, db = job.payload, self._records.db
         if asyncio.get_running_loop().time() >= self._sweep_at:
             self._sweep_at = float("inf")
             db.spawn(self._sweep(), f"check the index of {self._workflow.name}")
-        if isinstance(message, Wake):
+        if isinstance(message, Wake) and (new := eager.claim(self, job, message.id)):
+            try:
+                await self._continue(job, new.info, new.version, new)
+            finally:
+                new.settled.set()
+        elif isinstance(message, Wake):
             await self._wake(job, message.id)
         elif (name := message.address.workflow) == self._workflow.name:
             await self._records.receive(job.tx, message)
@@ -98,18 +106,25 @@ class _Runner:
             error = Error("Crashes", f"{_CRASH_COUNT_MAX} workers in a row stopped or failed while they ran it")
             records.save(job.tx, msgspec.structs.replace(info, status="paused", error=error), info)
             return
-        with observe("workflow.run", self._workflow.name, parent=info.traceparent, state=info.tracestate):
-            await self._continue(job, info, version)
+        await self._continue(job, info, version)
 
-    async def _continue(self, job: Job[Message], info: RunInfo, version: int) -> None:
+    async def _continue(
+        self, job: Job[Message], info: RunInfo, version: int, new: eager.EagerRun | None = None
+    ) -> None:
+        with observe("workflow.run", self._workflow.name, parent=info.traceparent, state=info.tracestate):
+            known = None if new is None else [new.first_row]
+            if run := await self._live.take(self._records, self._workflow, info, version=version, known=known):
+                await self._activate(job, info, run, new)
+
+    async def _activate(self, job: Job[Message], info: RunInfo, run: LiveRun, new: eager.EagerRun | None) -> None:
         records, run_id = self._records, info.address.id
-        if (run := await self._live.take(records, self._workflow, info, version=version)) is None:
-            return
         interpreter, is_kept = run.interpreter, False
         try:
             if interpreter.defect and not interpreter.is_defect_new and job.attempt <= _RETURN_COUNT_MAX:
                 raise Paused(f"leaving run {run_id!r} to a worker with other code: {interpreter.defect}")
-            activation = Activation(records, job.held, info, run, is_stopping=lambda: not self.worker.concurrency)
+            activation = Activation(records, job, info, run, is_stopping=lambda: not self.worker.concurrency)
+            if new is not None:
+                activation.on_status = new.on_status
             job._interrupt = activation.interrupt
             if (delay_s := await activation.run()) is not None:
                 records.queue.put_in(job.tx, Wake(run_id), delay=delay_s, turn=run_id)

@@ -73,9 +73,8 @@ class Dispatch(Jobs):
         if limiting := self.header.limiting:
             own = Limits(declared.queue or Limit(), declared.group or Limit()) if declared else Limits()
             undeclared = None if own == limiting.limits else limiting.limits
-        if not cancelled and not undeclared:
-            return taken
-        return TakenWithNotes(taken.deliveries, taken.wait_ms, taken.wall_ms, cancelled, undeclared)
+        revision = self.space.store.revision
+        return TakenWithNotes(taken.deliveries, taken.wait_ms, taken.wall_ms, cancelled, undeclared, revision)
 
     def _seat_for(self, step: Step) -> Seat:
         """Return the seat of a worker, or a new one. Raise CommandError if the step must not be applied."""

@@ -169,12 +169,14 @@ class Declared(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
 
 
 class TakenWithNotes(Taken):
-    """The reply to a step if there is more to tell. From format 3; older workers ignore the additional fields."""
+    """The reply to a step. From format 3; older workers ignore the additional fields."""
 
     # The running jobs of the worker that were cancelled.
     cancelled: list[int] = []
     # The limits of the queue, if the worker has not declared all of them.
     undeclared: Limits | None = None
+    # Of the store before the step. The step has answered all calls of the worker up to this revision.
+    revision: int = 0
 
 
 class Found(Struct, array_like=True):
