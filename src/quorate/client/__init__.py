@@ -3,6 +3,7 @@
 from quorate.client import signatures
 from quorate.client.audit import AuditLog
 from quorate.client.binding import abandon, fork_count
+from quorate.client.combiner import COMBINED_COUNT_MAX, Combination
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, back_off
 from quorate.client.database import CLOSE_GRACE_S, ClosedError, Database
 from quorate.client.direct import Route, direct_call
@@ -29,12 +30,14 @@ from quorate.deprecated import keep_old_names
 
 __all__ = [
     "CLOSE_GRACE_S",
+    "COMBINED_COUNT_MAX",
     "CONFLICT_COUNT_MAX",
     "ISOLATIONS",
     "NO_REPLY",
     "AuditLog",
     "Catalog",
     "ClosedError",
+    "Combination",
     "Connection",
     "Consistency",
     "Contender",

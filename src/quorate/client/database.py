@@ -9,6 +9,7 @@ from typing import Any, Self, TypeVar
 
 from quorate.client import signatures
 from quorate.client.audit import AuditLog
+from quorate.client.combiner import Combiner
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, Turns
 from quorate.client.executor import Consistency, Executor
 from quorate.client.items import Item, Versioned, items_in, to_bounds
@@ -78,6 +79,7 @@ class Database:
         # Entered while a caller is blocked on the result of a job or a run. A store for tests skips time then.
         self.result_wait: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext
         self._turns: Turns = {}
+        self._combiner = Combiner(executor)
         # State that higher layers keep for each client, such as the cache of SQL databases.
         self.extensions: dict[str, Any] = {}
 
@@ -254,11 +256,27 @@ class Database:
             lease: Time after which others get the lock if this client is gone. It is renewed in the background.
             wait: If False, raise Conflict if another client holds it.
         """
-        return Lock(self.executor, to_bytes(name), lease, wait=wait, releases=self.releases, keeper=self.keeper)
+        return Lock(
+            self.executor,
+            to_bytes(name),
+            lease,
+            wait=wait,
+            releases=self.releases,
+            keeper=self.keeper,
+            combiner=self._combiner,
+        )
 
     def semaphore(self, name: Key, slots: int, *, lease: TimeSpan = 15.0) -> Lock:
         """Return one of the places of a semaphore. At most `slots` clients hold one; all must give the same number."""
-        return Lock(self.executor, to_bytes(name), lease, slots, releases=self.releases, keeper=self.keeper)
+        return Lock(
+            self.executor,
+            to_bytes(name),
+            lease,
+            slots,
+            releases=self.releases,
+            keeper=self.keeper,
+            combiner=self._combiner,
+        )
 
     def transaction(self, *, while_held: Held | None = None) -> Transaction:
         """Return a transaction. Leaving its block applies all writes, or none if a key that it read has changed.

@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Final, Protocol
 
 from quorate.client.binding import fork_count
+from quorate.client.combiner import Combination, Combiner
 from quorate.client.executor import Executor
 from quorate.client.lock_cycles import enclosing_blocks, find_cycle, set_enclosing_blocks
 from quorate.client.watch import Watch
@@ -29,6 +30,14 @@ NAME_BYTES_MAX: Final = 400
 _DRIFT_SHARE: Final = 0.02
 _RELEASE_S_MAX: Final = 2.0
 _RETRY_S: Final = 0.1
+
+
+def _join(commands: list[list[bytes]]) -> list[bytes]:
+    return [commands[0][0] + b"MANY", *[word for args in commands for word in args[1:]]]
+
+
+_TAKES: Final = Combination(_join)
+_RELEASES: Final = Combination(_join, timeout_s=_RELEASE_S_MAX)
 
 
 class Held:
@@ -86,6 +95,7 @@ class Lock:
         wait: bool = True,
         releases: dict[asyncio.Task[None], None],
         keeper: Keeper | None = None,
+        combiner: Combiner | None = None,
     ) -> None:
         lease = parse_span(lease, "lease")
         if not LEASE_S_MIN <= lease <= LEASE_S_MAX:
@@ -98,6 +108,7 @@ class Lock:
         # Releases in progress in the background; the database waits for them before it closes.
         self._releases = releases
         self._keeper = keeper
+        self._combiner = combiner or Combiner(executor)
         self._name = name
         self.lease = lease
         self._is_exclusive = slot_count == 1
@@ -154,8 +165,11 @@ class Lock:
 
     async def _obtain(self) -> tuple[int, float]:
         """Like `_take`, but wait for the lock if the caller wants that."""
-        epoch, ends_at = await self._take()
-        return await self._wait_unless_in_cycle() if not epoch and self._may_wait else (epoch, ends_at)
+        if not self._may_wait:
+            return await self._take()
+        ends_at = self._end_from_now()
+        epoch = await self._combiner.write(list(self._request), _TAKES, on_late=self._release_later)
+        return (epoch, ends_at) if epoch else await self._wait_unless_in_cycle()
 
     async def _take(self) -> tuple[int, float]:
         """Ask for the lock, or renew it; return the epoch (0: others hold it) and when the lease ends."""
@@ -204,6 +218,8 @@ class Lock:
 
     def _start_renewals(self, held: Held) -> None:
         self._renewal = asyncio.create_task(self._renew(held), name="renew a lock")
+        if self._limit is not None:
+            self._check_lease(held)
 
     async def _renew(self, held: Held) -> None:
         while held.remaining:
@@ -254,7 +270,7 @@ class Lock:
             self._expiry = asyncio.get_running_loop().call_later(max(remaining_s, 0.001), self._check_lease, held)
             return
         held.has_ended = True
-        self.stop_renewals()
+        self._stop_timers()
         self._log_loss()
         if self._limit is not None and not self._limit.expired():
             self._limit.reschedule(0)
@@ -267,8 +283,17 @@ class Lock:
 
     def stop_renewals(self) -> None:
         """Stop renewing, so that the lease ends by itself."""
+        self._stop_timers()
+        if self._held is not None and self._limit is not None and not self._held.has_ended:
+            self._check_lease(self._held)
+
+    def _stop_timers(self) -> None:
+        if self._expiry is not None:
+            self._expiry.cancel()
+            self._expiry = None
         if self._renewal is not None:
             self._renewal.cancel()
+            self._renewal = None  # its context refers to the previous lock of this task, and so on
         if self._keeper is not None:
             self._keeper.remove(self._holder)
 
@@ -276,18 +301,15 @@ class Lock:
         """Give up the lock, or the wait for it. If no node answers soon, the lease ends by itself."""
         if self.is_inherited:
             return
-        self.stop_renewals()
-        if self._expiry is not None:
-            self._expiry.cancel()
+        self._stop_timers()
         was_held = self._held is not None and not self._is_released
         if self._held is not None and was_held:
             if not self._held.remaining:
                 self._log_loss()
             self._is_released = self._held.has_ended = True
         with contextlib.suppress(QuorateError, TimeoutError):
-            async with asyncio.timeout(_RELEASE_S_MAX):
-                if not await self._executor.write([b"QUORATE.RELEASE", self._name, self._holder]) and was_held:
-                    self._log_loss()  # another client has ended the tenure since the last renewal
+            if not await self._combiner.write([b"QUORATE.RELEASE", self._name, self._holder], _RELEASES) and was_held:
+                self._log_loss()  # another client has ended the tenure since the last renewal
 
     def _release_later(self) -> None:
         """Release in the background, so that the caller does not wait for nodes that may be unreachable."""
@@ -309,7 +331,8 @@ class Lock:
     async def __aenter__(self) -> Held:
         held = await self.acquire()
         self._limit = await asyncio.timeout(None).__aenter__()
-        self._check_lease(held)
+        if held.remaining < self.lease / 2:  # otherwise the timer of the first renewal comes in time
+            self._check_lease(held)
         self.enter_block()
         return held
 
@@ -320,9 +343,7 @@ class Lock:
         assert self._held is not None, "the lock was acquired"
         if self.is_inherited:
             return
-        self.stop_renewals()
-        if self._expiry is not None:
-            self._expiry.cancel()
+        self._stop_timers()
         try:
             await self._limit.__aexit__(kind, error, trace)
         except TimeoutError:

@@ -80,7 +80,7 @@ class CommandSpec:
     # Its classes in the rules of users, such as `string`, besides those that follow from the flags.
     classes: tuple[str, ...] = ()
     # Whether its first key is the name of a lock. Such names are in the shared groups, whatever their prefix.
-    names_tenure: bool = False
+    names_tenure: int = 0
     # Returns keys in other positions, such as the one after STORE.
     more_keys: Callable[[Sequence[bytes]], list[bytes]] | None = None
     # Returns why the subcommand in a call is refused; None for commands without subcommands.
@@ -149,7 +149,7 @@ def command(
     since: int = 1,
     works_in: Where = Where.DEFAULT,
     classes: str = "",
-    names_tenure: bool = False,
+    names_tenure: int = 0,
     **variant: object,
 ) -> Callable[[H], H]:
     """Register a handler in `COMMANDS`. Several commands may share a handler.
@@ -165,7 +165,7 @@ def command(
         since: the format that introduced the command.
         works_in: the kinds of keyspace that run it; the others refuse it.
         classes: its classes in the rules of users, separated by spaces.
-        names_tenure: whether the first key is the name of a lock.
+        names_tenure: how many of the first keys are names of locks.
         variant: keyword arguments for the handler, which tell it apart from other commands that share it.
     """
 

@@ -19,7 +19,7 @@ import msgspec
 from quorate.client import RemoteExecutor
 from quorate.env import Env
 from quorate.kernel import SECOND
-from quorate.kernel.errors import TimedOut, Unreachable
+from quorate.kernel.errors import Refused, TimedOut, Unreachable
 from quorate.services import Client
 from quorate.store import Command, named_keys, transaction_parts
 
@@ -233,6 +233,8 @@ class Tap(RemoteExecutor):
         trial = self._process.trial
         if not self._process.incarnation.is_alive:
             await asyncio.Future()
+        if args[0] in (b"QUORATE.TAKEMANY", b"QUORATE.RELEASEMANY"):
+            raise Refused("a trial follows each lock by itself")  # the client then sends single requests
         if args[0] == b"QUORATE.TAKE":
             trial.lease_s = max(trial.lease_s, int(args[3]) / 1000)
             epoch = await super().write(args)

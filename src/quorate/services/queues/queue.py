@@ -11,6 +11,7 @@ from quorate.client import Database, SqlConnection, Transaction, add_command
 from quorate.kernel.errors import TooLarge, UsageError
 from quorate.services.objects.payloads import Payloads, encode_large
 from quorate.services.queues.lookup import JobInfo, JobPage, find_job, list_jobs, wait_for_result
+from quorate.services.queues.puts import send_put
 from quorate.services.queues.worker import Handler, Worker
 from quorate.services.telemetry import observe, traceparent
 from quorate.services.values import PAYLOAD_BYTES_MAX, Span, check_integer, check_name, decode, to_seconds
@@ -188,7 +189,7 @@ class Queue:
         with observe("queue.put", self.name):
             command = self._put(tx := self.db.transaction(), payloads, *options)
             if tx.is_empty:  # no payload is large
-                ids = await self.db.executor.write(command)
+                ids = await send_put(self.db, command)
             else:
                 tx.execute(*command)
                 [ids] = await tx.commit()

@@ -257,6 +257,8 @@ def _needs(spec: CommandSpec, args: list[bytes]) -> Iterator[_Need]:
             pass
         case "quorate.take" | "quorate.release" | "quorate.holders" | "quorate.atend", [_, name, *_]:
             yield _Need(first, name, db=0)  # all databases share the names of locks
+        case "quorate.takemany" | "quorate.releasemany", _:
+            yield from (_Need(first, name, db=0) for name in keys_of(spec, args))
         case "quorate.watch", [_, prefix, *_]:
             if not (prefix.startswith(GRANTED_PREFIX) and len(prefix) == len(GRANTED_PREFIX) + 16):  # a random name
                 yield _span("R", prefix)

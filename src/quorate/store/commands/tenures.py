@@ -13,7 +13,7 @@ The records are in the cluster's own database, which clients cannot change other
 Source: Gray & Cheriton 1989 (leases); Burrows 2006, section 2.4 (sequencers).
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -22,12 +22,12 @@ import msgspec
 
 from quorate.store.command import Command, family, find
 from quorate.store.commands.arguments import ONE
-from quorate.store.commands.numbers import integer, syntax_error
+from quorate.store.commands.numbers import arity_error, integer, syntax_error
 from quorate.store.reply import OK, CommandError, Reply, printable
 from quorate.store.state.ordered_keys import keys_in_order, prefix_end
 from quorate.store.state.space import Space
 
-command = partial(family("service"), names_tenure=True)
+command = partial(family("service"), names_tenure=1)
 
 LEASE_MS_MIN: Final = 1_000
 LEASE_MS_MAX: Final = 86_400_000
@@ -36,6 +36,7 @@ WAITING_COUNT_MAX: Final = 1_000
 NAME_BYTES_MAX: Final = 400
 HOLDER_BYTES_MAX: Final = 64
 CLEANUP_BYTES_MAX: Final = 2_048
+MANY_COUNT_MAX: Final = 128
 _REPORTED_COUNT_MAX: Final = 100
 # Only cheap commands that cannot end another tenure.
 _CLEANUP_COMMANDS: Final = (b"DEL", b"HDEL", b"SREM", b"ZREM", b"QUORATE.QLEAVE")
@@ -196,6 +197,35 @@ def _release(space: Space, args: list[bytes]) -> Reply:
                     space.store.run(cleanup)
                 return 1
     return 0
+
+
+_command_many = partial(command, since=3, names_tenure=MANY_COUNT_MAX)
+
+
+@_command_many("QUORATE.TAKEMANY name holder lease-ms slots …: returns the reply of each TAKE", -5, "write", (1, -1, 4))
+def _take_many(space: Space, args: list[bytes]) -> Reply:
+    return _run_each(space, args, _take, 4)
+
+
+@_command_many("QUORATE.RELEASEMANY name holder …: returns the reply of each RELEASE", -3, "write", (1, -1, 2))
+def _release_many(space: Space, args: list[bytes]) -> Reply:
+    return _run_each(space, args, _release, 2)
+
+
+def _run_each(space: Space, args: list[bytes], run: Callable[[Space, list[bytes]], Reply], width: int) -> Reply:
+    """Run a command for each `width` arguments. One that fails changes nothing, and does not stop the others."""
+    count, rest = divmod(len(args) - 1, width)
+    if rest:
+        raise arity_error(args)
+    if count > MANY_COUNT_MAX:
+        raise CommandError("TOOLARGE", f"one command may name at most {MANY_COUNT_MAX} locks, got {count}")
+    replies: list[Reply] = []
+    for start in range(1, len(args), width):
+        try:
+            replies.append(run(space, [args[0], *args[start : start + width]]))
+        except CommandError as refused:
+            replies.append(refused.reply)
+    return replies
 
 
 @command(
