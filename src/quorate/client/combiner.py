@@ -1,4 +1,4 @@
-"""Sends the small writes that tasks make in one turn of the event loop as one request.
+"""Sends the small writes that tasks make at the same time as one request.
 
 Most of the cost of such a write is that of its request: session, timer, parsing, permissions, and the stored reply on
 every replica. Combining changes no outcome. If the cluster refuses a combined request, as an older one or one with
@@ -37,7 +37,8 @@ class Combination(NamedTuple):
 class _Batch:
     # The reply of each caller → its command, and what to call if it is cancelled after the command was sent.
     parts: dict[asyncio.Future[Any], tuple[list[bytes], Callable[[], None] | None]] = field(default_factory=dict)
-    task: asyncio.Task[None] | None = None
+    # Set when it is sent.
+    task: asyncio.Task[Any] | None = None
 
 
 class Combiner:
@@ -71,10 +72,10 @@ class Combiner:
             reply, name = loop.create_future(), (loop, kind, topic)
             if (batch := self._open.get(name)) is None:
                 batch = self._open[name] = _Batch()
-                loop.call_soon(self._close, name, batch, kind)
+                loop.call_soon(self._start, name, batch, kind, context=contextvars.Context())
             batch.parts[reply] = (args, on_late)
             if len(batch.parts) == COMBINED_COUNT_MAX:
-                self._close(name, batch, kind)
+                del self._open[name]
             try:
                 result = await reply
             except asyncio.CancelledError:
@@ -94,14 +95,16 @@ class Combiner:
         async with asyncio.timeout(kind.timeout_s):
             return await self._executor.write(args)
 
-    def _close(self, name: Hashable, batch: _Batch, kind: Combination) -> None:
+    def _start(self, name: Hashable, batch: _Batch, kind: Combination) -> None:
+        """Send a batch in the next turn. Callers that were answered alone are one turn ahead of the others."""
+        task = asyncio.create_task(self._run(name, batch, kind), name="send combined writes")
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+
+    async def _run(self, name: Hashable, batch: _Batch, kind: Combination) -> None:
         if self._open.get(name) is batch:
             del self._open[name]
-            batch.task = asyncio.create_task(self._run(batch, kind), name="combine", context=contextvars.Context())
-            self._tasks[batch.task] = None
-            batch.task.add_done_callback(self._tasks.pop)
-
-    async def _run(self, batch: _Batch, kind: Combination) -> None:
+        batch.task = asyncio.current_task()
         parts = {reply: part for reply, part in batch.parts.items() if not reply.cancelled()}
         try:
             results = await self._results([args for args, _ in parts.values()], kind)

@@ -400,6 +400,7 @@ class _Shift:
                     "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=True
                 )
         finally:
+            running_job.set(None)  # the task and its context would refer to each other until a garbage collection
             if (last := self._jobs.pop((delivery.id, step), None)) and last._tx:
                 last._tx.leave()
         del self._tasks[delivery.id, step]

@@ -11,6 +11,7 @@ from quorate.store.bodies import BodyCodec
 from quorate.store.command import family
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
+from quorate.store.queues.bundles import may_bundle
 from quorate.store.queues.dispatch import Dispatch
 from quorate.store.queues.jobs import DELETING, JOB_COST, Jobs, check_queue, unpack
 from quorate.store.queues.listing import list_jobs, look_up
@@ -64,7 +65,8 @@ def _put(space: Space, args: list[bytes]) -> Reply:
         raise CommandError("ERR", f"a group may have at most {GROUP_BYTES_MAX} bytes, got {len(group)}")
     put = _checked_put(queue, args)
     queue.advance(2 * len(put.jobs))
-    ids: list[Reply] = [queue.put(job, group) for job in put.jobs]
+    is_bundled = space.store.format >= 3 and not group and may_bundle(put.jobs)
+    ids: list[Reply] = list(queue.put_bundled(put.jobs) if is_bundled else (queue.put(job, group) for job in put.jobs))
     queue.save()
     return ids
 

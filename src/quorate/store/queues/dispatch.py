@@ -11,7 +11,8 @@ from itertools import islice
 from typing import Final
 
 from quorate.store.commands.tenures import fenced, is_held
-from quorate.store.queues.jobs import FREE_LOSS_COUNT, Jobs, Record, Seat
+from quorate.store.queues.bundles import ID_COUNT
+from quorate.store.queues.jobs import FREE_LOSS_COUNT, JOB_COST, Jobs, Record, Seat
 from quorate.store.queues.messages import (
     BATCH_BYTES_MAX,
     BATCH_COUNT_MAX,
@@ -55,7 +56,7 @@ class Dispatch(Jobs):
             for job in self._running(step.worker):
                 if job.step > step.answered and self._maybe_take_back(job):
                     self.admit(job)
-        for outcome in step.outcomes:
+        for outcome in self._finish_bundled(step.worker, step.outcomes):
             self.settle(step.worker, outcome)
         deliveries = self._deliver(step, seat)
         seat.step, seat.is_leaving = step.number, step.is_last
@@ -97,8 +98,9 @@ class Dispatch(Jobs):
     def _deliver(self, step: Step, seat: Seat) -> list[Delivery]:
         running = self.running[step.worker]
         count = max(0, min(step.free_count, BATCH_COUNT_MAX - len(running)))
+        deliveries = [] if self.header.limiting or self.header.counts["suspect"] else self._deliver_bundled(step, count)
+        count, size_bytes = count - len(deliveries), sum(len(one.payload) for one in deliveries)
         jobs = self._within_limits(seat, count) if self.header.limiting else self._first(seat, count)
-        deliveries, size_bytes = [], 0
         for job in jobs:
             self.detach(job)
             if job.state == "suspect":
@@ -115,6 +117,37 @@ class Dispatch(Jobs):
             limiting.starts.add(limiting.limits.queue, len(deliveries), self.header.now_ms)
             self.groups.refresh(self.header.now_ms)
         return deliveries
+
+    def _deliver_bundled(self, step: Step, count: int) -> list[Delivery]:
+        """Deliver the first ready jobs while they are in bundles. It does the same as `_deliver`, with fewer calls."""
+        running, bundles, ready, deliveries = self.running[step.worker], self.bundles, self.indexes["ready"], []
+        for item in islice(ready.items(), count if self.header.counts["ready"] else 0):
+            job_id = int.from_bytes(field := item[-8:])
+            if (job := bundles[number := job_id // ID_COUNT].get(job_id)) is None:
+                break
+            job.state, job.worker, job.step = "running", step.worker, step.number
+            running[field], bundles.changed[number] = b"", None
+            attempt = 1 + job.failure_count + job.loss_count
+            deliveries.append(Delivery(job_id, attempt, job.given.payload, job.given.traceparent))
+        ready.remove_first(len(deliveries))
+        self.header.counts["ready"] -= len(deliveries)
+        self.header.counts["running"] += len(deliveries)
+        self.space.store.element_count += JOB_COST * len(deliveries)
+        return deliveries
+
+    def _finish_bundled(self, worker: bytes, outcomes: list[Outcome]) -> Iterator[Outcome]:
+        """Do what `settle` does for jobs in bundles that are done, with fewer calls. Yield the other outcomes."""
+        header, running = self.header, self.running[worker]
+        for outcome in outcomes:
+            job, field = self.bundles[outcome.id // ID_COUNT].get(outcome.id), outcome.id.to_bytes(8)
+            if job is None or (outcome.verdict, outcome.step, running.get(field)) != ("done", job.step, b""):
+                yield outcome
+                continue
+            del running[field]
+            header.counts["running"] -= 1
+            header.done_count += 1
+            self.space.store.element_count += JOB_COST
+            self.remove(job)
 
     def _first(self, seat: Seat, count: int) -> Iterator[Record]:
         """Return the first jobs that are offered to a worker."""

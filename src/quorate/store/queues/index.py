@@ -71,12 +71,35 @@ class Index:
             self._bounds.insert(number, upper[-1])
             self._lists[self._locate(upper[-1])[1]].extendleft(upper)
 
+    def extend(self, items: list[bytes]) -> None:
+        """Add ascending items, between which the index has never had an item."""
+        done_count = 0
+        while done_count < len(items):
+            page = self._lists[self._locate(items[done_count])[1]]
+            if len(page) < PAGE_ITEM_COUNT_MAX and (not page or page[-1] < items[done_count]):
+                page.extend(some := items[done_count : done_count + PAGE_ITEM_COUNT_MAX - len(page)])
+                done_count += len(some)
+            else:
+                self.add(items[done_count])
+                done_count += 1
+
+    def remove_first(self, count: int) -> None:
+        """Remove the lowest items, which must exist."""
+        while count:
+            number, name = self._locate(next(self.items()))
+            page = self._lists[name]
+            count -= len(page.take(min(count, len(page)), is_left=True))
+            self._drop_if_empty(number, page)
+
     def remove(self, item: bytes) -> None:
         """Remove an item if the index contains it."""
         number, name = self._locate(item)
         page = self._lists[name]
         if item in page:
             page.remove(item)
+        self._drop_if_empty(number, page)
+
+    def _drop_if_empty(self, number: int, page: List) -> None:
         if number and not page:
             self._bounds = self._lists[self._root]
             del self._bounds[number - 1]

@@ -8,7 +8,7 @@ Invariants  A job is counted in exactly one state. Unless it is blocked or runni
 """
 
 import struct
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice, takewhile
 from typing import Annotated, Final, Literal, TypeAlias, TypeVar, get_args
 
@@ -17,6 +17,7 @@ from msgspec.structs import astuple
 
 from quorate.kernel import Malformed
 from quorate.store.bodies import BodyCodec
+from quorate.store.queues.bundles import ID_COUNT, Bundles
 from quorate.store.queues.index import Edits, Index
 from quorate.store.queues.limits import Groups, Limiting, Waiting
 from quorate.store.queues.messages import (
@@ -30,7 +31,7 @@ from quorate.store.queues.messages import (
     parts_prefix,
 )
 from quorate.store.reply import CommandError, printable
-from quorate.store.state.space import Space
+from quorate.store.state.space import Change, Space
 from quorate.store.state.values import Hash, List
 
 T = TypeVar("T")
@@ -125,6 +126,7 @@ class Header(_PlainHeader):
 
 _HEADERS: Final = BodyCodec(Header)
 _RECORDS: Final = BodyCodec(Record)
+_BUNDLES: Final = BodyCodec(dict[int, Record])
 _PLAIN_HEADERS: Final = BodyCodec(_PlainHeader)
 _PLAIN_RECORDS: Final = BodyCodec(_PlainRecord)
 
@@ -174,6 +176,7 @@ class Jobs:
         self.turns = Index(self._lists, b"turns")
         # Worker → ids of its jobs.
         self.running = Edits(space, self.prefix + b"running:", Hash)
+        self.bundles = Bundles(space, self.prefix, partial(unpack, space, _BUNDLES, what="a bundle"), _BUNDLES.encode)
 
     @cached_property
     def groups(self) -> Groups:
@@ -188,6 +191,7 @@ class Jobs:
         """Store the header and the indexes."""
         self._lists.save()
         self.running.save()
+        self.bundles.save()
         self.space.put(self.key, self._encode(self.header))
 
     def advance(self, job_count_max: int) -> None:
@@ -233,6 +237,8 @@ class Jobs:
 
     def find(self, job_id: int) -> Record | None:
         """Return a job, or None."""
+        if (job := self.bundles[job_id // ID_COUNT].get(job_id)) is not None:
+            return job
         data = self.space.value(b"%bjob:%d" % (self.prefix, job_id), bytes)
         if not data:
             return None
@@ -284,6 +290,11 @@ class Jobs:
         self._write(job)
 
     def _write(self, job: Record) -> None:
+        if job.id in (bundle := self.bundles[number := job.id // ID_COUNT]):
+            self.bundles.changed[number] = None
+            if job.state in ("ready", "running"):
+                return
+            del bundle[job.id]
         self.space.put(b"%bjob:%d" % (self.prefix, job.id), self._encode(job))
 
     def put(self, given: NewJob, group: bytes = b"") -> int:
@@ -305,6 +316,20 @@ class Jobs:
         else:
             self.admit(job)
         return job.id
+
+    def put_bundled(self, jobs: list[NewJob]) -> range:
+        """Add jobs for which `may_bundle` holds, and return their ids."""
+        header, bundles = self.header, self.bundles
+        ids = range(header.last_id + 1, header.last_id + 1 + len(jobs))
+        ranks = range(header.last_rank + 1, header.last_rank + 1 + len(jobs))
+        for job_id, given, rank in zip(ids, jobs, ranks, strict=True):
+            bundles[job_id // ID_COUNT][job_id] = Record(job_id, given, header.now_ms, "ready", rank)
+        bundles.changed |= dict.fromkeys(range(ids[0] // ID_COUNT, ids[-1] // ID_COUNT + 1))
+        self.indexes["ready"].extend(list(map(partial(_RANKED.pack, PRIORITY_MAX - jobs[0].priority), ranks, ids)))
+        header.last_id, header.last_rank = ids[-1], ranks[-1]
+        header.counts["ready"] += len(jobs)
+        self.space.store.element_count += JOB_COST * len(jobs)
+        return ids
 
     def admit(self, job: Record) -> None:
         """Offer a detached job to the workers, unless it must wait for its turn."""
@@ -337,6 +362,13 @@ class Jobs:
 
     def remove(self, job: Record, keep_key_ms: int = 0) -> None:
         """Remove a detached job."""
+        if self.bundles[number := job.id // ID_COUNT].pop(job.id, None) is not None:
+            self.bundles.changed[number], store = None, self.space.store
+            if store.on_change is not None:  # for clients that wait for its end
+                store.on_change(
+                    Change(store.revision + 1, self.space.db, b"%bjob:%d" % (self.prefix, job.id), "delete")
+                )
+            return
         self._release(job, keep_key_ms)
         self.space.remove(b"%bjob:%d" % (self.prefix, job.id))
         if not job.given.payload:

@@ -42,7 +42,7 @@ def worker_tenure(queue: bytes, worker: bytes) -> bytes:
 
 
 def job_key(queue: bytes, job_id: int) -> bytes:
-    """Return the key of a job. It changes with the job's state, and is removed when the job is done."""
+    """Return the key of a job. A watch of it reports when the job fails or is removed, also from a bundle."""
     return b"%bjob:%d" % (parts_prefix(queue), job_id)
 
 
