@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from quorate.kernel.errors import IndefiniteError, QueueFull, Unreachable
+from quorate.kernel.errors import IndefiniteError, QueueFull, TimedOut, Unreachable
 from quorate.lab.campaigns import Fleet
 from quorate.services.workflows import Failed, Paused, Undo, signal, sleep, step, workflow
 from quorate.sim import World
@@ -263,5 +263,45 @@ def test_a_full_worker_asks_for_more_after_a_transaction_has_acknowledged_its_jo
 
         await asyncio.sleep(2)
         assert await db.get("done") == b"5"
+
+    fleet.run(main)
+
+
+def test_a_call_that_arrives_during_a_step_is_not_lost(fleet):
+    async def main(db):
+        queue, write = db.queue("q"), db.executor.write
+
+        async def late_reply(args):
+            reply = await write(args)
+            await asyncio.sleep(args[0] == b"QUORATE.QSTEP")
+            return reply
+
+        @queue.worker()
+        async def handle(job):
+            job.tx.execute("INCR", "done")
+
+        await asyncio.sleep(2)
+        db.executor.write = late_reply
+        for _ in range(2):
+            await queue.put(0)
+            await asyncio.sleep(0.5)
+        await asyncio.sleep(3)
+        assert await db.get("done") == b"2"
+
+    fleet.run(main)
+
+
+def test_combined_puts_with_an_unknown_outcome_are_not_sent_again(fleet):
+    async def main(db):
+        write = db.executor.write
+
+        async def lost_reply(args):
+            await write(args)
+            raise TimedOut("no answer in time")
+
+        db.executor.write = lost_reply
+        results = await asyncio.gather(*map(db.queue("q").put, range(5)), return_exceptions=True)
+        assert [type(one) for one in results] == [TimedOut] * 5
+        assert (await db.queue("q").counts()).ready == 5
 
     fleet.run(main)
