@@ -53,7 +53,7 @@ _DELAY_S_MAX = 0.5
 _RETRY_S = 0.1
 _MEMBERS_INTERVAL_S = 10.0
 """Average interval at which the client asks its node for the members."""
-_TENURE_COMMANDS = (b"QUORATE.TAKE", b"QUORATE.RELEASE")
+_TENURE_COMMANDS = (b"QUORATE.TAKE", b"QUORATE.RELEASE", b"QUORATE.TAKEMANY", b"QUORATE.RELEASEMANY")
 _PLAIN_READS = (b"QUORATE.GET", b"GET", b"MGET")
 """Frequent reads. They are linearizable without QUORATE.READ too, and cost the node less."""
 
