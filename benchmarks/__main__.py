@@ -132,15 +132,24 @@ def workflows(rounds: int = 5, seconds: float = 2.0) -> None:
 
 
 @app.command()
-def felt(
+def targets(
+    names: Annotated[list[str] | None, typer.Argument(help="Such as sync, jobs or etcd-port; none: all.")] = None,
+    rounds: Annotated[int, typer.Option(min=1)] = 7,
     dbos: Annotated[Path | None, typer.Option(help="A Python with dbos, to compare workflows with DBOS.")] = None,
 ) -> None:
-    """Benchmark one thread: get and put compared with redis-py, and workflows compared with DBOS on PostgreSQL."""
-    from benchmarks.felt import compare_single_workflows, compare_sync_calls
+    """Compare Quorate with every installed peer, and print one table with the targets."""
+    from benchmarks.targets import comparisons, measure_targets
     from quorate.runtime import run
 
-    for row in [*(run(compare_sync_calls()) or []), *(run(compare_single_workflows(dbos)) or [])]:
-        typer.echo(row)
+    known = comparisons(rounds, dbos)
+    if unknown := [name for name in names or () if name not in known]:
+        raise typer.BadParameter(f"unknown comparison {unknown[0]!r} (known: {', '.join(known)})")
+
+    async def print_table() -> None:
+        async for line in measure_targets({name: known[name] for name in names or known}):
+            typer.echo(line)
+
+    run(print_table())
 
 
 @app.command()

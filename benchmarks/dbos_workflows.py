@@ -1,4 +1,4 @@
-"""The DBOS side of `python -m benchmarks felt`. It runs in any Python that has `dbos`."""
+"""The DBOS side of `python -m benchmarks targets`. It runs in any Python that has `dbos`."""
 
 import importlib
 import json

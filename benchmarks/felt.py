@@ -12,9 +12,9 @@ import statistics
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import NamedTuple
 
 import quorate.sync
+from benchmarks.timing import Paired
 from quorate.kernel import NodeId
 from quorate.kernel.errors import Unreachable, UsageError
 from quorate.lab.bench.comparison import start_cluster
@@ -28,22 +28,6 @@ _WORKFLOW = "a workflow of ten steps, one at a time"
 
 Round = Callable[[], Awaitable[list[float]]]
 """Makes calls one after another for a while, and returns the seconds that each took."""
-
-
-class Paired(NamedTuple):
-    """Medians of alternating rounds. Each pair has Quorate first; the percentiles are those of all calls."""
-
-    work: str
-    peer: str
-    ratio: float
-    per_second: tuple[float, float]
-    p99_ms: tuple[float, float]
-
-    def __str__(self) -> str:
-        return (
-            f"{self.work}: {self.per_second[0]:,.1f}/s, p99 {self.p99_ms[0]:.2f} ms; "
-            f"{self.peer}: {self.per_second[1]:,.1f}/s, p99 {self.p99_ms[1]:.2f} ms; ratio {self.ratio:.2f}"
-        )
 
 
 @step
@@ -94,7 +78,7 @@ async def compare_sync_calls(round_count: int = 9, span_s: float = 0.4) -> list[
         }
         rows: list[Paired | str] = []
         for name, (ours, theirs) in cases.items():
-            work, peer = f"quorate.sync {name}, one thread", "redis-py on the same node"
+            work, peer = f"`quorate.sync` {name}, one thread", "redis-py on the same node"
             rows.append(await _pair(work, peer, _in_thread(ours, span_s), _in_thread(theirs, span_s), round_count))
         return rows
 

@@ -3,24 +3,14 @@
 import contextlib
 import statistics
 import time
-from typing import NamedTuple
 
 from benchmarks import locks, queues
+from benchmarks.timing import Paired
 
 
-class ServiceRow(NamedTuple):
-    """Medians of alternating rounds. Each pair has Quorate first; the percentiles are those of all calls."""
-
-    work: str
-    peer: str
-    ratio: float
-    per_second: tuple[float, float]
-    p99_ms: tuple[float, float] | None = None
-
-
-def _row(work: str, peer: str, rounds: list[tuple[float, float]]) -> ServiceRow:
+def _row(work: str, peer: str, rounds: list[tuple[float, float]]) -> Paired:
     ours, theirs = map(statistics.median, zip(*rounds, strict=True))
-    return ServiceRow(work, peer, statistics.median(a / b for a, b in rounds), (ours, theirs))
+    return Paired(work, peer, statistics.median(a / b for a, b in rounds), (ours, theirs))
 
 
 def _timed(cycle: locks.Cycle, times_s: list[float]) -> locks.Cycle:
@@ -32,7 +22,7 @@ def _timed(cycle: locks.Cycle, times_s: list[float]) -> locks.Cycle:
     return timed
 
 
-async def measure_locks(round_count: int = 7, length_s: float = 1.0) -> list[ServiceRow]:
+async def measure_locks(round_count: int = 7, length_s: float = 1.0) -> list[Paired]:
     """Compare `db.lock` with Redlock."""
     times_s: tuple[list[float], list[float]] = [], []
     async with contextlib.AsyncExitStack() as stack:
@@ -46,7 +36,7 @@ async def measure_locks(round_count: int = 7, length_s: float = 1.0) -> list[Ser
     return [row._replace(p99_ms=(our_p99, their_p99))]
 
 
-async def measure_jobs(round_count: int = 5) -> list[ServiceRow]:
+async def measure_jobs(round_count: int = 5) -> list[Paired]:
     """Compare queues with PostgreSQL, for each of `queues.LOADS`."""
     rows = []
     async with contextlib.AsyncExitStack() as stack:
@@ -54,5 +44,5 @@ async def measure_jobs(round_count: int = 5) -> list[ServiceRow]:
         for load in queues.LOADS:
             ours, theirs = cases[f"Quorate, {load}"], cases[f"PostgreSQL, {load}"]
             _warm_up, *rounds = [(await ours(), await theirs()) for _ in range(1 + round_count)]
-            rows.append(_row(f"jobs, {load}", "PostgreSQL, SKIP LOCKED", rounds))
+            rows.append(_row(f"jobs, {load}", "PostgreSQL, `SKIP LOCKED`", rounds))
     return rows

@@ -24,6 +24,16 @@ class BenchRow(NamedTuple):
         return None if self.rival_ns is None else self.ours_ns / self.rival_ns
 
 
+class Paired(NamedTuple):
+    """Medians of alternating rounds. Each pair has Quorate first."""
+
+    work: str
+    peer: str
+    ratio: float
+    per_second: tuple[float, float]
+    p99_ms: tuple[float, float] | None = None
+
+
 def time_each(call: Callable[[Any], object], arguments: Sequence[Any]) -> float:
     """Return nanoseconds per call with one argument each, best of several rounds."""
     best = float("inf")

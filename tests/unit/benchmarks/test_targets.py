@@ -1,0 +1,35 @@
+"""The table of targets, with comparisons that start no servers."""
+
+import asyncio
+
+import pytest
+
+from benchmarks.targets import measure_targets, to_line
+from benchmarks.timing import Paired
+from quorate.lab.processes import NotInstalled
+
+
+@pytest.mark.parametrize(
+    ("ratio", "target", "shown"),
+    [(1.4, "1.4", "1.4"), (1.39, "1.4", "1.4, missed"), (5, "at most 5", "at most 5"), (6, "at most 5", "missed")],
+)
+def test_a_missed_target_is_marked(ratio, target, shown):
+    line = to_line(Paired("work", "peer", ratio, (1400, 1000), (0.5, 12)), target)
+    assert line.endswith(f"{shown} | 1,400 | 1,000 | 0.50 | 12.0 |")
+    assert ("missed" in line) == ("missed" in shown)
+
+
+def test_a_missing_peer_is_named_after_the_table():
+    async def missing():
+        raise NotInstalled("etcd is not on the PATH")
+
+    async def present():
+        return [Paired("jobs", "PostgreSQL", 2, (2, 1))]
+
+    async def lines():
+        return [line async for line in measure_targets({"reads": (missing, ["4.5"]), "jobs": (present, ["1.5"])})]
+
+    assert asyncio.run(lines())[1:] == [
+        "| jobs | PostgreSQL | 2.00 | 1.5 | 2 | 1 |  |  |",
+        "\nreads is left out: etcd is not on the PATH",
+    ]
