@@ -33,6 +33,8 @@ def test_header_blocks_are_decoded_or_refused_as_by_hpack(seed):
             if block and rng.random() < 0.05:
                 block[rng.randrange(len(block))] = rng.choice([0x20, 0x80, 0xFF, rng.randrange(256)])
             table = list(theirs.header_table.dynamic_entries)
+            if len(table) < 65 and rng.random() < 0.03:
+                block = bytearray([128 + 62 + len(table)])  # the entry that was evicted last
             found = outcome(ours.decode, bytes(block))
             expected = outcome(lambda data, theirs=theirs: dict(theirs.decode(data, raw=True)), bytes(block))
             assert (found and found[0]) == expected

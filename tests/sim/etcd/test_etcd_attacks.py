@@ -151,6 +151,9 @@ async def test_hostile_bytes_get_an_error_and_harm_no_other_client(cluster: Clus
     # The same block adds to the table twice, so the first path has moved by two places.
     paths = [b"\x44\x06/first\x04\x01/", b"\x44\x02/b", b"\x44\x02/b", b"\xc0"]
     indexed = b"".join(frame(HEADERS, END_HEADERS, 2 * place + 1, block) for place, block in enumerate(paths))
+    # The same reference means another path after the table has changed.
+    paths = [b"\x44\x02/a", b"\xbe", b"\x44\x07/second\x04\x01/", b"\xbe"]
+    repeated = b"".join(frame(HEADERS, END_HEADERS, 2 * place + 1, block) for place, block in enumerate(paths))
     deep = m.Txn()
     for _ in range(40):
         deep = m.Txn(success=[m.Operation(request_txn=deep)])
@@ -166,6 +169,7 @@ async def test_hostile_bytes_get_an_error_and_harm_no_other_client(cluster: Clus
         (post(b'{"compare": [%b{}]}' % (b"{}," * 20_000)), b"10000 fields"),
         (post(b'{"x": [%b0]}' % (b"[[[[]]]]," * 10_001)), b"brackets and commas"),
         (PREFACE + indexed, b"does not implement /first"),
+        (PREFACE + repeated, b"does not implement /second"),
         (PREFACE + frame(HEADERS, END_HEADERS, 1, b"\x04\x07/health"), b"needs HTTP/1.1"),
         (post(b"[" * 100_000), b"cannot decode"),
         (post(b"{}", b"Origin: http://evil\r\n"), b"web pages"),

@@ -46,11 +46,11 @@ def test_responses_and_records_are_those_of_single_commands(drive, monkeypatch, 
         reads = [m.Range(key, revision=rng.choice([0, 0, 3 * step]), keys_only=rng.random() < 0.2) for key in keys]
         # An applied Range takes the general steps.
         assert query(shared, "RangeEach", m.Ranges(reads)).responses == [send(single, "Range", one) for one in reads]
-        for driven in both:
-            send(driven, "DeleteRange", m.Delete(keys[step % len(keys)]))
         if step % 7 == 3:
             asyncio.run(shared.store.checkpoint())
             shared.store.reload()
+        for driven in both:
+            send(driven, "DeleteRange", m.Delete(keys[step % 4]))
 
 
 def test_requests_after_many_bytes_are_skipped(drive):
