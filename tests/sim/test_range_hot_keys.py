@@ -293,6 +293,8 @@ async def test_writes_that_cannot_share_are_not_starved_by_a_hot_key(bed):
     load = asyncio.gather(*map(count_up, asks))
     await asyncio.sleep(0.03)
     for write in (lambda: add(bed.shop, "a", 1), lambda: bed.shop.put("a", 0), lambda: bed.db.put("s:a", 0)):
-        await asyncio.wait_for(write(), 0.2)
+        began = bed.env.clock.now()
+        await asyncio.wait_for(write(), 1)
+        assert bed.env.clock.now() - began < 0.2e9
     is_over = True
     await load

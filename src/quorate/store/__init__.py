@@ -64,7 +64,6 @@ from quorate.store.reply import (
     ReplySet,
     SimpleString,
     format_double,
-    reply_bytes,
     unknown_command,
     wrong_arity,
 )
@@ -152,7 +151,6 @@ __all__ = [
     "queue_counts",
     "queue_messages",
     "range_calls",
-    "reply_bytes",
     "slot_of",
     "stream_read",
     "tenure_counts",

@@ -31,7 +31,7 @@ from quorate.store.range_pages.probe import Probe
 from quorate.store.range_pages.rows import is_valid, type_name
 from quorate.store.range_pages.snapshot import MissingRowError, Read, Snapshot, read_in_parts
 from quorate.store.range_pages.space import RangePages
-from quorate.store.reply import CommandError, Reply, ReplyError, unknown_command
+from quorate.store.reply import CommandError, Reply, ReplyError, reply_bytes, unknown_command
 from quorate.store.state import scan_cursors as scan_cursors  # noqa: PLC0414  (for the listing of keys)
 from quorate.store.state.checkpoint_format import pack_reply, unpack_reply
 from quorate.store.state.machine import KeyValueStore
@@ -60,6 +60,7 @@ __all__ = [
     "range_scripts",
     "read_in_parts",
     "refusal",
+    "reply_bytes",
     "rows",
     "run_calls",
     "to_plain",

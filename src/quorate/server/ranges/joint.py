@@ -29,17 +29,7 @@ from quorate.server.part import PartContext
 from quorate.server.ranges.joint_parts import NO_ID, Part, Unit, units_of
 from quorate.server.ranges.shared_commits import BATCH_BYTES
 from quorate.server.routing.shares import Share
-from quorate.store import (
-    NIL_ARRAY,
-    CommandError,
-    Reply,
-    ReplyError,
-    decisions,
-    named_keys,
-    place_of,
-    range_calls,
-    reply_bytes,
-)
+from quorate.store import NIL_ARRAY, CommandError, Reply, ReplyError, decisions, named_keys, place_of, range_calls
 
 if TYPE_CHECKING:
     from quorate.server.ranges.clients import Clients
@@ -256,7 +246,7 @@ class _SharedCommit(JointCommit):
     async def _attempt(self, *, is_first: bool) -> Any:
         if (replies := await self._run_calls(self._parts[0], self._calls, is_first=is_first)) is None:
             return _AGAIN
-        if (size_bytes := reply_bytes(replies)) > BATCH_BYTES:
+        if (size_bytes := range_calls.reply_bytes(replies)) > BATCH_BYTES:
             raise TooLarge(f"the replies of a shared commit may have {BATCH_BYTES:,} bytes, got {size_bytes:,}")
         self._parts[0].replies = replies
         if (reply := await self._commit()) == decisions.REPEATED:
