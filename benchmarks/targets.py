@@ -3,7 +3,6 @@
 import contextlib
 import os
 import platform
-import shutil
 import statistics
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
@@ -16,7 +15,7 @@ from benchmarks.hot_keys import compare_hot_keys
 from benchmarks.services import measure_jobs, measure_locks
 from benchmarks.timing import Paired
 from quorate.lab.bench.comparison import BenchOptions, BenchResult, measure, start_cluster
-from quorate.lab.processes import NotInstalled
+from quorate.lab.processes import NotInstalled, program
 
 Comparison = Callable[[], Awaitable[Sequence[Paired | str]]]
 """Returns its rows; a text says why a row is left out."""
@@ -30,9 +29,8 @@ _PEERS: Final = {"etcd": ("etcd", "etcd"), "redis": ("redis-server", "Redis, `WA
 
 
 async def _compare_redis_port(peer: str, kind: str, client_counts: Sequence[int], round_count: int) -> list[Paired]:
-    program, title = _PEERS[peer]
-    if shutil.which(program) is None:
-        raise NotInstalled(f"{program} is not on the PATH")
+    server, title = _PEERS[peer]
+    program(server, package=f"{peer}-server")
     options, names = BenchOptions(measure_s=1.2), ("quorate", peer)
     result = BenchResult(options=options, systems=names)
     async with contextlib.AsyncExitStack() as stack:

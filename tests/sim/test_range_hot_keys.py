@@ -298,3 +298,12 @@ async def test_writes_that_cannot_share_are_not_starved_by_a_hot_key(bed):
         assert bed.env.clock.now() - began < 0.2e9
     is_over = True
     await load
+
+
+@pytest.mark.parametrize("lines", ["DEL s:b1; MULTI; {}; EXEC", "MULTI; DEL s:b1; {}; EXEC"])
+@simulated()
+async def test_a_span_check_sees_past_a_key_that_its_pipeline_deletes(bed, lines):
+    ask = await bed.redis()
+    await ask("MSET s:b1 1 s:b2 2")
+    *_, replies = await asyncio.gather(*map(ask, lines.format("QUORATE.ONLY s:b s:c").split("; ")))
+    assert "a key was added" in str(replies[-1])

@@ -21,7 +21,7 @@ def test_a_missed_target_is_marked(ratio, target, shown):
 
 def test_a_missing_peer_is_named_after_the_table():
     async def missing():
-        raise NotInstalled("etcd is not on the PATH")
+        raise NotInstalled("no etcd", package="etcd-server")
 
     async def present():
         return [Paired("jobs", "PostgreSQL", 2, (2, 1))]
@@ -31,5 +31,5 @@ def test_a_missing_peer_is_named_after_the_table():
 
     assert asyncio.run(lines())[1:] == [
         "| jobs | PostgreSQL | 2.00 | 1.5 | 2 | 1 |  |  |",
-        "\nreads is left out: etcd is not on the PATH",
+        "\nreads is left out: no etcd: install the etcd-server package",
     ]

@@ -35,7 +35,8 @@ async def read_for(gateway: Gateway, calls: Sequence[range_calls.Call], prefix: 
     for _, start, end, *known in checks:
         span = start[len(prefix) :], end[len(prefix) :] if end and end.startswith(prefix) else RESERVED
         spans.append(_within_limits(span))
-        if (key := await _first_other(gateway, span, at, {key[len(prefix) :] for key in known})) is not None:
+        # The calls may delete their own keys before the check, so those do not end the search.
+        if (key := await _first_other(gateway, span, at, {*keys, *(key[len(prefix) :] for key in known)})) is not None:
             rows.setdefault(key, (key, at, STRING))  # only its existence matters
     return Rows(at, list(rows.values())), Keys(keys, joined_spans(spans))
 

@@ -152,7 +152,7 @@ class SharedCommits(Generic[Request, Result]):
 def _divided(members: list[_Member[Request, Result]], *, is_late: bool) -> list[list[_Member[Request, Result]]]:
     """Return smaller batches, so that a refusal reaches only the request that causes it.
 
-    There are none for a single request, and for requests with the same keys whose time is over.
+    The list is empty for a single request, and for requests with the same keys whose time is over.
     """
     by_keys: dict[tuple[bytes, ...], list[_Member[Request, Result]]] = {}
     for member in members:
