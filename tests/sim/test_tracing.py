@@ -101,6 +101,14 @@ def test_every_tracing_node_reports_one_sync_and_one_apply(options):
         assert not any(server.node.tracer and server.node.tracer.open for server in cluster.servers.values())
 
 
+def test_the_span_of_the_slower_peer_ends_with_its_answer():
+    @traced()
+    async def _(cluster):
+        for _ in range(5):
+            await cluster.ask(TRACE, "SET k 1")
+        assert max(one.duration_ns for one in cluster.spans if one.name == "replicate") < seconds(0.005)
+
+
 def test_failures_end_all_spans():
     @traced()
     async def _(cluster):

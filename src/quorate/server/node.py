@@ -365,7 +365,8 @@ class Node:
         part = self.parts.get(GroupId(int.from_bytes(payload[:4], "big")))
         if part is not None:
             part.receive(sender, payload[4:])
-            if part.group_id not in self.replicas:
+            # A replica asks for a turn itself. The span of a peer's answer ends in a turn too.
+            if part.group_id not in self.replicas or (self.tracer is not None and self.tracer.open):
                 self.turn.ask()
 
     def _on_frame(self, kind: Kind, sender: NodeId, payload: bytes) -> None:
