@@ -20,7 +20,7 @@ def test_a_write_takes_few_turns_and_waits_for_no_timer(
         storage = Storage(free_bytes_min=0, reserve_bytes=4 << 10, inline_sync_bytes_max=inline_bytes_max)
         cluster = SimCluster(world, node_count=3, storage=storage)
         cluster.start()
-        world.run_for(seconds(2))
+        world.run_for(seconds(2.13))  # between the periodic timers
         nodes = [server.node for server in cluster.live().values()]
         leader = next(node for node in nodes if node.first.group.is_leader)
         for node in nodes:
@@ -33,6 +33,8 @@ def test_a_write_takes_few_turns_and_waits_for_no_timer(
                 leader.write(Command(0, [b"SET", b"k", b"v"]), answers[-1])
 
         cluster.hosts[leader.env.node - 1].incarnation.enter(write)
+        world.run_for(milliseconds(2))
+        assert answers[0].reply == OK, "the first write brings the followers no commit, which would cause a turn"
         world.run_for(milliseconds(WRITE_COUNT))
 
         assert [answer.reply for answer in answers] == [OK] * WRITE_COUNT
