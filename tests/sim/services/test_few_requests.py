@@ -106,7 +106,7 @@ def test_puts_share_requests_and_keep_their_own_ids_limits_and_queues(fleet):
         assert counts["QPUT"] == 3
         for number in (1, 2, 3, 68):
             assert [(await queue.job(job_id)).payload for job_id in lists[number]] == [number] * (number % 3)
-        puts = [one.put(0) for _ in range(5) for one in (queue, small, db.queue("roomy"))]
+        puts = [one.put(0) for _ in range(5) for one in (queue, db.queue("roomy"), small)]
         results = await asyncio.gather(*puts, return_exceptions=True)
         assert sum(isinstance(one, QueueFull) for one in results) == 2
         assert [(await one.counts()).ready for one in (queue, small)] == [74, 3]
