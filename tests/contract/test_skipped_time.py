@@ -21,6 +21,7 @@ app = quorate.App(directory=":memory:")
 mail = app.queue("mail", keep_results="30d", backoff=("1h", "1h"), limit=Limit(rate=1, per="1h"))
 slow = app.queue("slow", keep_results="1h", attempts=2, backoff=(0.001, 0.001))
 outer = app.queue("outer", keep_results="1h")
+echo = app.queue("echo", keep_results="1h")
 orders = app.stream("orders", partitions=1)
 entered, released = threading.Semaphore(0), threading.Event()
 
@@ -30,6 +31,11 @@ def send(job: SyncJob[str]) -> str:
     if job.payload == "flaky" and job.attempt < 3:
         raise ConnectionError
     return f"{job.payload} {job.attempt}"
+
+
+@echo.worker()
+def repeat(job: SyncJob[str]) -> str:
+    return job.payload
 
 
 @slow.worker(timeout=0.01)
@@ -242,3 +248,17 @@ def test_a_wrong_declaration_fails_at_the_import(declare, text):
 def test_the_plugin_imports_nothing_else_of_quorate():
     program = "import sys, quorate.pytest_plugin; print(sorted(n for n in sys.modules if n.startswith('quorate.')))"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "['quorate.pytest_plugin']\n"
+
+
+@pytest.mark.parametrize("_store", ["first", "second"])
+def test_a_queue_of_an_app_carries_large_payloads_and_results(quorate_db, _store):
+    text = "x" * 3_000_000
+    assert echo.sync.result(echo.sync.put(text), timeout=60) == text
+    with quorate_db.transaction() as tx:
+        echo.put_in(tx, text + "y", key="in a transaction")
+    assert echo.sync.result(echo.sync.id_of("in a transaction"), timeout=60) == text + "y"
+
+    async def on_another_loop():
+        return await echo.result(await echo.put(text + "z"), timeout=60)
+
+    assert asyncio.run(on_another_loop()) == text + "z"

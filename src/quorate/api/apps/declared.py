@@ -4,7 +4,7 @@ import asyncio
 import functools
 import inspect
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
 
 from quorate.api.blocking.bridge import BorrowedLoop, Loop
 from quorate.api.blocking.queues import SyncJob, SyncQueue, in_thread
@@ -12,6 +12,7 @@ from quorate.api.blocking.streams import SyncEvent, SyncStream
 from quorate.client import Database
 from quorate.kernel.errors import UsageError
 from quorate.services import Queue, Span, Stream, check_handler, payload_type, result_type
+from quorate.services.objects.payloads import Payloads
 
 if TYPE_CHECKING:
     from quorate.api.apps.app import App
@@ -42,6 +43,16 @@ def _awaited(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[A
     return call
 
 
+def _any_transaction(method: F) -> F:
+    """Accept the transaction of a plain function too, as the methods of `.sync` do."""
+
+    @functools.wraps(method)
+    def add(self: Any, tx: Any, *args: Any, **options: Any) -> object:
+        return method(self, getattr(tx, "_inner", tx), *args, **options)
+
+    return cast("F", add)
+
+
 class AppQueue(Queue):
     """A queue of an `App`."""
 
@@ -57,12 +68,18 @@ class AppQueue(Queue):
         self.app = app
 
     @property
+    def payloads(self) -> Payloads:
+        """The large payloads, in the current store of the app. `put_in` needs them also without an event loop."""
+        return Payloads(self.db if asyncio._get_running_loop() else self.app.sync._inner, self.key)
+
+    @property
     def sync(self) -> SyncQueue:
         """The same queue for plain functions."""
         return SyncQueue(self.app.sync._loop, self)
 
     put = _awaited(Queue.put)
     put_many = _awaited(Queue.put_many)
+    put_in = _any_transaction(Queue.put_in)
     cancel = _awaited(Queue.cancel)
     retry = _awaited(Queue.retry)
     run_now = _awaited(Queue.run_now)

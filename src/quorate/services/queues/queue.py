@@ -1,5 +1,6 @@
 """A durable queue, as producers and operators use it."""
 
+import functools
 import hashlib
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
@@ -137,7 +138,6 @@ class Queue:
         self.db = db
         self.name = name
         self.key = messages.HEADER_PREFIX + b"{%b}" % name.encode()
-        self.payloads = Payloads(db, self.key)
         self.keep_results_ms = 0 if keep_results is None else _to_ms(keep_results, "keep_results", 1)
         limits = messages.Declared(_to_limit(limit, "limit"), _to_limit(group_limit, "group_limit"))
         self.limits = limits if limit or group_limit else None
@@ -149,6 +149,11 @@ class Queue:
             _to_ms(keep_keys, "keep_keys"),
         )
         self._capacity = check_integer(capacity, "capacity", 1, messages.CAPACITY_MAX)
+
+    @functools.cached_property
+    def payloads(self) -> Payloads:
+        """The payloads and results that are stored in chunks."""
+        return Payloads(self.db, self.key)
 
     async def put(
         self,
