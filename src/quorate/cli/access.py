@@ -1,9 +1,10 @@
 """Options for the address of a cluster and the login, shared by all commands that connect to one."""
 
 import asyncio
+import contextlib
 import functools
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Annotated, Any, Final, NamedTuple
 
@@ -11,7 +12,7 @@ import typer
 
 from quorate.deprecated import old_code
 from quorate.kernel import BYTE_ORDER_MARK, decode_text
-from quorate.kernel.errors import QuorateError, UsageError
+from quorate.kernel.errors import Denied, QuorateError, UsageError
 
 Command = Callable[..., None]
 
@@ -139,3 +140,14 @@ def _is_refused(access: Access) -> bool:
     except QuorateError as cause:  # the command itself reports other errors
         return "invalid username-password pair" in str(cause)
     return False
+
+
+@contextlib.contextmanager
+def listing(kind: str, name: str | None) -> Iterator[None]:
+    """Tell a user who may not list all queues or workflows to name one."""
+    try:
+        yield
+    except Denied as error:
+        if name:
+            raise
+        raise UsageError(f"this user may not list every {kind}; give the name of one ({error})") from error

@@ -8,7 +8,7 @@ import typer
 from rich.console import Console
 from rich.table import Table
 
-from quorate.cli.access import Access, for_clients
+from quorate.cli.access import Access, for_clients, listing
 from quorate.kernel.errors import Refused, UsageError
 
 if TYPE_CHECKING:
@@ -30,7 +30,8 @@ def queues(
 
     async def go() -> None:
         async with connect(f"quorate://{access.at}", **access.login) as db:
-            await (_show_failed(db, name, retry or [], discard or []) if name else _show_counts(db))
+            with listing("queue", name):
+                await (_show_failed(db, name, retry or [], discard or []) if name else _show_counts(db))
 
     asyncio.run(go())
 
@@ -49,9 +50,9 @@ async def _show_counts(db: "Client") -> None:
 
 
 async def _show_failed(db: "Client", name: str, retry: list[int], discard: list[int]) -> None:
-    if name not in await db.queue_names():
-        raise UsageError(f"there is no queue {name!r}; `quorate queues` lists them")
     queue = db.queue(name)
+    if not await db.execute("EXISTS", queue.key):  # a user of this queue may not list the others
+        raise UsageError(f"there is no queue {name!r}; `quorate queues` lists them")
     for change, ids in ((queue.retry, retry), (queue.discard, discard)):
         for job_id in ids:
             if not await change(job_id):

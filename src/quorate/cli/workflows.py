@@ -1,6 +1,7 @@
 """Commands that inspect and control the runs of workflows. They do not need the workflows' code."""
 
 import json
+from collections import Counter
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
@@ -8,7 +9,7 @@ import typer
 from rich.console import Console
 from rich.table import Table
 
-from quorate.cli.access import Access, for_clients
+from quorate.cli.access import Access, for_clients, listing
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
@@ -44,6 +45,16 @@ def _connect(access: Access) -> "SyncDatabase":
     return connect_sync(f"quorate://{access.at}", **access.login)
 
 
+def _waits(db: "SyncDatabase", workflow: str, run_id: str) -> str:
+    """Return the open operations of a run with their last errors, and the workers that it lacks."""
+    run, waits = db.workflow_run(workflow, run_id), []
+    for step in run.steps():
+        if step.status in {"started", "delayed", "retried"}:
+            errors = [attempt.error for attempt in step.attempts if attempt.error]
+            waits.append(f"retrying {step.name}: {errors[-1]}" if errors else f"{step.kind} {step.name}".strip())
+    return "; ".join(filter(None, [*waits, run.info().reason]))
+
+
 @app.command("list")
 @for_clients
 def list_runs(
@@ -55,15 +66,17 @@ def list_runs(
     until: Moment = None,
     limit: Annotated[int | None, typer.Option(help="Print one page of at most this many runs.")] = None,
     after: Annotated[str | None, typer.Option(help="Print the page that follows an earlier one.")] = None,
+    why: Annotated[bool, typer.Option("--why", help="In place of an error, print what a run waits for.")] = False,
 ) -> None:
     """Print workflow, id, status, error and start of each run, newest first and separated by tabs."""
     chosen: dict[str, Any] = {"status": status, "since": _to_moment(since), "until": _to_moment(until)}
-    with _connect(access) as db:
+    with _connect(access) as db, listing("workflow", workflow):
         page = None
         if limit is not None or after is not None:
             page = db.workflow_page(workflow, **chosen, limit=100 if limit is None else limit, after=after)
         for info in page.runs if page else db.workflow_runs(workflow, **chosen):
-            error = " ".join(str(info.error or "").split())
+            waits = _waits(db, info.address.workflow, info.address.id) if why and info.status == "running" else ""
+            error = " ".join(str(info.error or waits).split())
             typer.echo(f"{info.address.workflow}\t{info.address.id}\t{info.status}\t{error}\t{_time(info.started_at)}")
     if page and page.next:
         typer.echo(f"next page: --after {page.next}", err=True)
@@ -77,7 +90,7 @@ def counts(
     reindex: Annotated[bool, typer.Option("--reindex", help="First find all runs written by 08a2ed9.")] = False,
 ) -> None:
     """Print workflow, status and number of runs, separated by tabs."""
-    with _connect(access) as db:
+    with _connect(access) as db, listing("workflow", workflow):
         for name, by_status in db.workflow_counts(workflow, reindex=reindex).items():
             for status, count in by_status.items():
                 typer.echo(f"{name}\t{status}\t{count}")
@@ -95,6 +108,7 @@ def show(
     with _connect(access) as db:
         run = db.workflow_run(workflow, run_id)
         info, steps = run.info(), run.steps()
+        signals = Counter(one.name for one in run.history() if one.type == "signalled" and one.kind != "update")
     detail = bytes(info.result).decode() if info.status == "succeeded" else info.error or info.reason
     typer.echo(f"{info.status}: {detail}" if detail else info.status)
     heads = ("started", "seconds", "attempt", "error") if times else ("status", "attempt", "result or error")
@@ -109,6 +123,8 @@ def show(
             when = _time(each.started_at), _span(each.started_at, each.ended_at)
             table.add_row(step.path, step.kind, step.name, *when, str(number), str(each.error or ""))
     Console(markup=False, emoji=False).print(table)
+    if signals:  # one with a wrong name appears nowhere else
+        typer.echo("signals received: " + ", ".join(f"{name} ({count})" for name, count in signals.items()))
 
 
 @app.command()

@@ -10,7 +10,9 @@ from quorate.services.workflows.records import Records, log
 
 # Workers that start together do not register at the same moment.
 _WARN_AFTER_S: Final = 10
-_ADVICE: Final = "pass it to db.workflow_worker or app.workflows"
+_ADVICE: Final = (
+    "start one that has it in app.workflows or db.workflow_worker, unless `quorate worker --min-processes 0` will do so"
+)
 
 
 async def reason_of(records: Records, workflow: str, run_id: str) -> str:
