@@ -47,6 +47,11 @@ class QuorateFileSystem(AbstractFileSystem):
     def __init__(self, cluster: str = "", *, grace: Span = "1h", **options: Any) -> None:
         own = {word: options.pop(word) for word in ("use_listings_cache", "listings_expiry_time") if word in options}
         super().__init__(**own)
+        if not cluster and "directory" not in options:
+            raise UsageError(
+                f"the URL needs addresses, as in {_SCHEME}host:port/bucket/name, or the storage option `directory`; "
+                "with an App or a client, pass a file from its objects(bucket).open(name) in place of the URL"
+            )
         self._url = f"{_SCHEME}{cluster.removeprefix(_SCHEME).rstrip('/')}/?{urlencode(options)}"
         self._cluster = parse_url(self._url).cluster or _SCHEME
         self._grace = grace

@@ -141,6 +141,16 @@ def test_pandas_and_dask_use_urls_also_in_another_process(shared_cluster):
             assert subprocess.check_output([sys.executable, "-c", program], input=pickle.dumps(file)) == b"b'AR1'\n"
 
 
+def test_pandas_reads_an_open_object_and_a_url_without_a_store_says_so(db):
+    table, bucket = pd.DataFrame({"amount": [3, 4]}), db.objects("tables")
+    for content, read in ((table.to_csv(index=False).encode(), pd.read_csv), (table.to_parquet(), pd.read_parquet)):
+        bucket.put("sales", content)
+        with bucket.open("sales") as file:
+            pd.testing.assert_frame_equal(read(file), table)
+    with pytest.raises(quorate.UsageError, match=r"objects\(bucket\).open\(name\)"):
+        pd.read_csv("quorate:///tables/sales")
+
+
 def test_a_large_job_commits_with_rows(db):
     queue = db.queue("large")
     with contextlib.closing(quorate.sql.open(db, "orders")) as sql:
