@@ -11,8 +11,7 @@ from quorate.api.blocking.queues import SyncJob, SyncQueue, in_thread
 from quorate.api.blocking.streams import SyncEvent, SyncStream
 from quorate.client import Database
 from quorate.kernel.errors import UsageError
-from quorate.services import Queue, Span, Stream, check_handler, payload_type, result_type
-from quorate.services.objects.payloads import Payloads
+from quorate.services import Queue, Span, Stream, check_handler, objects, payload_type, result_type
 
 if TYPE_CHECKING:
     from quorate.api.apps.app import App
@@ -68,9 +67,9 @@ class AppQueue(Queue):
         self.app = app
 
     @property
-    def payloads(self) -> Payloads:
+    def payloads(self) -> objects.Payloads:
         """The large payloads, in the current store of the app. `put_in` needs them also without an event loop."""
-        return Payloads(self.db if asyncio._get_running_loop() else self.app.sync._inner, self.key)
+        return objects.Payloads(self.db if asyncio._get_running_loop() else self.app.sync._inner, self.key)
 
     @property
     def sync(self) -> SyncQueue:

@@ -5,5 +5,16 @@
 
 from quorate.services.objects.bucket import Bucket, Content, ObjectInfo, ObjectPage, ObjectReader, Upload, pieces_of
 from quorate.services.objects.chunks import CHUNK_BYTES
+from quorate.services.objects.payloads import Payloads
 
-__all__ = ["CHUNK_BYTES", "Bucket", "Content", "ObjectInfo", "ObjectPage", "ObjectReader", "Upload", "pieces_of"]
+__all__ = [
+    "CHUNK_BYTES",
+    "Bucket",
+    "Content",
+    "ObjectInfo",
+    "ObjectPage",
+    "ObjectReader",
+    "Payloads",
+    "Upload",
+    "pieces_of",
+]
