@@ -27,7 +27,7 @@ CLOSE_COUNT_MAX: Final = 100
 # The newest worlds are left alone, because their results may still be in use.
 SPARED_COUNT: Final = 3
 # A sweep visits all objects, so it waits until their number has grown by this factor.
-GROWTH: Final = 1.3
+GROWTH: Final = 1.6
 # To measure a large heap takes longer than a short run, so it happens once in this many worlds.
 MEASURE_INTERVAL_COUNT: Final = 4
 # Within `burying` a sweep is cheap, and follows this many short runs.

@@ -158,6 +158,8 @@ class Incarnation:
         for task in [task for loop in self.loops for task in asyncio.all_tasks(loop)]:
             task._log_destroy_pending = False  # type: ignore[attr-defined]  # abandoned on purpose
             self.remains.append(task)
+            # Otherwise each later `all_tasks` would visit the remains of all worlds.
+            asyncio._unregister_task(task)
         # Including the callbacks of its connections, so that no `__del__` writes or warns.
         self.remains += [sock.owner for sock in self.sockets]
         self.host.world.ended.append(self)
