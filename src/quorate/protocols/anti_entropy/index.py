@@ -102,10 +102,15 @@ class Index:
             total ^= self._partial(Interval(behind << LEAF_SHIFT, run.end))
         block, block_behind = -(-first >> BLOCK_SHIFT), behind >> BLOCK_SHIFT
         if block >= block_behind:
-            return reduce(xor, self._leaf_xors[first:behind], total)
+            return total ^ self._xor_of_leaves(first, behind)
         total = reduce(xor, self._block_xors[block:block_behind], total)
-        total = reduce(xor, self._leaf_xors[first : block << BLOCK_SHIFT], total)
-        return reduce(xor, self._leaf_xors[block_behind << BLOCK_SHIFT : behind], total)
+        total ^= self._xor_of_leaves(first, block << BLOCK_SHIFT)
+        return total ^ self._xor_of_leaves(block_behind << BLOCK_SHIFT, behind)
+
+    def _xor_of_leaves(self, first: int, behind: int) -> int:
+        """Return the xor of a run of leaves. Those in blocks without keys are not read."""
+        has_keys = any(self._block_counts[first >> BLOCK_SHIFT : -(-behind >> BLOCK_SHIFT)])
+        return reduce(xor, self._leaf_xors[first:behind], 0) if has_keys else 0
 
     def count_up_to(self, run: Interval, limit: int) -> int:
         """Return the number of keys in a run of hashes; if it exceeds the limit, any number above the limit.
