@@ -151,7 +151,7 @@ While it is paused or partitioned, another leader has committed writes.""",
     caught_by=("not linearizable",),
     level="loop",
     conditions=STALE | {"operations_per_second": 300, "worker_count": 8},
-    first_seed=2,
+    first_seed=7,
     seeds_max=200,
 )
 class StaleLeaderAnswers(Group):

@@ -78,6 +78,7 @@ After a power cut, an entry that was acknowledged to clients is no longer on a m
         "lease_reads": False,
         "aims": {"cut a follower, then isolate the leader": 0.9},
     },
+    first_seed=4,
     seeds_max=100,
 )
 class FollowerAcksBeforeSync(Raft):
