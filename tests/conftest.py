@@ -38,6 +38,7 @@ RANKS = {
     "tests/broken/": 3,
     "tests/sim/": 4,
 }
+SHARED_CLUSTERS = {"module_cluster", "shared_cluster"}
 _HAS_BEGUN = pytest.StashKey[bool]()
 
 
@@ -91,7 +92,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if not searches.is_soaking:
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("soak") is not None])
         items[:] = [item for item in items if item.get_closest_marker("soak") is None]
-    items.sort(key=_rank)
+    # A module's cluster also uses the processor while it is idle, so it starts after the tests that do not need it.
+    places = {path: place for place, path in enumerate(dict.fromkeys(item.path for item in items))}
+    items.sort(key=lambda item: (_rank(item), places[item.path], not SHARED_CLUSTERS.isdisjoint(item.fixturenames)))
     # The tests that need a small heap begin the share of the second worker.
     if (worker_count := getattr(config, "workerinput", {}).get("workercount", 1)) > 1:
         early, others = [item for item in items if _rank(item) == 0], [item for item in items if _rank(item) != 0]

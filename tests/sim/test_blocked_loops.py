@@ -10,7 +10,7 @@ from quorate.api import lease_keeper
 from quorate.kernel.errors import LeaseLost
 from quorate.sim import World, simulate
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
 
 
 async def work(url, runs):

@@ -269,7 +269,7 @@ def test_a_generator_that_is_closed_elsewhere_gives_back_its_place() -> None:
     async def main() -> None:
         for _ in range(3):
             assert await asyncio.create_task(first()) == 1
-            gc.collect()
+            gc.collect(1)  # the generator is young, and the heap of the suite is large
             await asyncio.sleep(0.01)
 
     asyncio.run(main())
