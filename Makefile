@@ -4,6 +4,8 @@ BIN := .venv/bin
 STAMP := .venv/.ready
 # Tests start hundreds of processes; without cached bytecode each would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
+# pip would compile these too, and on one core. Like pip, the set-up ignores files that do not compile.
+NEVER_IMPORTED := site-packages/.*(/tests/|ray/(rllib|data|serve|train|tune|llm)/)|site-packages/mypyc?/
 
 .PHONY: demo test acceptance check soak sim bench bench-parts docs fast slow quick lint types layers floors setup audit release
 
@@ -13,7 +15,8 @@ $(STAMP): requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "quorate needs python3 >= 3.11"; exit 1; }
 	@test -x $(BIN)/python || $(PYTHON) -m venv .venv
 	@echo "Installing the locked dependencies (once, about a minute) ..."
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements.lock
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r requirements.lock
+	@$(BIN)/python -m compileall -qq -j0 -x '$(NEVER_IMPORTED)' .venv/lib/python3* || true
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $(STAMP)
 

@@ -1,5 +1,6 @@
 """The same tests for every engine, each with real processes on this machine."""
 
+import ctypes
 import os
 import select
 import signal
@@ -14,6 +15,8 @@ from quorate.lab.jobs.local_engine import LocalEngine
 from quorate.lab.jobs.reply import Lost, Returned
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
+# The same on all architectures. The Python of conda-forge has no `os.pidfd_open`.
+SYS_PIDFD_OPEN = 434
 
 
 class Sum(msgspec.Struct):
@@ -73,7 +76,8 @@ def test_a_job_is_retried_when_its_worker_is_killed(engine: Engine, tasks: str, 
     child, above = (int(word) for word in (tmp_path / "begun").read_text().split())
     # With Dask and Ray, the job's process is a child of the worker, and the worker itself is killed.
     is_direct = isinstance(engine, LocalEngine)
-    watch = os.pidfd_open(child)
+    watch = ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, child, 0)
+    assert watch >= 0
     os.kill(child if is_direct else above, signal.SIGKILL)
 
     # The job must end with its worker; otherwise this waits forever.
