@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from itertools import zip_longest
-from typing import Any, ClassVar
+from typing import Any
 
 import msgspec
 
@@ -61,7 +61,7 @@ _PLAIN_READS = (b"QUORATE.GET", b"GET", b"MGET")
 class SessionForgotten(IndefiniteError):
     """The cluster no longer knows the session, so it is unknown whether the request was applied."""
 
-    code: ClassVar[str] = "SESSION"
+    code = "SESSION"
     # Whether an earlier attempt may have been applied. If False, the request was not applied.
     is_in_doubt: bool = True
 
