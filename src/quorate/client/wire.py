@@ -82,7 +82,7 @@ class Connection(asyncio.Protocol):
         except BaseException as cause:
             connection.close()
             if isinstance(cause, Refused) and str(cause).startswith("HELLO must be called"):  # the text of Redis
-                raise Refused(f"{address} requires a login, but no password was given") from None
+                raise Refused(f"{address} requires authentication, but no password was given") from None
             raise
         return connection
 
