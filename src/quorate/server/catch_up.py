@@ -4,11 +4,10 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.kernel import GroupId, LogIndex, NodeId, seconds
-from quorate.protocols.ordering import Replicator, SnapshotSent
-from quorate.protocols.raft import Raft
+from quorate.protocols.ordering import SnapshotSent
 from quorate.replication import Host, LogHolds, Snapshots
 from quorate.server.heap_bounds import held_log_bytes_max
-from quorate.server.log_spool import LogSpool
+from quorate.server.journals import Journal
 from quorate.server.part import PartContext
 from quorate.storage import Base
 
@@ -17,7 +16,7 @@ _SPOOL_BYTES_MIN: Final = 1 << 30
 
 
 class CatchUp:
-    """With Raft the held entries move to disk at each checkpoint; other designs keep them in memory."""
+    """If the journal has a spool, held entries move to disk at each checkpoint; otherwise they stay in memory."""
 
     def __init__(
         self,
@@ -25,14 +24,14 @@ class CatchUp:
         group: GroupId,
         base: Base,
         host: Host,
-        machine: Replicator,
+        journal: Journal,
         make_snapshots: Callable[[LogHolds], Snapshots],
     ) -> None:
         self._context = context
         self._base = base
         self._host = host
-        self._holds = LogHolds(context.env.clock, machine, f"group {group}")
-        self._spool = LogSpool(context, group, machine, self._holds) if isinstance(machine, Raft) else None
+        self._holds = LogHolds(context.env.clock, journal.machine, f"group {group}")
+        self._spool = journal.open_spool(self._holds)
         self.snapshots = make_snapshots(self._holds)
 
     @property

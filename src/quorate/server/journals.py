@@ -10,6 +10,8 @@ from quorate.kernel import GroupId, LogIndex, NodeId, Record, marks, millisecond
 from quorate.kernel.errors import ForeignData
 from quorate.protocols.ordering import Configuration, Design, Replicator, Settings, SnapshotMarker
 from quorate.protocols.raft import RECORDS, Append, Raft
+from quorate.replication import LogHolds
+from quorate.server.log_spool import LogSpool
 from quorate.server.memory import trailing_bytes_max
 from quorate.server.part import PartContext
 from quorate.server.raft_recovery import Mark, initial_records, require_complete
@@ -108,6 +110,11 @@ class Journal:
             self.machine = config.design.make(self._settings(), records, rng)
         return self.machine
 
+    def open_spool(self, holds: LogHolds) -> LogSpool | None:
+        """Return where the entries that are held for peers go on disk; None if they must stay in memory."""
+        del holds
+        return None
+
     def note(self, records: Sequence[Record], ordinal: int) -> None:
         """Handle records that the machine has appended to the log."""
 
@@ -133,6 +140,10 @@ class RaftJournal(Journal):
         for ordinal, data in self._logged:
             if not data.startswith(_HEADER):
                 self.note((RECORDS.decode(data),), ordinal)
+
+    def open_spool(self, holds: LogHolds) -> LogSpool:
+        """Return a spool of Raft's messages."""
+        return LogSpool(self._context, self._group, self.machine, holds)
 
     def note(self, records: Sequence[Record], ordinal: int) -> None:
         """Remember where entries are in the log."""

@@ -150,7 +150,7 @@ class Replica(Part):
             applied_index=lambda: self.state.applied_index,
             epoch=lambda: self.group.epoch,
         )
-        self._catch_up = CatchUp(context, group_id, base, self.host, self.machine, make_snapshots)
+        self._catch_up = CatchUp(context, group_id, base, self.host, self._journal, make_snapshots)
         self.snapshots = self._catch_up.snapshots
 
     # -- construction --------
