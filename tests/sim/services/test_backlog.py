@@ -93,3 +93,20 @@ def test_jobs_that_wait_for_a_limit_need_no_more_processes(fleet):
             queue.worker(concurrency=10)(handle)
         await asyncio.sleep(1)
         assert await read_backlogs(db, await work_sources(db)) == [Backlog(50, 10), Backlog(4, 10)]
+
+
+def test_jobs_that_become_due_while_all_workers_are_busy_need_more_processes(fleet):
+    async def handle(_job):
+        await asyncio.sleep(25)
+
+    @fleet.run
+    async def _(db):
+        queue = db.queue("busy")
+        await queue.put_many(range(2))
+        queue.worker(concurrency=2)(handle)
+        for delay in (2, 2, 2, 20):
+            await queue.put(None, delay=delay)
+        sources = await work_sources(db)
+        for work_count in (2, 5):
+            await asyncio.sleep(1.5)
+            assert [one.work_count for one in await read_backlogs(db, sources)] == [work_count]
