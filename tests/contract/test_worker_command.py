@@ -14,6 +14,7 @@ from quorate.api import WorkerOptions, run_workers
 from quorate.api.apps.worker_process import _ImportFailed, _prepare
 from quorate.kernel.errors import UsageError
 from quorate.services.workflows import workflow
+from tests.output import Output
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -55,21 +56,10 @@ async def handle(job):
 class Command:
     def __init__(self, folder, *args):
         program = [sys.executable, "-m", "quorate", "worker", *args]
-        self.process = subprocess.Popen(
-            program, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-        )
-
-    def until(self, text):
-        lines = []
-        for line in self.process.stdout:
-            if text in line:
-                return line
-            lines.append(line)
-        pytest.fail(f"{text!r} is not in {''.join(lines)}")
-
-    def rest(self):
-        """The output ends only when all processes have ended, also the programs that jobs have started."""
-        return self.process.stdout.read()
+        self.process = subprocess.Popen(program, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        self.output = Output(self.process.stdout)
+        # The output ends only when all processes have ended, also the programs that jobs have started.
+        self.until, self.rest = self.output.until, self.output.rest
 
     def close(self):
         with self.process:
@@ -90,8 +80,8 @@ def test_a_dead_process_is_replaced_and_a_signal_drains(tmp_path, shared_cluster
         command.process.send_signal(signal.SIGINT)
         command.until("stopping")
         (tmp_path / "go").touch()
-        assert (command.rest(), command.process.wait()) == ("finished\n", 0)
-        assert queue.result(job_id) == 1
+        assert (command.rest(), command.process.wait(60)) == ("finished\n", 0)
+        assert queue.result(job_id, timeout=60) == 1
         queue.delete()
 
 
@@ -105,7 +95,7 @@ def test_a_reload_survives_a_syntax_error_and_a_killed_supervisor_leaves_nothing
             command.until(f"version {version}")
             command.until("working" if last_line else "runs worker-command")
         command.process.kill()
-        command.process.wait()
+        command.process.wait(60)
         (tmp_path / "go").touch()
         assert "finished" in command.rest()
 
@@ -120,25 +110,34 @@ def test_processes_follow_the_backlog_and_one_that_is_retired_finishes_its_job(t
         command.until("scaling from 1 to 0")
         command.until("has exited with status 0")
         queue = db.queue("worker-scaled")
-        ids = [queue.put(name, delay=0.1) for name in ("first", "second")]
+        ids = [queue.put("first", delay=0.1)]
         command.until("scaling from 0 to 1")
+        command.until("working on first")
+        ids.append(queue.put("second", delay=0.1))  # it becomes due while no worker has a place for it
         command.until("scaling from 1 to 2")
         command.until("working on second")
         (tmp_path / "first").touch()
         command.until("scaling from 2 to 1")  # the newer process, which has the job
         time.sleep(0.5)
         (tmp_path / "second").touch()
-        assert [queue.result(one) for one in ids] == [1, 1], "each job was started once"
+        assert [queue.result(one, timeout=60) for one in ids] == [1, 1], "each job was started once"
         command.until("has exited with status 0")
         command.process.terminate()
-        assert command.process.wait() == 0
+        assert command.process.wait(60) == 0
         queue.delete()
+
+
+def test_a_process_writes_whole_lines_although_python_is_unbuffered(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONUNBUFFERED", "1")
+    (tmp_path / "shop.py").write_text("import os\nprint('one', end=' ')\nos.write(1, b'other\\n')\nprint('line')")
+    with contextlib.closing(Command(tmp_path, "shop")) as command:
+        assert command.rest().startswith("other\none line\n")
 
 
 def test_a_failed_first_start_ends_the_command_with_its_cause(tmp_path):
     with contextlib.closing(Command(tmp_path, "missing:app")) as command:
         assert "there is no module 'missing'" in command.rest()
-        assert command.process.wait() == 1
+        assert command.process.wait(60) == 1
 
 
 @pytest.mark.parametrize(
@@ -245,5 +244,5 @@ def test_contending_runs_survive_sigterm_and_sigkill(tmp_path, shared_cluster):
         new.until("was ended by signal 9")
         assert [run.result(timeout=300) for run in runs] == list(range(30))
         new.process.terminate()
-        assert (old.process.wait(), new.process.wait()) == (0, 0)
+        assert (old.process.wait(60), new.process.wait(60)) == (0, 0)
         assert (db.get("contended-stock"), db.execute("HVALS", "contended-effects")) == (b"60", [b"1"] * 60)

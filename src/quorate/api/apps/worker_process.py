@@ -4,6 +4,7 @@ import asyncio
 import atexit
 import contextlib
 import importlib
+import io
 import logging
 import os
 import signal
@@ -136,6 +137,9 @@ def main() -> int:
     supervisor.set_inheritable(False)
     options = msgspec.json.decode(sys.argv[2], type=WorkerOptions)
     del sys.argv[1:]
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):  # all processes share it, and must not write parts of lines
+            stream.reconfigure(line_buffering=True, write_through=False)
     atexit.register(_end_children, os.getppid())  # before those of the app, so it runs after them
     retired = Future[None]()
     threading.Thread(
