@@ -1,6 +1,7 @@
 """The estimates of memory, compared with what the allocator reports."""
 
 import asyncio
+import gc
 import tracemalloc
 
 import pytest
@@ -47,3 +48,18 @@ def test_changed_and_cached_values_count_as_about_the_heap_that_they_take(name, 
     assert store.unstored() == (0, 0)
     store.reload()
     assert 0.5 < heap_of(read) / store.cache.clean_bytes < 1.2
+
+
+@pytest.mark.parametrize(("key_count", "member_count"), [(1, 5_000), (200, 2)])
+def test_the_garbage_collector_does_not_visit_pages_and_little_of_a_sorted_set(key_count, member_count):
+    def visited_count():
+        gc.collect()
+        return sum(len(one) + 1 for one in gc.get_objects() if type(one) is list)
+
+    store = KeyValueStore(MemoryBase())
+    words = b" ".join(b"%d m%d" % (number, number) for number in range(member_count)).split()
+    before = visited_count()
+    for number in range(key_count):
+        store.apply(number + 1, 1_000, [Command(0, [b"ZADD", b"key:%d" % number, *words])])
+    store.args = []
+    assert visited_count() - before < 1_100

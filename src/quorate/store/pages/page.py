@@ -5,6 +5,7 @@ from typing import Final, Protocol, Self
 import msgspec
 
 from quorate.store.limits import PageLimits
+from quorate.store.untracked import untrack
 
 NUMBER_BYTES: Final = 6
 # What MessagePack adds to a key and its value, at most for all but very long ones.
@@ -28,6 +29,10 @@ class Page(msgspec.Struct, array_like=True, gc=False):
     # The same for each child.
     counts: list[int] = []
     sizes: list[int] = []
+
+    def __post_init__(self) -> None:
+        untrack(self.keys)
+        untrack(self.values)
 
     def __len__(self) -> int:
         return len(self.keys)

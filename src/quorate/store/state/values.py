@@ -6,6 +6,7 @@ flat MessagePack list (hash: field, value, …; list and set: members in order; 
 stream: see `Stream.dump`). The payload of a head or a page is its fields, as MessagePack.
 """
 
+import gc
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -25,6 +26,7 @@ from quorate.store.pages.page import Page, PageFile
 from quorate.store.pages.sorted_sets import PagedSortedSet
 from quorate.store.pages.streams import PagedStream
 from quorate.store.state.streams import Stream
+from quorate.store.untracked import untrack
 
 
 class Hash(dict[bytes, bytes]):
@@ -131,6 +133,9 @@ class SortedSet:
         """Create from (score, member) pairs with distinct members."""
         self.order: SortedList = SortedList(pairs)
         self.scores: dict[bytes, float] = dict(map(_REVERSED, self.order))
+        # These are seven containers, too many for the collector in a cache of small sets.
+        for part in (self, self.order, *(one for one in gc.get_referents(self.order) if type(one) is list)):
+            untrack(part)
 
     def __len__(self) -> int:
         return len(self.scores)
