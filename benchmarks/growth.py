@@ -156,11 +156,16 @@ async def _cluster(report: Callable[[str], None], rows: list[Row]) -> AsyncItera
         rows += cluster.rows
 
 
+async def _load_keys(cluster: Cluster, key_count: int) -> Row:
+    async with cluster.step(f"load {key_count:,} keys of {VALUE_BYTES} bytes with an expiry") as load:
+        await cluster.load(key_count, "SET", "k:__rand_int__", "v" * VALUE_BYTES, "EX", "86400")
+    return load
+
+
 async def _measure_keys(cluster: Cluster, key_count: int) -> Row:
     """Load keys, restart and flush; return the row of the load."""
     empty_s = await cluster.restart()
-    async with cluster.step(f"load {key_count:,} keys of {VALUE_BYTES} bytes with an expiry") as load:
-        await cluster.load(key_count, "SET", "k:__rand_int__", "v" * VALUE_BYTES, "EX", "86400")
+    load = await _load_keys(cluster, key_count)
     disk_mb, data_mb = cluster.disk_mb(), await cluster.ask("DBSIZE") * (KEY_BYTES + VALUE_BYTES) / 1e6
     cluster.report(f"  disk of a node / bytes of data: {disk_mb / data_mb:.2f} ({disk_mb:.0f} MB)")
     full_s = await cluster.restart()
@@ -196,14 +201,19 @@ async def measure_growth(key_counts: Sequence[int], element_count: int, report: 
     if shutil.which("redis-benchmark") is None:
         raise errors.UsageError("redis-benchmark is not on the PATH; Debian has it in the package redis-tools")
     rows: list[Row] = []
-    loads = []
-    for key_count in key_counts:
+    async with _cluster(report, rows) as cluster:
+        small = [await _measure_keys(cluster, key_counts[0])]
+    for key_count in key_counts[1:]:
         async with _cluster(report, rows) as cluster:
-            loads.append(await _measure_keys(cluster, key_count))
-    for key_count, load in zip(key_counts[1:], loads[1:], strict=True):
+            large = await _measure_keys(cluster, key_count)
+        # The first size takes only seconds, so one run of it would decide the ratio by chance.
+        for _ in range(2):
+            async with _cluster(report, rows) as cluster:
+                small.append(await _load_keys(cluster, key_counts[0]))
+        length_s, cpu_s = (statistics.median(getattr(row, name) for row in small) for name in ("length_s", "cpu_s"))
         report(
-            f"time to load {key_count:,} keys / {key_counts[0]:,}: {load.length_s / loads[0].length_s:.1f} "
-            f"(CPU: {load.cpu_s / loads[0].cpu_s:.1f})"
+            f"time to load {key_count:,} keys / median of {key_counts[0]:,}: {large.length_s / length_s:.1f} "
+            f"(CPU: {large.cpu_s / cpu_s:.1f})"
         )
     async with _cluster(report, rows) as cluster:
         await _measure_bulk(cluster, key_counts[0], element_count)

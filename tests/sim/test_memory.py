@@ -15,12 +15,12 @@ from quorate.storage import DiskBase
 pytestmark = pytest.mark.slow
 
 LIMIT = 16 << 20
+STORAGE = Storage(reserve_bytes=0, free_bytes_min=0, memory_bytes_max=LIMIT)
 
 
 def run(main, group_count=1):
     with World(1) as world:
-        storage = Storage(reserve_bytes=0, free_bytes_min=0, memory_bytes_max=LIMIT)
-        cluster = SimCluster(world, node_count=1, group_count=group_count, storage=storage)
+        cluster = SimCluster(world, node_count=1, group_count=group_count, storage=STORAGE)
         cluster.start()
         db = Database(RemoteExecutor(make_env(world.lab), [cluster.address_of(0)], timeout=seconds(20)))
 
@@ -31,7 +31,8 @@ def run(main, group_count=1):
         world.run(started(), timeout=seconds(600))
 
 
-def test_changes_and_caches_of_all_groups_stay_within_the_limit_without_long_waits(monkeypatch):
+@pytest.fixture
+def slow_checkpoints(monkeypatch):
     write = DiskBase.checkpoint
 
     async def write_slowly(*args, **options):
@@ -40,6 +41,38 @@ def test_changes_and_caches_of_all_groups_stay_within_the_limit_without_long_wai
 
     monkeypatch.setattr(DiskBase, "checkpoint", write_slowly)
 
+
+@pytest.mark.parametrize("place", [0, 1])
+def test_a_deep_pipeline_waits_for_checkpoints_but_another_client_does_not(slow_checkpoints, place):
+    with World(1) as world:
+        cluster = SimCluster(world, node_count=3, storage=STORAGE)
+        cluster.start()
+        env = make_env(world.lab)
+        loader, other = (
+            Database(RemoteExecutor(env, [cluster.address_of(one)], timeout=seconds(60))) for one in (0, place)
+        )
+
+        async def load(client):
+            for _ in range(12):
+                await loader.put(f"k{await loader.execute('INCR', 'n')}", bytes(8_000))
+
+        async def main():
+            await asyncio.gather(loader.put("up", 1), other.put("up", 1))
+            clock, waits_s = asyncio.get_running_loop().time, []
+            loading = asyncio.gather(*map(load, range(100)))
+            while not loading.done():
+                began_at = clock()
+                await other.put("probe", 1)
+                waits_s.append(clock() - began_at)
+                await asyncio.sleep(0.02)
+            await loading
+            assert await other.get("n") == b"1200"
+            assert sorted(waits_s)[-3] < 0.1, "only two large batches are in flight when writes are first held"
+
+        world.run(main(), timeout=seconds(600))
+
+
+def test_changes_and_caches_of_all_groups_stay_within_the_limit_without_long_waits(slow_checkpoints):
     async def main(db, node):
         clock, used, waits_s = asyncio.get_running_loop().time, [], []
         for number in range(450):

@@ -14,6 +14,7 @@ from quorate.replication.leaderless_node import (
 )
 from quorate.replication.links import Links, LinksConfig, Versions
 from quorate.replication.log_holds import PATIENCE, Hold, LogHolds
+from quorate.replication.pace import Pace
 from quorate.replication.requests import STAMP, Caller, Gathering, GroupConfig, Stamps, StateMachine, Vocabulary
 from quorate.replication.snapshots import PIECES, RESUMING_FORMAT, Sink, Snapshots, Source
 from quorate.replication.tentative import TentativeEntries
@@ -50,6 +51,7 @@ __all__ = [
     "Links",
     "LinksConfig",
     "LogHolds",
+    "Pace",
     "Sink",
     "SlowBatch",
     "Snapshots",

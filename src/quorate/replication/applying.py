@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal, Protocol, TypeAlias
 
-from quorate.kernel import LogIndex, Malformed, NodeId, milliseconds
+from quorate.kernel import Instant, LogIndex, Malformed, NodeId, milliseconds
 from quorate.kernel.errors import Stopped
 from quorate.protocols.ordering import COMMAND, AuthoredEntry, Entry
 from quorate.replication.requests import LATER_VERSION, STAMP, StateMachine, Vocabulary
@@ -87,8 +87,10 @@ class Applying:
         self.entries: deque[Entry] = deque()
         # A partly applied entry, which exceeded the work of one turn.
         self.unfinished: Applied | None = None
-        # Payload of all entries that were applied.
-        self.applied_bytes = 0
+        # Since when entries have been waiting without a pause.
+        self.busy_since = Instant(0)
+        # Payload of all entries that were applied, and of those with commands of this node's clients.
+        self.applied_bytes = self.own_bytes = 0
         # Returns whether the next entry must wait.
         self.is_held: Callable[[], bool] = lambda: False
         # Set if the first release has created the log.
@@ -102,6 +104,12 @@ class Applying:
 
     def __bool__(self) -> bool:
         return not self._is_stopped and (self.unfinished is not None or (bool(self.entries) and not self.is_held()))
+
+    def add(self, entries: Sequence[Entry], now: Instant) -> None:
+        """Queue entries that were committed."""
+        if not self.entries and self.unfinished is None:
+            self.busy_since = now
+        self.entries.extend(entries)
 
     def stop(self) -> None:
         """Stop applying entries."""
@@ -137,6 +145,8 @@ class Applying:
                 return None
             self.applied_bytes += len(entry.payload)
             time_ms, token, commands = self._read(entry)
+            if token:
+                self.own_bytes += len(entry.payload)
             if self.earlier is not None and self.earlier.is_current:
                 if not _is_of_later_version(entry):
                     self.earlier.apply(LogIndex(entry.index), time_ms, commands)

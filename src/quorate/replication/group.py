@@ -16,7 +16,7 @@ requests, which callers need to match them.
 import logging
 from collections.abc import Callable, Iterator
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any
 
 from quorate.kernel import GroupId, Instant, NodeId, Output
 from quorate.kernel.errors import StorageError
@@ -43,9 +43,11 @@ from quorate.replication.applying import TURN_TIME, Applied, Applying, Budget
 from quorate.replication.frames import Kind
 from quorate.replication.reads import Reads
 from quorate.replication.requests import (
+    DISK_FULL,
     FORWARD,
     FORWARD_RESULT,
     LATER_VERSION,
+    NOT_NOW,
     STAMP,
     TURN_ELEMENT_COUNT,
     Caller,
@@ -69,9 +71,6 @@ from quorate.replication.timings import Timings
 from quorate.replication.turn import Turn
 
 log = logging.getLogger("quorate.group")
-
-_NOT_NOW: Final = 0
-_DISK_FULL: Final = 1
 
 
 class Group:
@@ -367,7 +366,7 @@ class Group:
         is_current = self.is_leader and epoch == self.epoch
         batch = memoryview(payload)[FORWARD.size :]
         if not is_current or (self.write_refusal and not self._vocabulary.holds_for_all(self.is_exempt, batch)):
-            reason = _DISK_FULL if is_current else _NOT_NOW
+            reason = DISK_FULL if is_current else NOT_NOW
             self._links.send(sender, Kind.FORWARD_RESULT, FORWARD_RESULT.pack(self.group, token, reason))
             return
         self._token += 1
@@ -378,7 +377,7 @@ class Group:
     def on_forward_result(self, _sender: NodeId, payload: bytes) -> None:
         """Handle the refusal of a forwarded batch."""
         _group, token, reason = FORWARD_RESULT.unpack(payload)
-        if reason == _DISK_FULL:
+        if reason == DISK_FULL:
             self._fail_in_turn(token, "DISKFULL", "the leader's disk is full; nothing was done")
         else:
             self._take_back(token)
@@ -390,7 +389,7 @@ class Group:
         if type(output) is Committed:
             self.commit_index = output.entries[-1].index
             self._turn.ask()  # before the work, so that it counts for the length of the turn
-            self.applying.entries.extend(output.entries)
+            self.applying.add(output.entries, self.env.clock.now())
             self._apply()
         elif type(output) is Proposed:
             self._on_proposed(output.token, output.epoch)
@@ -439,7 +438,7 @@ class Group:
         other = self._for_others.pop(token, None)
         if other is not None:
             node, their_token = other
-            self._links.send(node, Kind.FORWARD_RESULT, FORWARD_RESULT.pack(self.group, their_token, _NOT_NOW))
+            self._links.send(node, Kind.FORWARD_RESULT, FORWARD_RESULT.pack(self.group, their_token, NOT_NOW))
         elif reason == "too large":  # a retry would be refused too, and hold back all later writes
             self._fail_in_turn(token, "TOOLARGE", "the request is too large for this replication protocol")
         elif not self.on_admin_result(token, reason):
@@ -505,7 +504,9 @@ class Group:
             self._answer(waiting.callers, applied.replies)
             self.counters.write_count += len(applied.replies)
             replication_ns = waiting.committed_at - waiting.proposed_at
-            apply_ns = self.env.clock.now() - waiting.committed_at
+            apply_ns = (now := self.env.clock.now()) - waiting.committed_at
+            busy_since = max(waiting.proposed_at, self.applying.busy_since)
+            self._timings.pace.note(waiting.callers, busy_since - waiting.proposed_at, now - busy_since)
             self._timings.record("replication", replication_ns)
             self._record(
                 waiting.commands, waiting.deadline, waiting.proposed_at, replication=replication_ns, apply=apply_ns

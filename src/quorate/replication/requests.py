@@ -19,6 +19,7 @@ LATER_VERSION: Final = 1 << 63
 FORWARD: Final = struct.Struct(">IQQQ")
 # group · token · reason for the refusal
 FORWARD_RESULT: Final = struct.Struct(">IQQ")
+NOT_NOW, DISK_FULL = 0, 1
 
 TURN_ELEMENT_COUNT: Final = 20_000
 """Work yields to the event loop after this many elements; counting them is cheaper than reading the clock."""

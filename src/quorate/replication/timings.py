@@ -14,6 +14,7 @@ import msgspec
 
 from quorate.env import Clock, Tracer
 from quorate.kernel import MILLISECOND, SECOND
+from quorate.replication.pace import Pace
 
 log = logging.getLogger("quorate.slow")
 
@@ -61,6 +62,7 @@ class Timings:
     """The measurements of one node. The keyspace "" stands for the node, or the groups that all nodes share."""
 
     def __init__(self, clock: Clock, tracer: Tracer | None = None) -> None:
+        self.pace = Pace()
         # By kind of work and keyspace.
         self.histograms: defaultdict[tuple[str, str], Histogram] = defaultdict(Histogram)
         self.spikes: defaultdict[str, Spikes] = defaultdict(Spikes)

@@ -23,6 +23,8 @@ _BACKLOG_MAX, _BACKLOG_STEP = 2.0, 0.02
 _UNIT_ENTRY_COUNT_MIN, _UNIT_BYTES_MIN = 25_000, 16 << 20
 # Memory is measured again after this growth, in entries and in bytes; near the limit after every entry.
 _MEASURED_ENTRY_COUNT, _MEASURED_BYTES = 50, 256 << 10
+# Only a node whose clients wait for it can slow them down. Others have this much more room, or they would fall behind.
+_BYSTANDER_SHARE: Final = 0.15
 # After keys were removed, a part with this much data takes a checkpoint within this time, even without further writes.
 _RECLAIM_BYTES_MIN: Final = 4 << 20
 _RECLAIM_AFTER: Final = seconds(5)
@@ -41,6 +43,8 @@ class Throttle:
         self._share = 0.0
         self._measured_growth = (0, 0)
         self._is_stepping = False
+        self._room = 0.0
+        self._written_bytes = (0, 0)
 
     def _backlog(self, entry_count: int, log_bytes: int) -> float:
         storage = self._part.context.config.storage
@@ -56,10 +60,11 @@ class Throttle:
         has_grown = entry_count - old_count > _MEASURED_ENTRY_COUNT or log_bytes - old_bytes > _MEASURED_BYTES
         if has_grown or (self._share > CHECKPOINT_SHARE and growth != self._measured_growth):
             self._share, self._measured_growth = self._part.measure_memory(), growth
-        if self._share <= self._part.context.memory.allowed_share:
+        if self._share - self._room <= self._part.context.memory.allowed_share:
             return self._backlog(entry_count, log_bytes) > self._allowed
         if not self._is_stepping:
             self._is_stepping = True
+            self._part.context.timings.pace.note_held()
             self._part.context.env.clock.call_after(STEP_INTERVAL, self._step)
         return True
 
@@ -67,13 +72,17 @@ class Throttle:
         self._is_stepping = False
         self._share = self._part.measure_memory()
         context = self._part.context
-        if self._share > context.memory.allowed_share:
+        if self._share - self._room > context.memory.allowed_share:
             self.held_count += 1
             context.memory.allow_more(context.env.clock.now())
         self._part.context.turn.ask()
 
     def look(self) -> None:
         """Allow some more changes; called every 200 ms."""
+        (old_own, old_all), self._written_bytes = self._written_bytes, self._part.written_bytes
+        own_bytes, all_bytes = self._written_bytes[0] - old_own, self._written_bytes[1] - old_all
+        if all_bytes:
+            self._room = _BYSTANDER_SHARE if 16 * own_bytes < all_bytes else 0.0
         if self._backlog(*self._part.growth) > self._allowed:
             self.held_count += 1
             self._allowed += _BACKLOG_STEP

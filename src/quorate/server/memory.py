@@ -20,8 +20,8 @@ STEP_INTERVAL: Final = milliseconds(10)
 # The share that is allowed at full speed. Above it, writes continue in short steps, so that no client waits long: each
 # step allows a part of the rest, but at least the minimum.
 _FULL_SPEED_SHARE, _STEP_PART, _STEP_SHARE_MIN = 0.7, 0.02, 0.002
-# A cache shrinks by at most this much at a time, which takes about 10 ms.
-_CACHE_STEP_BYTES: Final = 8 << 20
+# A cache shrinks by at most this much at a time, which takes about 2 ms.
+_CACHE_STEP_BYTES: Final = 1 << 20
 _TRAILING_BYTES_MAX: Final = 64 << 20
 
 
@@ -68,8 +68,11 @@ class MemoryBudget:
             self._step_at = Instant(now + STEP_INTERVAL)
             self.allowed_share += max(_STEP_SHARE_MIN, _STEP_PART * (1 - self.allowed_share))
 
-    def divide_cache(self, stores: Sequence[KeyValueStore], config: Config) -> None:
-        """Give each group an equal share of the cache, or more while the others do not use theirs."""
+    def divide_cache(self, stores: Sequence[KeyValueStore], config: Config) -> bool:
+        """Give each group an equal share of the cache, or more while the others do not use theirs.
+
+        Return whether the caches must shrink further.
+        """
         limit = config.storage.memory_bytes_max
         total_bytes = min(limit // 2, max(limit // 8, 7 * limit // 8 - self.changed_bytes))
         free_bytes = total_bytes - sum(store.cache.clean_bytes for store in stores)
@@ -79,3 +82,4 @@ class MemoryBudget:
                 total_bytes // count, cache.clean_bytes + max(free_bytes, -_CACHE_STEP_BYTES) // count
             )
             cache.trim()
+        return free_bytes < -_CACHE_STEP_BYTES and not config.limits.cache_bytes_max

@@ -28,6 +28,7 @@ from quorate.server.formats import Formats
 from quorate.server.handover import Handover
 from quorate.server.kinds import open_keyspaces, settle_undeclared
 from quorate.server.members import REPLACED, Members
+from quorate.server.memory import STEP_INTERVAL
 from quorate.server.moves import Supervisor
 from quorate.server.part import KeyspacePart, Part, PartContext
 from quorate.server.raft_part import Replica
@@ -95,7 +96,7 @@ class Node:
         # Called when watchers may have missed changes.
         self.on_missed: dict[Callable[[], None], None] = {}
         # Called every 200 ms.
-        self.on_look: list[Callable[[], None]] = []
+        self.on_look: list[Callable[[], None]] = [self.timings.pace.look]
         # Completed with the cause when the node cannot continue.
         self.failed: asyncio.Future[QuorateError] = asyncio.get_running_loop().create_future()
         self.is_stopped = False
@@ -315,7 +316,7 @@ class Node:
             if part is self.first:
                 self.time.look()
                 self.members.look()
-                self.context.memory.divide_cache([replica.state for replica in self.replicas.values()], self.config)
+                self._divide_cache()
                 for listener in self.on_look:
                     listener()
                 if self.members.is_replaced:
@@ -323,6 +324,12 @@ class Node:
             part.look()
             self._checkpoints.look(part)
             self.env.clock.call_after(_WATCH_INTERVAL, partial(self._watch, part))
+
+    def _divide_cache(self, step_count: int = _WATCH_INTERVAL // STEP_INTERVAL) -> None:
+        """Adapt the caches; if they must shrink, in small steps until the next `_watch`."""
+        stores = [replica.state for replica in self.replicas.values()]
+        if not self.is_stopped and self.context.memory.divide_cache(stores, self.config) and step_count > 1:
+            self.env.clock.call_after(STEP_INTERVAL, partial(self._divide_cache, step_count - 1))
 
     def _watch_machine(self, due_at: int) -> None:
         """Check the disk, and how late this timer is, now and every 200 ms."""

@@ -354,6 +354,11 @@ class Replica(Part):
         return size_bytes + page_bytes + self.growth[1]
 
     @property
+    def written_bytes(self) -> tuple[int, int]:
+        """The size of the applied entries that this node has proposed, and of all."""
+        return self.group.applying.own_bytes, self.group.applying.applied_bytes
+
+    @property
     def has_removals(self) -> bool:
         """Whether keys were removed since the last checkpoint."""
         return self.state.has_removals

@@ -94,7 +94,7 @@ class Connection(asyncio.Protocol):
             request_bytes_max=config.request_bytes_max,
             allows_long=server.allows_long_values,
         )
-        self.pipeline = Pipeline(config.pipeline_count_max)
+        self.pipeline = Pipeline(config.pipeline_count_max, server.timings.pace)
         self.output = Output(server)
         # State that only some connections need, such as transactions and subscriptions; created on first use.
         self.session: Session | None = None

@@ -6,6 +6,7 @@ from typing import Final, TypeAlias, cast
 
 from quorate.doors.resp.table import NO_REPLY, NoReply
 from quorate.doors.resp.wire import DoorReply
+from quorate.replication import Pace
 from quorate.store import Command, Reply
 
 Hook: TypeAlias = Callable[[Reply], DoorReply | NoReply]
@@ -25,6 +26,7 @@ class Pipeline:
     __slots__ = (
         "_count_max",
         "_issued_count",
+        "_pace",
         "_read_count_max",
         "_returned_count",
         "count",
@@ -33,13 +35,14 @@ class Pipeline:
         "is_write",
     )
 
-    def __init__(self, count_max: int) -> None:
+    def __init__(self, count_max: int, pace: Pace) -> None:
         # Requests in flight / whether they are writes, possibly with reads among them.
         self.count = 0
         self.is_write = False
         # Requests sent to the backend in total.
         self._issued_count = 0
         self._count_max = count_max
+        self._pace = pace
         self._read_count_max = min(_READ_COUNT_MAX, count_max)
         # (number of a request, hook for its reply, None), or (number, None, reply to send before that request's reply).
         self.hooks: deque[tuple[int, Hook | None, DoorReply]] | None = None
@@ -59,7 +62,7 @@ class Pipeline:
         if count == 0:
             self.is_write = is_write
         elif is_write:
-            if not self.is_write or count >= self._count_max:
+            if not self.is_write or count >= self._count_max or count >= self._pace.depth:
                 return False
         elif count >= self._read_count_max:
             return False

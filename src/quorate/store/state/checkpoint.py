@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 # Maximum keys or encoded bytes of a slice, about a millisecond of work. A collection is never split.
 SLICE_KEY_COUNT: Final = 500
-SLICE_BYTES: Final = 512 * 1024
+SLICE_BYTES: Final = 128 * 1024
 
 # Looking up the row of one flushed key in the expiry index costs as much as passing this many rows.
 _LOOKUP_ROW_COUNT: Final = 20
