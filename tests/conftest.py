@@ -17,7 +17,7 @@ import pytest
 from quorate.lab.processes.programs import NotInstalled
 from tests import forks, searches
 
-pytest_plugins = ["tests.patches", "tests.timing"]
+pytest_plugins = ["tests.heap", "tests.patches", "tests.timing"]
 
 # Tests with real processes mostly wait, so they get a worker in addition to one per core. They come first in the order,
 # and xdist hands out consecutive tests, so one worker runs them while the others compute at a lower priority. A worker
@@ -103,7 +103,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_collection_finish() -> None:
-    gc.freeze()
     # Tests start pytest dozens of times, and these plugins would slow down each start.
     os.environ["PYTEST_ADDOPTS"] = "-p no:hypothesispytest -p no:anyio"
 

@@ -3,6 +3,7 @@
 import contextlib
 import gc
 import hashlib
+import importlib
 import io
 import pickle
 import random
@@ -11,9 +12,7 @@ import sys
 import zipfile
 from pathlib import Path
 
-import dask.dataframe
 import fsspec
-import pandas as pd
 import pytest
 from fsspec.tests import abstract
 
@@ -25,6 +24,12 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 MIB = 1 << 20
 DATA = random.Random(1).randbytes(2 * MIB + 5)
+
+
+@pytest.fixture
+def pd():
+    """Imported late, because every worker of the suite would otherwise load it."""
+    return importlib.import_module("pandas")
 
 
 @pytest.fixture(scope="module")
@@ -96,7 +101,7 @@ def test_an_object_is_a_file_that_keeps_its_version(db):
         bucket.put("x", io.StringIO("text"))
 
 
-def test_a_file_that_was_not_written_to_its_end_is_not_stored(files, options, caplog):
+def test_a_file_that_was_not_written_to_its_end_is_not_stored(files, options, caplog, pd):
     def fail(file):
         file.write(DATA)
         raise ZeroDivisionError
@@ -121,7 +126,9 @@ def test_a_file_that_was_not_written_to_its_end_is_not_stored(files, options, ca
 
 
 @pytest.mark.filterwarnings("ignore::pandas.errors.Pandas4Warning")  # from inside Dask
-def test_pandas_and_dask_use_urls_also_in_another_process(shared_cluster):
+def test_pandas_and_dask_use_urls_also_in_another_process(shared_cluster, pd):
+    import dask.dataframe
+
     url, table = f"{shared_cluster.url}/tables", pd.DataFrame({"key": ["a", "b"] * 50, "amount": range(100)})
     with contextlib.closing(shared_client(shared_cluster.url)):
         table.to_csv(f"{url}/one.csv.gz", index=False)
@@ -141,7 +148,7 @@ def test_pandas_and_dask_use_urls_also_in_another_process(shared_cluster):
             assert subprocess.check_output([sys.executable, "-c", program], input=pickle.dumps(file)) == b"b'AR1'\n"
 
 
-def test_pandas_reads_an_open_object_and_a_url_without_a_store_says_so(db):
+def test_pandas_reads_an_open_object_and_a_url_without_a_store_says_so(db, pd):
     table, bucket = pd.DataFrame({"amount": [3, 4]}), db.objects("tables")
     for content, read in ((table.to_csv(index=False).encode(), pd.read_csv), (table.to_parquet(), pd.read_parquet)):
         bucket.put("sales", content)

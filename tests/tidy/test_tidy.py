@@ -25,6 +25,10 @@ def tree_of(path: Path) -> ast.Module:
     return ast.parse(path.read_text(encoding="utf-8"))
 
 
+def teardown_module() -> None:
+    tree_of.cache_clear()
+
+
 def source_files() -> list[Path]:
     return sorted(SOURCE.rglob("*.py"))
 
