@@ -59,7 +59,8 @@ def test_allowed_calls_touch_only_allowed_keys(monkeypatch):
     guard = access.Guard(User("", ["+@all", "~own*", "%R~read*", "%W~blind*"]), ())
     store, rng = KeyValueStore(MemoryBase(), Limits(database_count=4, system_database=3)), random.Random(1)
     found, changed, find = [], [], Space.find
-    monkeypatch.setattr(Space, "find", lambda space, key: found.append((space.db, key)) or find(space, key))
+    for one in store.all_spaces:  # not the class: other stores may run in threads of this process
+        monkeypatch.setattr(one, "find", lambda key, space=one: found.append((space.db, key)) or find(space, key))
     store.on_change = changed.append
     fills = [line.split() for line in (b"SET", b"RPUSH", b"SADD", b"ZADD 1", b"HSET 1", b"XADD * f")]
     for name, spec in COMMANDS.items():

@@ -6,8 +6,15 @@ from pathlib import Path
 
 import pytest
 
+from quorate.api.urls import _close_clients
+
 PAGES = sorted(path for path in (Path(__file__).parents[3] / "docs" / "services").glob("*.md") if path.stem != "README")
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+
+
+def teardown_function() -> None:
+    """A store that a program has opened by its URL would run until the process ends."""
+    _close_clients()
 
 
 @each_page
