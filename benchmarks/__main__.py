@@ -136,12 +136,14 @@ def targets(
     names: Annotated[list[str] | None, typer.Argument(help="Such as sync, jobs or etcd-port; none: all.")] = None,
     rounds: Annotated[int, typer.Option(min=1)] = 7,
     dbos: Annotated[Path | None, typer.Option(help="A Python with dbos, to compare workflows with DBOS.")] = None,
+    *,
+    bare: Annotated[bool, typer.Option(help="Measure the least replicated store in Python, as a bound.")] = False,
 ) -> None:
     """Compare Quorate with every installed peer, and print one table with the targets."""
-    from benchmarks.targets import comparisons, measure_targets
+    from benchmarks.targets import comparisons, measure_targets, port_comparisons
     from quorate.runtime import run
 
-    known = comparisons(rounds, dbos)
+    known = port_comparisons(rounds, is_bare=True) if bare else comparisons(rounds, dbos)
     if unknown := [name for name in names or () if name not in known]:
         raise typer.BadParameter(f"unknown comparison {unknown[0]!r} (known: {', '.join(known)})")
 

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from benchmarks.bare import BareSystem
 from benchmarks.etcd import etcd_rows
 from benchmarks.felt import compare_single_workflows, compare_sync_calls
 from benchmarks.hot_keys import compare_hot_keys
@@ -28,13 +29,16 @@ _PEERS: Final = {"etcd": ("etcd", "etcd"), "redis": ("redis-server", "Redis, `WA
 """The program and the title of each."""
 
 
-async def _compare_redis_port(peer: str, kind: str, client_counts: Sequence[int], round_count: int) -> list[Paired]:
+async def _compare_redis_port(
+    peer: str, kind: str, client_counts: Sequence[int], round_count: int, *, is_bare: bool
+) -> list[Paired]:
     server, title = _PEERS[peer]
     program(server, package=f"{peer}-server")
     options, names = BenchOptions(measure_s=1.2), ("quorate", peer)
     result = BenchResult(options=options, systems=names)
     async with contextlib.AsyncExitStack() as stack:
-        clusters = {name: await start_cluster(name, stack) for name in names}
+        ours = await start_cluster("quorate", stack, BareSystem() if is_bare else None)
+        clusters = {"quorate": ours, peer: await start_cluster(peer, stack)}
         for name in names:
             await measure(clusters[name], name, "fill", 64, 0, options)
         for count in client_counts:
@@ -47,6 +51,7 @@ async def _compare_redis_port(peer: str, kind: str, client_counts: Sequence[int]
         our_rate, their_rate = (statistics.median(load.per_second for load in side) for side in sides)
         our_p99, their_p99 = (statistics.median(load.p99_ns / 1e6 for load in side) for side in sides)
         work = f"{'writes' if kind == 'write' else 'linearizable reads'}, {count} client{'s' * (count > 1)}"
+        work += ", bare nodes" * is_bare
         ratio = statistics.median(result.ratios(peer, kind, count))
         rows.append(Paired(work, title, ratio, (our_rate, their_rate), (our_p99, their_p99)))
     return rows
@@ -71,14 +76,21 @@ async def _compare_hot_key(round_count: int) -> list[Paired]:
     return [Paired("`INCR` on one key in ranges, processor time", "the default keyspace", row.ratio, rates, p99_ms)]
 
 
-def comparisons(round_count: int, dbos: Path | None) -> dict[str, tuple[Comparison, Sequence[str]]]:
-    """Return each comparison by its name, with the targets of its rows."""
-    port = partial(_compare_redis_port, round_count=round_count)
+def port_comparisons(round_count: int, *, is_bare: bool = False) -> dict[str, tuple[Comparison, Sequence[str]]]:
+    """Return the comparisons of the Redis port. With `is_bare`, the nodes of `bare.py` stand in for Quorate."""
+    port = partial(_compare_redis_port, round_count=round_count, is_bare=is_bare)
     return {
-        "sync": (partial(compare_sync_calls, round_count), ["1.0", "1.0"]),
         "writes-redis": (partial(port, "redis", "write", (1, 64, 256)), ["1.0", "1.4", "1.4"]),
         "writes-etcd": (partial(port, "etcd", "write", (64, 256)), ["4.5", "4.5"]),
         "reads-etcd": (partial(port, "etcd", "read", (64, 256)), ["4.5", "4.5"]),
+    }
+
+
+def comparisons(round_count: int, dbos: Path | None) -> dict[str, tuple[Comparison, Sequence[str]]]:
+    """Return each comparison by its name, with the targets of its rows."""
+    return {
+        "sync": (partial(compare_sync_calls, round_count), ["1.0", "1.0"]),
+        **port_comparisons(round_count),
         "etcd-port": (partial(_compare_etcd_port, round_count), ["1.0", "1.0"]),
         "jobs": (partial(measure_jobs, round_count), ["0.6", "1.5"]),
         "locks": (partial(measure_locks, round_count), ["1.0"]),

@@ -1,11 +1,14 @@
-"""The table of targets, with comparisons that start no servers."""
+"""The table of targets, and the bare nodes that bound it."""
 
 import asyncio
+import contextlib
 
 import pytest
 
+from benchmarks.bare import BareSystem
 from benchmarks.targets import measure_targets, to_line
 from benchmarks.timing import Paired
+from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.processes import NotInstalled
 
 
@@ -33,3 +36,19 @@ def test_a_missing_peer_is_named_after_the_table():
         "| jobs | PostgreSQL | 2.00 | 1.5 | 2 | 1 |  |  |",
         "\nreads is left out: no etcd: install the etcd-server package",
     ]
+
+
+@pytest.mark.real
+def test_bare_nodes_log_a_write_on_a_majority_and_return_it():
+    async def main():
+        async with contextlib.AsyncExitStack() as stack:
+            system = await start_cluster("quorate", stack, BareSystem())
+            client = system.client(0)
+            stack.push_async_callback(client.close)
+            await client.command("SET", "key", "a durable value")
+            logs = [path.read_bytes()[:100] for path in system._directory.glob("node-*/log")]
+            return await client.command("GET", "key"), sum(b"a durable value" in log for log in logs)
+
+    value, copy_count = asyncio.run(main())
+    assert value == "a durable value"
+    assert copy_count >= 2
