@@ -50,6 +50,18 @@ def test_changed_and_cached_values_count_as_about_the_heap_that_they_take(name, 
     assert 0.5 < heap_of(read) / store.cache.clean_bytes < 1.2
 
 
+def test_a_load_of_new_strings_leaves_the_keys_that_are_in_use_in_the_cache():
+    store = KeyValueStore(MemoryBase())
+    store.cache.bytes_max = 50_000
+    used, loaded = [b"used:%d" % number for number in range(20)], [b"new:%d" % number for number in range(400)]
+    for index, keys in enumerate([used, loaded + used[:10]], 1):
+        store.apply(index, 1_000, [Command(0, [b"SET", key, key * index]) for key in keys])
+        asyncio.run(store.checkpoint())
+    assert store.spaces[0].table.keys() >= set(used)
+    assert store.cache.clean_bytes <= 50_000
+    assert [store.query(Command(0, [b"GET", key]), 0) for key in loaded] == [key * 2 for key in loaded]
+
+
 @pytest.mark.parametrize(("key_count", "member_count"), [(1, 5_000), (200, 2)])
 def test_the_garbage_collector_does_not_visit_pages_and_little_of_a_sorted_set(key_count, member_count):
     def visited_count():

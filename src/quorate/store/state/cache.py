@@ -27,6 +27,10 @@ class Cache:
         self._sizes[cell] = size_bytes + len(key) + CLEAN_KEY_BYTES
         self.clean_bytes += self._sizes[cell]
 
+    def admits(self, db: int, key: bytes, size_bytes: int) -> bool:
+        """Return whether to keep a string that was just stored. Keys that were only written displace no others."""
+        return self.clean_bytes + size_bytes + len(key) + CLEAN_KEY_BYTES <= self.bytes_max or (db, key) in self._sizes
+
     def trim(self) -> None:
         """Evict clean values until the rest is within the limit.
 

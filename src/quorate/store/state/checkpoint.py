@@ -146,12 +146,12 @@ async def _thaw(space: "Space") -> None:
 
 def _thaw_slice(space: "Space") -> None:
     cache, encoded, dirty, table = space.store.cache, space.encoded, space.dirty, space.table
-    is_same_table = table is space.frozen_table
+    is_same_table, admits = table is space.frozen_table, cache.admits
     for _ in range(min(SLICE_KEY_COUNT, len(encoded))):
         key, data = encoded.popitem()
         if is_same_table and key not in dirty:
             entry = table[key]
-            if entry is None or data is None:
+            if entry is None or data is None or (type(entry.value) is bytes and not admits(space.db, key, len(data))):
                 del table[key]
             else:
                 cache.note_clean(space.db, key, decoded_bytes(entry.value, len(data)))
