@@ -112,7 +112,8 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
         def make_base(group: GroupId) -> LMDBBase:
             kind = "keyspace" if is_leaderless(group) else "ranges" if is_in_ranges(group) else "group"
             kind = "audit" if group == AUDIT_GROUP else kind
-            return LMDBBase(directory / "state" / f"{kind}-{group}", STATE_WORKERS.take())
+            path = directory / "state" / f"{kind}-{group}"
+            return LMDBBase(path, STATE_WORKERS.take(), may_raise_format=lambda: node.formats.required >= 3)
 
         tracer = open_tracer(env, config, held)
         node = Node(

@@ -5,11 +5,13 @@ three quarters: checkpoints begin well below that, and writes slow down as it co
 changes leave, but at most half, because the allocator cannot always use their memory for anything else.
 """
 
+import math
 from collections.abc import Hashable, Sequence
 from typing import Final
 
 from quorate.kernel import Instant, milliseconds
 from quorate.server.config import Config
+from quorate.storage import Base, LMDBBase
 from quorate.store import KeyValueStore
 
 PAGE_BYTES: Final = 4_608
@@ -23,6 +25,8 @@ _FULL_SPEED_SHARE, _STEP_PART, _STEP_SHARE_MIN = 0.7, 0.02, 0.002
 # A cache shrinks by at most this much at a time, which takes about 2 ms.
 _CACHE_STEP_BYTES: Final = 1 << 20
 _TRAILING_BYTES_MAX: Final = 64 << 20
+# Up to this many changed keys, a rough estimate of their pages is enough.
+_FEW_KEY_COUNT: Final = 500
 
 
 def trailing_bytes_max(config: Config) -> int:
@@ -33,6 +37,30 @@ def trailing_bytes_max(config: Config) -> int:
 def cache_bytes_max(config: Config) -> int:
     """Return the size of a group's cache before `divide_cache` adapts it."""
     return config.limits.cache_bytes_max or config.storage.memory_bytes_max // (2 * config.group_count)
+
+
+class StoredSizes:
+    """The sizes of a state file after a checkpoint, which limit the pages that the next one writes."""
+
+    def __init__(self, base: Base) -> None:
+        self._value_bytes = base.value_bytes if isinstance(base, LMDBBase) else 0
+        self._key_bytes = base.usage.used_bytes - self._value_bytes
+
+    def changed_bytes(self, store: KeyValueStore) -> int:
+        """Return the memory of the changed values of a store, and of the pages that their checkpoint writes."""
+        key_count, size_bytes = store.unstored()
+        if key_count <= _FEW_KEY_COUNT or not self._value_bytes:
+            return size_bytes + min(key_count * PAGE_BYTES, self._key_bytes + self._value_bytes + size_bytes // 2)
+        # The value of a new key is appended. A removal changes a page of both tables.
+        added_count = sum(space.count - space.stored_count for space in store.spaces)
+        old_count, removed_count = max(0, key_count - max(0, added_count)), min(key_count, max(0, -added_count))
+        hit_bytes = _hit_bytes(key_count, self._key_bytes) + _hit_bytes(old_count, self._value_bytes)
+        return size_bytes + min((key_count + removed_count) * PAGE_BYTES, hit_bytes + size_bytes // 4)
+
+
+def _hit_bytes(count: int, table_bytes: int) -> int:
+    """Return the expected size of the pages that some random rows of a table are in."""
+    return int(-table_bytes * math.expm1(-count * PAGE_BYTES / table_bytes))
 
 
 class MemoryBudget:

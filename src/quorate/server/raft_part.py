@@ -47,7 +47,7 @@ from quorate.server.eviction import Evictor
 from quorate.server.group_news import GroupNews
 from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
-from quorate.server.memory import PAGE_BYTES, cache_bytes_max
+from quorate.server.memory import StoredSizes, cache_bytes_max
 from quorate.server.part import Lanes, Part, PartContext, Seat
 from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
 from quorate.server.reconfiguration import Reconfiguration
@@ -103,7 +103,7 @@ class Replica(Part):
         self.on_committed: Callable[[Sequence[Entry]], None] | None = None
         # What `Applying.applied_bytes` was at the last checkpoint.
         self._checkpointed_bytes = 0
-        self._stored_bytes = base.usage.used_bytes
+        self._stored = StoredSizes(base)
         self._checkpointed_index = self.state.applied_index
         self._promises = context.config.design.promises(context.config.node_ids)
         self.group = self._make_group()
@@ -349,9 +349,7 @@ class Replica(Part):
     @property
     def changed_bytes(self) -> int:
         """The memory of the changed values, of their log entries, and of the pages that their checkpoint writes."""
-        key_count, size_bytes = self.state.unstored()
-        page_bytes = min(key_count * PAGE_BYTES, self._stored_bytes + size_bytes // 2)
-        return size_bytes + page_bytes + self.growth[1]
+        return self._stored.changed_bytes(self.state) + self.growth[1]
 
     @property
     def written_bytes(self) -> tuple[int, int]:
@@ -377,7 +375,7 @@ class Replica(Part):
                 self._checkpointed_index, self._checkpointed_bytes = index, applied_bytes
                 self.checkpointed_at = self.context.env.clock.now()
                 self.checkpoint_count += 1
-                self._stored_bytes = self.base.usage.used_bytes
+                self._stored = StoredSizes(self.base)
                 self._throttle.reset()
                 self._compact(await self._catch_up.keep(index))
             return index
@@ -432,7 +430,7 @@ class Replica(Part):
                 await sink.finish()
                 self.state.reload()
                 self._checkpointed_index = self.state.applied_index
-                self._stored_bytes = self.base.usage.used_bytes
+                self._stored = StoredSizes(self.base)
                 self.group.applied_epoch = marker.epoch
                 self.group.configuration = marker.configuration
                 log.info("group %d: installed a snapshot at index %d", self.group_id, marker.index)

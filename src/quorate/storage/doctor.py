@@ -5,8 +5,8 @@ from pathlib import Path
 from quorate.env import Disk
 from quorate.kernel.errors import Corrupt, StorageError
 from quorate.storage.first_release import FIRST_STATE_FORMAT, first_state, read_only, state_format
-from quorate.storage.lmdbbase import unseal
 from quorate.storage.lmdbfile import FORMAT
+from quorate.storage.lmdbrows import open_tables, read_pair, unseal
 from quorate.storage.scan import Log
 
 
@@ -46,14 +46,14 @@ def inspect_lmdb(path: Path) -> str | None:
             meta = transaction.get(b"meta")
             if meta is not None:
                 unseal(path, b"meta", meta)
-            table = environment.open_db(active, txn=transaction, create=False)
-            for key, sealed in transaction.cursor(db=table):
+            tables = open_tables(environment, transaction, active, has_values=found == int(FORMAT))
+            for key, row in transaction.cursor(db=tables.keys):
                 count += 1
                 try:
-                    unseal(path, key, sealed)
+                    read_pair(path, transaction, tables, key, row)
                 except Corrupt as cause:
                     problems.append(str(cause))
-            missing_count = transaction.stat(table)["entries"] - count
+            missing_count = transaction.stat(tables.keys)["entries"] - count
             if missing_count:
                 problems.append(f"{path / 'data.mdb'}: {missing_count} keys are missing")
     except (StorageError, OSError) as cause:

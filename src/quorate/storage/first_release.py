@@ -34,7 +34,7 @@ def read_only(path: Path) -> Iterator[tuple[lmdb.Environment, "lmdb.Transaction[
     file = path / "data.mdb"
     try:
         with (
-            lmdb.open(str(path), readonly=True, lock=False, create=False, max_dbs=2, map_size=1 << 20) as environment,
+            lmdb.open(str(path), readonly=True, lock=False, create=False, max_dbs=4, map_size=1 << 20) as environment,
             environment.begin() as transaction,
         ):
             yield environment, transaction

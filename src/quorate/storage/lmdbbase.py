@@ -1,16 +1,9 @@
 """A base on LMDB, for state larger than memory: one write transaction per checkpoint; readers never block writers.
 
-Layout of the environment: the unnamed table holds `format`, `active` (b"a" or b"b") and `meta`; the tables "a" and "b"
-hold pairs, and only the active one is current. A restore fills the other one in several transactions. The last of them
-sets `active` and `meta` and empties the old table, so a crash leaves either the old or the new state, and views of the
-old state stay valid.
-
-Keys. LMDB supports keys of 1 to 511 bytes, but a base supports any length. So every stored key has a one-byte prefix,
-and a key of more than 480 bytes is stored as its first 480 bytes and a digest, with the whole key before the value.
-Long keys that share their first 480 bytes are adjacent but not in order, so a scan sorts each such run in memory.
-
-Checksums. LMDB has none, so every stored value, and `meta`, ends in a CRC-32C of the stored key and the value. Every
-read verifies it.
+Layout of the environment: the unnamed table holds `format`, `active` (b"a" or b"b") and `meta`; the tables "a" and "b",
+each with a table of values, hold pairs (see `lmdbrows`), and only the active one is current. A restore fills the other
+one in several transactions. The last of them sets `active` and `meta` and empties the old tables, so a crash leaves
+either the old or the new state, and views of the old state stay valid.
 
 Space. LMDB reuses free pages but never shrinks its file. If more than four fifths of the file are unused after a
 checkpoint, it is replaced by a compacted copy. Open views and scans keep the old file. The memory map
@@ -23,33 +16,30 @@ they always see the last complete checkpoint.
 
 import asyncio
 import contextlib
-import hashlib
 import logging
-import struct
 import tempfile
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import islice, takewhile
+from itertools import islice
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, TypeVar
 
-import google_crc32c
 import lmdb
 import msgspec
 
 from quorate.kernel import marks
-from quorate.kernel.errors import Corrupt, QuorateError
-from quorate.storage.base import REMEDY, Changes, Erasure, Usage, pairs_of
+from quorate.kernel.errors import DiskFull, QuorateError
+from quorate.storage.base import Changes, Erasure, Usage, pairs_of
 from quorate.storage.chunks import ChunkReader, chunks_of
-from quorate.storage.lmdbfile import LMDBFile, translate
+from quorate.storage.lmdbfile import FORMAT, LMDBFile, translate
+from quorate.storage.lmdbrows import Writer, encode_key, has_orphans, read_pair, scan_pairs, seal, unseal
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor, Future
 
 log = logging.getLogger("quorate.state")
 
-PREFIX_BYTES = 480
 # Changes per call to the worker thread, and the bytes of values after which a call takes no more.
 SLICE_COUNT = 1_000
 SLICE_BYTES = 4 << 20
@@ -61,57 +51,8 @@ RECYCLED_BYTES_MIN = 4 << 20
 RESTORE_COMMIT_BYTES = 8 << 20
 _PAIR_OVERHEAD_BYTES = 128
 
-CRC_BYTES = 4
-_LONG_VALUE_BYTES = 64 << 10
-_CRC = struct.Struct("<I")
-
 T = TypeVar("T")
 _Slice = list[tuple[bytes, bytes | None]]
-
-
-def _is_long(stored: bytes) -> bool:
-    return len(stored) > 1 + PREFIX_BYTES
-
-
-def _encode_key(key: bytes) -> bytes:
-    if len(key) <= PREFIX_BYTES:
-        return b"\1" + key
-    return b"\1" + key[:PREFIX_BYTES] + hashlib.blake2b(key, digest_size=16).digest()
-
-
-def _encode_value(key: bytes, value: bytes) -> bytes:
-    return value if len(key) <= PREFIX_BYTES else len(key).to_bytes(4, "big") + key + value
-
-
-def _decode(stored: bytes, data: bytes) -> tuple[bytes, bytes]:
-    if not _is_long(stored):
-        return stored[1:], data
-    end = 4 + int.from_bytes(data[:4], "big")
-    return data[4:end], data[end:]
-
-
-def _checksum(stored: bytes, data: bytes) -> int:
-    # One call is faster for a short value; copying a long one would hold the interpreter's lock.
-    is_long = len(data) > _LONG_VALUE_BYTES
-    crc: int = (
-        google_crc32c.extend(google_crc32c.value(stored), data) if is_long else google_crc32c.value(stored + data)
-    )
-    return crc
-
-
-def _seal(stored: bytes, data: bytes) -> bytes:
-    """Return the data with its checksum appended."""
-    return data + _CRC.pack(_checksum(stored, data))
-
-
-def unseal(path: Path, stored: bytes, sealed: bytes) -> bytes:
-    """Return the data of a sealed value; raise Corrupt if the checksum of key and data does not match."""
-    data = sealed[:-CRC_BYTES]
-    if sealed[-CRC_BYTES:] != _CRC.pack(_checksum(stored, data)):
-        raise Corrupt(
-            f"{path / 'data.mdb'}: the value stored under {stored[:100]!r} is damaged (wrong checksum). {REMEDY}"
-        )
-    return data
 
 
 def _next_slice(pairs: Iterator[tuple[bytes, bytes | None]]) -> _Slice:
@@ -149,12 +90,14 @@ class _Snapshot:
     def __init__(self, base: "LMDBBase") -> None:
         self._base = base
         self._held = contextlib.ExitStack()
-        self._transaction, self._table = self._held.enter_context(base._file.view())
+        self._transaction, self._tables = self._held.enter_context(base._file.view())
         self.meta = base._read_meta(self._transaction)
 
     def chunks(self, chunk_bytes: int) -> Iterator[bytes]:
         assert self in self._base._snapshots, "the view is closed"
-        return chunks_of(self.meta, self._base._scan(self._transaction, self._table, b"", None), chunk_bytes)
+        return chunks_of(
+            self.meta, scan_pairs(self._base._path, self._transaction, self._tables, b"", None), chunk_bytes
+        )
 
     def close(self) -> None:
         self._held.close()
@@ -221,12 +164,13 @@ class _Restorer:
 class LMDBBase:
     """State in an LMDB environment."""
 
-    def __init__(self, path: Path, executor: "Executor") -> None:
+    def __init__(self, path: Path, executor: "Executor", *, may_raise_format: Callable[[], bool] = bool) -> None:
         """Open the environment, or create it.
 
         Args:
             path: directory of the environment; created if missing.
             executor: runs all work in one thread; `close` or an error shuts it down.
+            may_raise_format: returns whether older versions need not read the file any more; called in that thread.
 
         Raises:
             DiskFull, DiskError: the environment cannot be created or read.
@@ -235,6 +179,7 @@ class LMDBBase:
         """
         self._path = path
         self._executor = executor
+        self._may_raise_format = may_raise_format
         self._lock = asyncio.Lock()
         self._snapshots: dict[_Snapshot, None] = {}
         # The write transaction of the checkpoint in progress; only the worker thread uses it.
@@ -260,48 +205,31 @@ class LMDBBase:
         """How much disk space the base uses."""
         return self._file.usage
 
+    @property
+    def value_bytes(self) -> int:
+        """The part of the used space that holds values apart from their keys."""
+        return self._file.value_bytes
+
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key as of the last checkpoint."""
-        stored, file = _encode_key(key), self._file
+        stored, file = encode_key(key), self._file
         try:
             with file.guard:
-                sealed: bytes | None = file.read.get(stored, db=file.table)
+                row: bytes | None = file.read.get(stored, None, file.current.keys)
+                return None if row is None else read_pair(self._path, file.read, file.current, stored, row)[1]
         except lmdb.Error as cause:
             raise translate(self._path, cause) from cause
-        return None if sealed is None else _decode(stored, unseal(self._path, stored, sealed))[1]
 
     def scan(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs with start <= key < end, ordered by key."""
         # A separate transaction, because a checkpoint may renew the shared one during the scan.
-        with self._file.translated(), self._file.view() as (transaction, table):
-            yield from self._scan(transaction, table, start, end, is_reverse=reverse)
-
-    def _scan(
-        self, transaction: lmdb.Transaction, table: Any, start: bytes, end: bytes | None, *, is_reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
-        if end is not None and end <= start:
-            return
-        run: list[tuple[bytes, bytes]] = []
-        run_prefix = b""
-        for stored, sealed in _stored_pairs(transaction.cursor(db=table), start, end, is_reverse=is_reverse):
-            prefix = stored[: 1 + PREFIX_BYTES] if _is_long(stored) else b""
-            if run and prefix != run_prefix:
-                yield from sorted(run, reverse=is_reverse)
-                run = []
-            key, value = _decode(stored, unseal(self._path, stored, sealed))
-            if key < start or (end is not None and key >= end):
-                continue
-            if prefix:
-                run_prefix = prefix
-                run.append((key, value))
-            else:
-                yield key, value
-        yield from sorted(run, reverse=is_reverse)
+        with self._file.translated(), self._file.view() as (transaction, tables):
+            yield from scan_pairs(self._path, transaction, tables, start, end, is_reverse=reverse)
 
     def count(self) -> int:
         """Return the number of keys."""
         with self._file.guard:
-            count: int = self._file.read.stat(self._file.table)["entries"]
+            count: int = self._file.read.stat(self._file.current.keys)["entries"]
         return count
 
     def _renew(self, meta: bytes | None) -> None:
@@ -334,61 +262,55 @@ class LMDBBase:
                 self._executor.submit(self._file.trim)
                 raise
             self._renew(meta)
+            await self._sweep()
             await self._maybe_shrink()
 
     async def _maybe_commit(self, slices: _Slices, meta: bytes, erasures: Sequence[Erasure]) -> bool:
         """Write a checkpoint; return False if the map is too small."""
-        await self._work(self._begin)
+        writer = await self._work(self._begin)
         # LMDB reuses a free page only when no reader is older than the commit that freed it.
         self._renew(self.meta)
         spans = deque(erasures)
         while spans:
-            if not await self._work(self._fits, partial(self._erase, spans)):
+            if not await self._work(_fits, _erase, writer, spans):
                 return False
         for slice_ in slices:
-            if not await self._work(self._fits, partial(self._put, slice_)):
+            if not await self._work(_fits, writer.put_all, slice_):
                 return False
-        return await self._work(self._fits, partial(self._commit, meta))
+        return await self._work(_fits, self._commit, writer, meta)
 
-    def _begin(self) -> None:
+    def _begin(self) -> Writer:
         if self.usage.reusable_bytes > RECYCLED_BYTES_MIN:
             self._file.recycle()
-        self._transaction = self._file.begin_write()
+        transaction = self._transaction = self._file.begin_write()
+        return self._writer(transaction, self._file.active(transaction))
 
-    def _fits(self, step: Callable[["lmdb.Transaction[bytes]"], None]) -> bool:
-        assert self._transaction is not None, "a checkpoint is in progress"
-        try:
-            step(self._transaction)
-        except lmdb.MapFullError:
-            return False
-        return True
+    def _writer(self, transaction: "lmdb.Transaction[bytes]", name: bytes) -> Writer:
+        keeps_apart = transaction.get(b"format") == FORMAT or self._may_raise_format()
+        return Writer(self._path, transaction, self._file.tables[name], keeps_apart=keeps_apart)
 
-    def _put(self, pairs: _Slice, transaction: "lmdb.Transaction[bytes]") -> None:
-        _put_all(transaction, self._file.tables[self._file.active(transaction)], pairs)
-
-    def _erase(self, spans: deque[Erasure], transaction: "lmdb.Transaction[bytes]") -> None:
-        """Erase a slice of the first span, and replace the span by its rest."""
-        span, table = spans.popleft(), self._file.tables[self._file.active(transaction)]
-        with transaction.cursor(table) as cursor:
-            found = cursor.iternext(keys=True, values=False) if cursor.set_range(b"\1" + span.start) else iter(())
-            end = b"\2" if span.end is None else b"\1" + span.end
-            keys: list[bytes] = list(islice(takewhile(end.__gt__, found), SLICE_COUNT + 1))
-        if len(keys) > SLICE_COUNT:
-            spans.appendleft(span._replace(start=keys.pop()[1:]))
-        for stored in keys:
-            if span.covers is not None and not span.covers(stored[1:]):
-                continue
-            if span.dependent is not None:
-                sealed = transaction.get(stored, b"", db=table)
-                other = span.dependent(*_decode(stored, unseal(self._path, stored, sealed)))
-                if other is not None:
-                    transaction.delete(_encode_key(other), db=table)
-            transaction.delete(stored, db=table)
-
-    def _commit(self, meta: bytes, transaction: "lmdb.Transaction[bytes]") -> None:
-        transaction.put(b"meta", _seal(b"meta", meta))
+    def _commit(self, writer: Writer, meta: bytes) -> None:
+        transaction = self._transaction
+        assert transaction is not None, "a checkpoint is in progress"
+        _finish(writer, transaction)
+        transaction.put(b"meta", seal(b"meta", meta))
         transaction.commit()
         self._transaction = None
+
+    async def _sweep(self) -> None:
+        """Remove the values of erased keys. What does not fit on the disk is left to the next checkpoint."""
+        file = self._file
+        try:
+            while await self._work(self._has_orphans):
+                await self._work(file.write, lambda each: self._writer(each, file.active(each)).sweep())
+                file.renew()
+        except DiskFull as cause:
+            log.warning("could not free the space of removed values: %s", cause)
+            self._executor.submit(file.trim)
+
+    def _has_orphans(self) -> bool:
+        with self._file.view() as (transaction, tables):
+            return has_orphans(transaction, tables)
 
     def _abort(self) -> None:
         transaction, self._transaction = self._transaction, None
@@ -417,24 +339,23 @@ class LMDBBase:
             self._file.write(self._empty_spare)
             self._file.trim()
 
-    def _spare(self, transaction: "lmdb.Transaction[bytes]") -> Any:
-        return self._file.tables[_other(self._file.active(transaction))]
-
     def _empty_spare(self, transaction: "lmdb.Transaction[bytes]") -> None:
-        spare = self._spare(transaction)
-        if transaction.stat(spare)["entries"]:
-            transaction.drop(spare, delete=False)
+        for table in self._file.tables[_other(self._file.active(transaction))]:
+            if transaction.stat(table)["entries"]:
+                transaction.drop(table, delete=False)
 
     def _fill_spare(self, pairs: list[tuple[bytes, bytes]], transaction: "lmdb.Transaction[bytes]") -> None:
-        _put_all(transaction, self._spare(transaction), pairs)
+        writer = self._writer(transaction, _other(self._file.active(transaction)))
+        writer.put_all(pairs)
+        _finish(writer, transaction)
 
     def _swap(self, meta: bytes | None, transaction: "lmdb.Transaction[bytes]") -> None:
         transaction.put(b"active", _other(self._file.active(transaction)))
         if meta is None:
             transaction.delete(b"meta")
         else:
-            transaction.put(b"meta", _seal(b"meta", meta))
-        transaction.drop(self._spare(transaction), delete=False)
+            transaction.put(b"meta", seal(b"meta", meta))
+        self._empty_spare(transaction)
 
     # -- snapshots --------
 
@@ -463,48 +384,21 @@ def _other(table: bytes) -> bytes:
     return b"b" if table == b"a" else b"a"
 
 
-def _put_all(transaction: lmdb.Transaction, table: Any, pairs: Iterable[tuple[bytes, bytes | None]]) -> None:
-    # Sorted, so that adjacent keys use the same pages; `putmulti` loops in C.
-    latest = dict(pairs)
-    for key in sorted(key for key, value in latest.items() if value is None):
-        transaction.delete(_encode_key(key), db=table)
-    with transaction.cursor(table) as cursor:
-        cursor.putmulti(_sealed_pairs(latest))
+def _fits(step: Callable[..., None], *args: Any) -> bool:
+    try:
+        step(*args)
+    except lmdb.MapFullError:
+        return False
+    return True
 
 
-def _sealed_pairs(pairs: dict[bytes, bytes | None]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the pairs that have a value, as stored. Sealing copies a value, so only one at a time is sealed."""
-    checksum, pack = google_crc32c.value, _CRC.pack
-    for key in sorted(pairs):
-        value = pairs[key]
-        if value is None:
-            continue
-        # The same without calls, which would take a third of the time.
-        if len(key) <= PREFIX_BYTES and len(value) <= _LONG_VALUE_BYTES:
-            stored = b"\1" + key
-            yield stored, value + pack(checksum(stored + value))
-        else:
-            stored = _encode_key(key)
-            yield stored, _seal(stored, _encode_value(key, value))
+def _erase(writer: Writer, spans: deque[Erasure]) -> None:
+    """Erase a slice of the first span, and replace the span by its rest."""
+    if (rest := writer.erase(spans.popleft(), SLICE_COUNT)) is not None:
+        spans.appendleft(rest)
 
 
-def _stored_pairs(cursor: Any, start: bytes, end: bytes | None, *, is_reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the stored pairs from `start` to at least `end`, or in reverse; runs of long keys are complete."""
-    first = b"\1" + start[:PREFIX_BYTES]
-    beyond = None
-    if end is not None:
-        # All keys that share the first 480 bytes of a long `end` sort before this.
-        beyond = b"\1" + (end if len(end) <= PREFIX_BYTES else end[:PREFIX_BYTES] + b"\xff" * 17)
-    if not is_reverse:
-        is_found = cursor.set_range(first)
-        for stored, data in cursor.iternext(keys=True, values=True) if is_found else ():
-            if beyond is not None and stored >= beyond:
-                return
-            yield stored, data
-        return
-    is_found = cursor.set_range(beyond) if beyond is not None else False
-    is_found = cursor.prev() if is_found else cursor.last()
-    for stored, data in cursor.iterprev(keys=True, values=True) if is_found else ():
-        if stored < first:
-            return
-        yield stored, data
+def _finish(writer: Writer, transaction: "lmdb.Transaction[bytes]") -> None:
+    writer.finish()
+    if writer.has_addresses:
+        transaction.put(b"format", FORMAT)

@@ -27,8 +27,11 @@ import lmdb
 from quorate.kernel import marks
 from quorate.kernel.errors import Corrupt, DiskError, DiskFull, ForeignData, QuorateError, SyncFailed
 from quorate.storage.base import REMEDY, Usage
+from quorate.storage.lmdbrows import Tables, open_tables
 
-FORMAT: Final = b"2"
+FORMAT: Final = b"3"
+INLINE_FORMAT: Final = b"2"
+"""The format of a file until a value is stored apart from its key."""
 MAP_BYTES_MIN: Final = 1 << 20
 """The size of the first map; all sizes are multiples of it."""
 STATE_FILE_DESCRIPTOR_COUNT: Final = 3
@@ -111,21 +114,21 @@ class LMDBFile:
             self._open(_map_bytes_for(data.stat().st_size) if data.exists() else MAP_BYTES_MIN)
 
     def _open(self, map_bytes: int) -> None:
-        self.environment = lmdb.open(str(self._path), map_size=map_bytes, max_dbs=2, max_readers=1024)
+        self.environment = lmdb.open(str(self._path), map_size=map_bytes, max_dbs=4, max_readers=1024)
         self._map_bytes = map_bytes
         self._views: set[lmdb.Transaction[bytes]] = set()
         try:
             with self.environment.begin(write=True) as transaction:
                 found = transaction.get(b"format")
-                if found not in {None, FORMAT}:
+                if found not in {None, INLINE_FORMAT, FORMAT}:
                     raise ForeignData(
                         f"{self._path}: has format {found!r}, but this version reads {FORMAT!r}. Start its node with "
                         "the newest version, which converts older formats."
                     )
                 if found is None:
-                    transaction.put(b"format", FORMAT)
+                    transaction.put(b"format", INLINE_FORMAT)
                     transaction.put(b"active", b"a")
-                self.tables = {name: self.environment.open_db(name, txn=transaction) for name in (b"a", b"b")}
+                self.tables = {name: open_tables(self.environment, transaction, name) for name in (b"a", b"b")}
             self._begin_read()
         except BaseException:
             self.environment.close()
@@ -153,9 +156,9 @@ class LMDBFile:
         return name
 
     def _begin_read(self) -> None:
-        # The shared read transaction, and its current table.
+        # The shared read transaction, and its current tables.
         self.read = self.environment.begin()
-        self.table = self.tables[self.active(self.read)]
+        self.current = self.tables[self.active(self.read)]
 
     def renew(self) -> None:
         """Renew the shared read transaction, so that it sees the last commit."""
@@ -164,14 +167,14 @@ class LMDBFile:
             self._begin_read()
 
     @contextlib.contextmanager
-    def view(self) -> Iterator[tuple["lmdb.Transaction[bytes]", Any]]:
-        """Yield a read transaction that nothing but `close` disturbs, and its current table."""
+    def view(self) -> Iterator[tuple["lmdb.Transaction[bytes]", Tables]]:
+        """Yield a read transaction that nothing but `close` disturbs, and its current tables."""
         with self.guard:
             views, transaction = self._views, self.environment.begin()
-            table = self.tables[self.active(transaction)]
+            tables = self.tables[self.active(transaction)]
             views.add(transaction)
         try:
-            yield transaction, table
+            yield transaction, tables
         finally:
             # Without the guard: the garbage collector may end an abandoned scan in a thread that holds it.
             transaction.abort()
@@ -181,10 +184,17 @@ class LMDBFile:
     def usage(self) -> Usage:
         """How much disk space the file uses."""
         with self.guard:
-            stats = [self.read.stat(), *(self.read.stat(table) for table in self.tables.values())]
+            stats = [self.read.stat(), *(self.read.stat(table) for tables in self.tables.values() for table in tables)]
             page_bytes, page_count = stats[0]["psize"], self.environment.info()["last_pgno"] + 1
-        used_count = 2 + sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
+        used_count = 2 + sum(map(_page_count, stats))
         return Usage(used_count * page_bytes, (page_count - used_count) * page_bytes)
+
+    @property
+    def value_bytes(self) -> int:
+        """The size of the current table of values."""
+        with self.guard:
+            stat = self.read.stat(self.current.values)
+        return int(stat["psize"]) * _page_count(stat)
 
     # -- in the worker thread, while no write transaction is open --------
 
@@ -246,7 +256,7 @@ class LMDBFile:
 
     def recycle(self) -> None:
         """Commit no change, because LMDB reuses the pages freed by a commit only after another commit."""
-        self.write(lambda transaction: transaction.put(b"format", FORMAT))
+        self.write(lambda transaction: transaction.put(b"active", self.active(transaction)))
 
     def has_space_for_copy(self) -> bool:
         """Return whether a compacted copy leaves enough space for the log."""
@@ -277,6 +287,10 @@ class LMDBFile:
             if not has_views:
                 _free_gradually(old_file.fileno())
                 old_environment.close()
+
+
+def _page_count(stat: Any) -> int:
+    return int(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"])
 
 
 def _free_gradually(descriptor: int) -> None:

@@ -14,7 +14,7 @@ from quorate.storage import Base, DiskBase, LMDBBase, MemoryDisk, chunks_of
 Maker = Callable[[str], Base]
 
 
-@pytest.fixture(params=["disk", "lmdb"])
+@pytest.fixture(params=["disk", "lmdb", "values apart"])
 def make(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Maker]:
     """Return a function that opens a base by name; opening a name again closes the previous base first."""
     disk = MemoryDisk()
@@ -26,7 +26,8 @@ def make(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Maker]:
         if request.param == "disk":
             opened[name] = DiskBase(disk, name)
         else:
-            opened[name] = LMDBBase(tmp_path / name, ThreadPoolExecutor(1))
+            is_apart = request.param == "values apart"
+            opened[name] = LMDBBase(tmp_path / name, ThreadPoolExecutor(1), may_raise_format=lambda: is_apart)
         return opened[name]
 
     yield maker

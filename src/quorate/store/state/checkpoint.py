@@ -196,12 +196,14 @@ async def write_checkpoint(store: "KeyValueStore") -> LogIndex:
         store.expiries.unfreeze()
         raise
     store.expiries.thaw()
-    _note_stored(store, meta)
     for space in store.all_spaces:
         # Before the next await: flushed keys are deleted from the base, so the base can be read again.
         space.flushing = Flushed.NOTHING
-    for space in store.all_spaces:
-        await _thaw(space)
+    try:
+        for space in store.all_spaces:
+            await _thaw(space)
+    finally:  # only now, because the keys that are being thawed still count as unstored
+        _note_stored(store, meta)
     return LogIndex(meta.applied_index)
 
 
