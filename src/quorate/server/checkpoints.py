@@ -117,7 +117,7 @@ class Checkpoints:
         storage = context.config.storage
         if log_bytes >= storage.checkpoint_log_bytes or entry_count >= storage.checkpoint_entry_count:
             return True
-        if entry_count and (share >= CHECKPOINT_SHARE or self._frees_space(part, log_bytes)):
+        if entry_count and (share >= CHECKPOINT_SHARE or part.is_ripe or self._frees_space(part, log_bytes)):
             return True
         if entry_count and context.space.wants_checkpoint(log_bytes, part.checkpointed_at):
             return True

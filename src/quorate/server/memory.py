@@ -27,6 +27,8 @@ _CACHE_STEP_BYTES: Final = 1 << 20
 _TRAILING_BYTES_MAX: Final = 64 << 20
 # Up to this many changed keys, a rough estimate of their pages is enough.
 _FEW_KEY_COUNT: Final = 500
+# With this many new keys, and this many for each page of keys, a later checkpoint would save little per key.
+_RIPE_KEY_COUNT_MIN, _RIPE_PER_PAGE = 20_000, 4
 
 
 def trailing_bytes_max(config: Config) -> int:
@@ -52,10 +54,18 @@ class StoredSizes:
         if key_count <= _FEW_KEY_COUNT or not self._value_bytes:
             return size_bytes + min(key_count * PAGE_BYTES, self._key_bytes + self._value_bytes + size_bytes // 2)
         # The value of a new key is appended. A removal changes a page of both tables.
-        added_count = sum(space.count - space.stored_count for space in store.spaces)
+        added_count = _added_count(store)
         old_count, removed_count = max(0, key_count - max(0, added_count)), min(key_count, max(0, -added_count))
         hit_bytes = _hit_bytes(key_count, self._key_bytes) + _hit_bytes(old_count, self._value_bytes)
         return size_bytes + min((key_count + removed_count) * PAGE_BYTES, hit_bytes + size_bytes // 4)
+
+    def is_ripe(self, store: KeyValueStore) -> bool:
+        """Return whether so many keys are new that waiting for more would only cost memory, and time in a restart."""
+        return _added_count(store) >= max(_RIPE_KEY_COUNT_MIN, _RIPE_PER_PAGE * self._key_bytes // PAGE_BYTES)
+
+
+def _added_count(store: KeyValueStore) -> int:
+    return sum(space.count - space.stored_count for space in store.spaces)
 
 
 def _hit_bytes(count: int, table_bytes: int) -> int:

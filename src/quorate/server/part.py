@@ -202,6 +202,11 @@ class Part(ABC):
         return 3 * self.growth[1]
 
     @property
+    def is_ripe(self) -> bool:
+        """Whether a later checkpoint would be no cheaper per change."""
+        return False
+
+    @property
     def written_bytes(self) -> tuple[int, int]:
         """The size of the applied writes of this node's clients, and of all applied writes; 0 if it is not known."""
         return 0, 0

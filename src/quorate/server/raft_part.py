@@ -352,6 +352,11 @@ class Replica(Part):
         return self._stored.changed_bytes(self.state) + self.growth[1]
 
     @property
+    def is_ripe(self) -> bool:
+        """Whether a later checkpoint would be no cheaper per change."""
+        return self._stored.is_ripe(self.state)
+
+    @property
     def written_bytes(self) -> tuple[int, int]:
         """The size of the applied entries that this node has proposed, and of all."""
         return self.group.applying.own_bytes, self.group.applying.applied_bytes

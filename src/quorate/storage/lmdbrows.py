@@ -217,33 +217,43 @@ class Writer:
         for key in sorted(key for key, value in latest.items() if value is None):
             if address := self._remove(encode_key(key)):
                 self._transaction.delete(address, db=self._tables.values)
-        rows: Iterable[tuple[bytes, bytes]] = _sealed_pairs(latest)
-        if self._keeps_apart:
-            rows = self._put_values(rows)
         with self._transaction.cursor(self._tables.keys) as cursor:
-            cursor.putmulti(rows)
+            if self._keeps_apart:
+                self._put_apart(cursor, _sealed_pairs(latest))
+            else:
+                cursor.putmulti(_sealed_pairs(latest))
 
-    def _put_values(self, pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Store the long values, and return the rows of keys that must change."""
-        transaction, (keys, values), rows = self._transaction, self._tables, []
-        may_exist, get = self.has_addresses, transaction.get
+    def _put_apart(self, cursor: Any, pairs: Iterable[tuple[bytes, bytes]]) -> None:
+        """Store pairs as if all keys were new, which needs no lookups. Then handle the keys that were not."""
+        rows, values = [], {}
         for stored, sealed in pairs:
-            row = get(stored, None, keys) if may_exist else None
-            address = row and _address_in(stored, row)
             if len(sealed) <= INLINE_BYTES_MAX + CRC_BYTES:
                 rows.append((stored, sealed))
-                if address:
-                    transaction.delete(address, db=values)
-            elif address:
-                transaction.put(address, sealed, db=values)
             else:
                 address = _ADDRESS.pack(self._next_address)
-                if not transaction.put(address, sealed, append=True, db=values):
-                    raise _damaged(self._path, address, "its table is out of order")
-                rows.append((stored, _reference(stored, address)))
                 self._next_address += 1
-                self.has_addresses = True
-        return rows
+                values[address] = sealed
+                rows.append((stored, _reference(stored, address)))
+        if cursor.putmulti(rows, overwrite=not self.has_addresses)[1] < len(rows):
+            self._replace(rows, values)
+        with self._transaction.cursor(self._tables.values) as appender:
+            if appender.putmulti(values.items(), append=True)[1] < len(values):
+                raise _damaged(self._path, min(values), "its table is out of order")
+        self.has_addresses |= bool(values)
+
+    def _replace(self, rows: list[tuple[bytes, bytes]], values: dict[bytes, bytes]) -> None:
+        """Store the rows whose keys exist. A long value that replaces another one is taken from `values`."""
+        transaction, tables = self._transaction, self._tables
+        for stored, row in rows:
+            if (old_row := transaction.get(stored, None, tables.keys)) == row:
+                continue
+            old_address = _address_in(stored, old_row)
+            if old_address and (address := _address_in(stored, row)):
+                transaction.put(old_address, values.pop(address), db=tables.values)
+                continue
+            transaction.put(stored, row, db=tables.keys)
+            if old_address:
+                transaction.delete(old_address, db=tables.values)
 
     def _remove(self, stored: bytes) -> bytes | None:
         """Remove the row of a key, and return the address of its value if that is apart."""

@@ -70,32 +70,23 @@ async def _encode(space: "Space", changes: dict[bytes, bytes | None]) -> None:
     Awaits once per slice, not once per key, because there may be a million keys.
     """
     assert space.frozen is not None, "only frozen keys are encoded"
-    keys = list(space.frozen)  # not `next(iter(…))`: deleting from the front of a dict makes that quadratic
+    # Some were encoded early, because they changed. Deleting from the front of a dict would be quadratic.
+    keys, prefix, db = [*space.encoded, *space.frozen], space.prefix, space.db
     for start in range(0, len(keys), SLICE_KEY_COUNT):
         slice_bytes = 0
         for key in keys[start : start + SLICE_KEY_COUNT]:
             if key in space.frozen:
                 slice_bytes += space.encode_frozen(key)
-                if slice_bytes >= SLICE_BYTES:
-                    slice_bytes = 0
-                    await asyncio.sleep(0)
+            data = changes[prefix + key] = space.encoded[key]
+            if (old_ms := space.frozen_expiries.get(key)) is not None and (due_ms := due_of(data)) != old_ms:
+                if old_ms:
+                    changes[row_of(old_ms, db, key)] = None
+                if due_ms:
+                    changes[row_of(due_ms, db, key)] = b""
+            if slice_bytes >= SLICE_BYTES:
+                slice_bytes = 0
+                await asyncio.sleep(0)
         await asyncio.sleep(0)
-    prefix, encoded, old_expiries = space.prefix, space.encoded, space.frozen_expiries
-    keys = list(encoded)  # includes keys that were encoded early because they changed
-    for start in range(0, len(keys), SLICE_KEY_COUNT):
-        for key in keys[start : start + SLICE_KEY_COUNT]:
-            data = changes[prefix + key] = encoded[key]
-            if key in old_expiries:
-                _index_expiry(space, changes, key, old_expiries[key], due_of(data))
-        await asyncio.sleep(0)
-
-
-def _index_expiry(space: "Space", changes: dict[bytes, bytes | None], key: bytes, old_ms: int, due_ms: int) -> None:
-    if old_ms != due_ms:
-        if old_ms:
-            changes[row_of(old_ms, space.db, key)] = None
-        if due_ms:
-            changes[row_of(due_ms, space.db, key)] = b""
 
 
 def _erasures(store: "KeyValueStore") -> list[Erasure]:
