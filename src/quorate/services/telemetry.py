@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import functools
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from quorate.client import program_span, to_span_context
@@ -12,6 +12,8 @@ from quorate.env import TraceContext
 
 _NOTHING: Final = contextlib.nullcontext()
 _BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 60, 600)
+# Their providers record nothing.
+_API_MODULES: Final = ("opentelemetry.trace", "opentelemetry.metrics")
 _MESSAGING: Final = ("PRODUCER", "CONSUMER")
 _KINDS: Final = {
     **dict.fromkeys(("queue.put", "stream.append"), "PRODUCER"),
@@ -63,7 +65,20 @@ def observe(
         state: Its `tracestate`.
         link: The `traceparent` of a producer that does not wait for it.
     """
-    return _record(operation, name, parent, state, link) if _is_enabled() else _NOTHING
+    # Many libraries import OpenTelemetry. Without a provider, a block can only pass on the context of its caller.
+    is_needed = _is_enabled() and (parent or _has_provider())
+    return _record(operation, name, parent, state, link) if is_needed else _NOTHING
+
+
+def _has_provider() -> bool:
+    return any(not type(getter()).__module__.startswith(_API_MODULES) for getter in _provider_getters())
+
+
+@functools.cache
+def _provider_getters() -> tuple[Callable[[], object], ...]:
+    from opentelemetry import metrics, trace
+
+    return trace.get_tracer_provider, metrics.get_meter_provider
 
 
 @functools.cache

@@ -20,7 +20,8 @@ from typing import Any, Final
 import msgspec
 
 from quorate.client import Contender, Transaction
-from quorate.kernel.errors import Conflict, DefiniteError, TooLarge, UsageError
+from quorate.kernel import seconds
+from quorate.kernel.errors import Conflict, DefiniteError, Refused, TooLarge, UsageError
 from quorate.services.queues.worker import Job
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT
@@ -50,6 +51,7 @@ _INBOX_S: Final = 0.5
 _SUSPECT_WAIT_S: Final = 0.5
 _CHECKPOINT_EVENT_COUNT_MAX: Final = 100
 _PROGRESS_COUNT_MAX: Final = 64
+_REFUSED_FOR: Final = seconds(60)
 # Delays between attempts are longer by up to this share, so that runs that failed together do not retry together.
 _JITTER_SHARE: Final = 0.25
 
@@ -334,14 +336,17 @@ class Activation:
 
     async def _append(self, tx: Transaction, events: list[Event], info: RunInfo | None = None) -> None:
         """Commit a transaction with these events, and with the new state of the run if there is one."""
-        rows = [self._records.append(tx, self._info.address.id, event) for event in events]
-        if not rows:
-            self._touch(tx)
-        if info is not None:
-            self._records.save(tx, info, self._info)
-            if info.has_ended:
-                tx.execute(*self._job._acknowledgement)
-        await self._commit(tx)
+        rows = self._records.to_history(tx, self._info.address.id, events)
+        if not (rows and info is None and tx.is_empty and await self._maybe_extend(rows)):
+            if rows:
+                tx.execute("RPUSH", self._history, *rows)
+            else:
+                self._touch(tx)
+            if info is not None:
+                self._records.save(tx, info, self._info)
+                if info.has_ended:
+                    tx.execute(*self._job._acknowledgement)
+            await self._commit(tx)
         if info is not None:
             self._info, self._job._is_acknowledged = info, info.has_ended
             self.on_status(info)
@@ -349,6 +354,21 @@ class Activation:
         self._run.last_row = rows[-1] if rows else self._run.last_row
         for event in events:
             notify(self._interpreter.workflow.observers, methodcaller("on_event", self._info, event))
+
+    async def _maybe_extend(self, rows: list[bytes]) -> bool:
+        """Do what `_commit` does for a transaction that only appends. Return False if the cluster refuses that."""
+        executor, (name, epoch) = self._db.executor, self._job.held.hold
+        args = [b"QUORATE.EXTEND", name, b"%d" % epoch, self._history, b"%d" % self._run.version, self._inbox, *rows]
+        while executor.env.clock.now() >= self._records.refused_until_ns:
+            try:
+                self._run.version, self._inbox_head = await executor.write(args)
+            except OUTAGES:
+                await asyncio.sleep(RETRY_S)
+            except Refused:  # it has an older format, or the user may not use the command
+                self._records.refused_until_ns = executor.env.clock.now() + _REFUSED_FOR
+            else:
+                return True
+        return False
 
     async def _has_room_for(self, event: Event) -> bool:
         tx = self._transaction()

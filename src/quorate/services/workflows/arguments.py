@@ -4,9 +4,10 @@ Positional arguments alone are a list. With keywords they are an object, which r
 leaves the run to another one, instead of running it with default values.
 """
 
+import copy
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -14,10 +15,19 @@ from quorate.services.values import decode
 
 T = TypeVar("T")
 
+_IMMUTABLE: Final = frozenset({str, bytes, int, float, bool, type(None)})
+
 
 class _WithKeywords(msgspec.Struct, forbid_unknown_fields=True):
     args: list[msgspec.Raw]
     kwargs: dict[str, msgspec.Raw]
+
+
+def copied(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Return arguments that share nothing mutable with the given ones."""
+    if _IMMUTABLE.issuperset(map(type, (*args, *kwargs.values()))):
+        return args, dict(kwargs)
+    return copy.deepcopy((args, kwargs))
 
 
 def pack(args: list[msgspec.Raw], kwargs: dict[str, msgspec.Raw]) -> object:

@@ -1,7 +1,6 @@
 """The two decorators, and what the code of a workflow can call."""
 
 import contextlib
-import copy
 import functools
 import inspect
 import itertools
@@ -59,6 +58,8 @@ class _Definition:
         self.name = check_name(getattr(function, "__name__", "") if name is None else name, "name")
         self._signature = inspect.signature(function)
         self._is_checked = False
+        # The number of positional arguments and the keywords of the last call that fitted.
+        self._fitting_shape: tuple[int | str, ...] = ()
         with contextlib.suppress(NameError):  # the annotation may name a later class; then the first call checks it
             self._check_result_type()
 
@@ -83,10 +84,13 @@ class _Definition:
         return typing.get_type_hints(result, include_extras=True)["return"] if is_annotated else Any
 
     def _check_arguments(self, /, *args: object, **options: object) -> None:
+        if (shape := (len(args), *options)) == self._fitting_shape:
+            return
         try:
             self._signature.bind(*args, **options)
         except TypeError as cause:
             raise UsageError(f"the arguments do not fit {self.name}{self._signature}: {cause}") from None
+        self._fitting_shape = shape
 
     def _decode_call(self, data: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
         def from_json(value: msgspec.Raw, name: str) -> Any:
@@ -141,7 +145,7 @@ class Step(_Definition, Generic[P, T]):
             self.undo._check_arguments(*args, **options)
             current().require(self.undo._check_result_type)
         current().require(self._check_result_type)
-        return current().start(Call(self, copy.deepcopy((args, options))))
+        return current().start(Call(self, arguments.copied(args, options)))
 
 
 class _StepDecorator(Protocol):

@@ -87,6 +87,8 @@ class Records:
         self.queue = Queue(db, tag, attempts=None, backoff=(1, 60), keep_keys=0)
         self.payloads = self.queue.payloads = Payloads(db, self.queue.key, self._blobs_of)
         self.index = Index(workflow)
+        # Until this time steps are recorded by transactions, because the cluster has refused QUORATE.EXTEND.
+        self.refused_until_ns = 0
 
     def key(self, run_id: str, part: Literal["run", "history", "inbox", "progress"]) -> bytes:
         """Return one of the keys of a run."""
@@ -263,9 +265,14 @@ class Records:
 
     def append(self, tx: Transaction, run_id: str, event: Event) -> bytes:
         """Append an event to the history, and return its stored form."""
-        row = self.to_row(tx, run_id, event if event.at else msgspec.structs.replace(event, at=self.now()))
+        [row] = self.to_history(tx, run_id, [event])
         tx.execute("RPUSH", self.key(run_id, "history"), row)
         return row
+
+    def to_history(self, tx: Transaction, run_id: str, events: Sequence[Event]) -> list[bytes]:
+        """Return the stored form of events that are appended now."""
+        now = self.now()
+        return [self.to_row(tx, run_id, one if one.at else msgspec.structs.replace(one, at=now)) for one in events]
 
     def save(self, tx: Transaction, info: RunInfo, before: RunInfo | None) -> None:
         """Replace the state `before` of a run. If it has ended, start its retention and inform its parent.

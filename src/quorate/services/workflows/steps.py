@@ -2,10 +2,9 @@
 
 import asyncio
 import contextvars
-import copy
 import inspect
 from dataclasses import dataclass, field
-from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
+from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
@@ -13,6 +12,7 @@ from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.running import is_final, run_function
 from quorate.services.telemetry import observe
 from quorate.services.values import decode
+from quorate.services.workflows.arguments import copied
 from quorate.services.workflows.history import Address, Error, Event, Undo, to_data
 from quorate.services.workflows.operations import Call
 from quorate.services.workflows.pulse import Pulse, StepCancelled
@@ -21,7 +21,6 @@ from quorate.services.workflows.records import key_of, log
 Tx = TypeVar("Tx")
 
 _current: contextvars.ContextVar["Attempt[Transaction]"] = contextvars.ContextVar("step")
-_IMMUTABLE: Final = frozenset({str, bytes, int, float, bool, type(None)})
 
 
 class Original(NamedTuple):
@@ -121,9 +120,7 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pul
     own = tx if inspect.iscoroutinefunction(step.function) else cast("Transaction", watched)
     loop = asyncio.get_running_loop()
     _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, own, original, loop, pulse, db))
-    args, options = call.arguments
-    if not _IMMUTABLE.issuperset(map(type, (*args, *options.values()))):
-        args, options = copy.deepcopy(call.arguments)  # a replay would not repeat the step's changes to them
+    args, options = copied(*call.arguments)  # a replay would not repeat the step's changes to them
     try:
         with observe(f"workflow.{call.kind}", step.name):
             # A thread runs on after its time limit. Its writes are not applied, so SQL writers must not wait for it.
