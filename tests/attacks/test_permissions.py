@@ -53,6 +53,9 @@ QUORATE.SCAN a: @ 9 | a; b ''
 QUORATE.TAKE @ me 1000 | a:lock x
 QUORATE.TAKEMANY a:l me 1000 1 @ me 1000 1 | a:lock x r:1
 QUORATE.RELEASEMANY a:l me @ me | a:lock x r:1
+QUORATE.EXTEND @ 1 a:h 1 a:i row | a:lock x
+QUORATE.EXTEND a:lock 1 @ 1 a:i row | a:h x r:1
+QUORATE.EXTEND a:lock 1 a:h 1 @ row | a:i x w:1
 QUORATE.ATEND a:lock 1 DEL a:1 @ | a:2 x
 @ | 'EXISTS a:1' FLUSHALL FLUSHDB RANDOMKEY DBSIZE 'SCAN 0'
 EVAL "return redis.call('get', ARGV[1])" 0 @ | r:1 x

@@ -44,3 +44,13 @@ def test_the_span_of_a_job_links_to_its_put_and_both_are_measured(monkeypatch: p
     points = data.resource_metrics[0].scope_metrics[0].metrics[0].data.data_points
     found = [(one.attributes["quorate.operation"], one.attributes.get("error.type"), one.count) for one in points]
     assert found == [("queue.put", None, 1), ("queue.process", "Drop", 1)]
+
+
+def test_a_block_without_a_provider_only_passes_on_its_parent(monkeypatch):
+    monkeypatch.setattr(trace, "get_tracer", lambda _name: trace.NoOpTracer())
+    monkeypatch.setattr(metrics, "get_meter_provider", metrics.NoOpMeterProvider)
+    monkeypatch.setattr(telemetry, "_durations", lambda: metrics.NoOpHistogram("none"))
+    assert telemetry.observe("queue.put", "mail") is telemetry._NOTHING
+    assert telemetry.observe("rpc.serve", "mail", parent=f"00-{'1' * 32}-{'2' * 16}-01") is not telemetry._NOTHING
+    monkeypatch.setattr(metrics, "get_meter_provider", MeterProvider)
+    assert telemetry.observe("queue.put", "mail") is not telemetry._NOTHING

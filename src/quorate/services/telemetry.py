@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import functools
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final
 
 from quorate.client import program_span, to_span_context
@@ -12,7 +12,7 @@ from quorate.env import TraceContext
 
 _NOTHING: Final = contextlib.nullcontext()
 _BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 60, 600)
-# Their providers record nothing.
+# Their classes record nothing.
 _API_MODULES: Final = ("opentelemetry.trace", "opentelemetry.metrics")
 _MESSAGING: Final = ("PRODUCER", "CONSUMER")
 _KINDS: Final = {
@@ -71,14 +71,16 @@ def observe(
 
 
 def _has_provider() -> bool:
-    return any(not type(getter()).__module__.startswith(_API_MODULES) for getter in _provider_getters())
+    trace, metrics = _api()
+    found = (trace.get_tracer("quorate"), metrics.get_meter_provider(), _durations())
+    return not all(type(one).__module__.startswith(_API_MODULES) for one in found)
 
 
 @functools.cache
-def _provider_getters() -> tuple[Callable[[], object], ...]:
+def _api() -> tuple[Any, Any]:
     from opentelemetry import metrics, trace
 
-    return trace.get_tracer_provider, metrics.get_meter_provider
+    return trace, metrics
 
 
 @functools.cache

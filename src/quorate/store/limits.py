@@ -19,6 +19,8 @@ CREATED_BYTES_PER_ELEMENT: Final = 128
 ARGUMENT: Final = 4
 """Each argument of a command with more than `WIDE_ARG_COUNT` arguments."""
 WIDE_ARG_COUNT: Final = 1_000
+# Below it the reply to GET is not worth counting.
+LARGE_BYTES: Final = 16_384
 
 CAPACITY_CODES: Final = ("TOOLARGE", "OVERLOADED", "QUEUEFULL")
 """Errors for a lack of capacity or a high cost. Redis has none inside a transaction or script, so its clients do not

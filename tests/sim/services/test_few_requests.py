@@ -187,13 +187,17 @@ async def idle_worker(db):
     return worker
 
 
-def test_a_run_on_an_idle_local_worker_needs_one_request_for_each_step_and_three_more(fleet):
+@pytest.mark.parametrize("is_old", [False, True])
+def test_a_run_on_an_idle_local_worker_needs_one_request_for_each_step_and_three_more(fleet, monkeypatch, is_old):
+    if is_old:
+        monkeypatch.delitem(COMMANDS, b"QUORATE.EXTEND")
+
     async def main(db):
         await idle_worker(db)
         counts = count_requests(db)
         assert await (await db.start(counting)) == 45
         await asyncio.sleep(1)
-        assert counts == {"EXEC": 12, "QSTEP": 1}
+        assert counts == ({"EXEC": 12, "QSTEP": 1} if is_old else {"EXEC": 2, "EXTEND": 10, "QSTEP": 1})
         jobs = await db.queue("workflow.counting").counts()
         assert (jobs.running, jobs.done) == (0, 2)
 

@@ -184,8 +184,10 @@ class RequestParser:
             return []
         if length <= _SINGLE_BYTES_MAX:
             pieces = data.split(b"\r\n")
-            if _PIECE_COUNTS.get(pieces[0]) == len(pieces) and not pieces[-1]:
+            if _PIECE_COUNTS.get(pieces[0]) == (count := len(pieces)) and not pieces[-1]:
                 arguments = pieces[2::2]
+                if count == 6 and pieces[1] == _HEADERS[len(pieces[2])] and pieces[3] == _HEADERS[len(pieces[4])]:
+                    return [arguments]  # such as GET; the loop takes twice as long
                 position = 1
                 for argument in arguments:
                     if pieces[position] != _HEADERS[len(argument)]:

@@ -25,7 +25,6 @@ class Pipeline:
 
     __slots__ = (
         "_count_max",
-        "_issued_count",
         "_pace",
         "_read_count_max",
         "_returned_count",
@@ -33,6 +32,7 @@ class Pipeline:
         "deferred",
         "hooks",
         "is_write",
+        "issued_count",
     )
 
     def __init__(self, count_max: int, pace: Pace) -> None:
@@ -40,7 +40,7 @@ class Pipeline:
         self.count = 0
         self.is_write = False
         # Requests sent to the backend in total.
-        self._issued_count = 0
+        self.issued_count = 0
         self._count_max = count_max
         self._pace = pace
         self._read_count_max = min(_READ_COUNT_MAX, count_max)
@@ -68,13 +68,13 @@ class Pipeline:
             return False
         if hook is not None:
             self._add(hook, None)
-        self._issued_count += 1
+        self.issued_count += 1
         self.count = count + 1
         return True
 
     def observe_last(self, observe: Callable[[Reply], None]) -> None:
         """Also pass the reply to the newest request in flight to a function, unless other replies already follow it."""
-        hooks, number = self.hooks or deque(), self._issued_count - 1
+        hooks, number = self.hooks or deque(), self.issued_count - 1
         if hooks and hooks[-1][0] > number:
             return
         inner = hooks.pop()[1] if hooks and hooks[-1][0] == number and hooks[-1][1] else None
@@ -93,7 +93,7 @@ class Pipeline:
     def _add(self, hook: Hook | None, reply: DoorReply) -> None:
         if self.hooks is None:
             self.hooks = deque()
-        self.hooks.append((self._issued_count, hook, reply))
+        self.hooks.append((self.issued_count, hook, reply))
 
     def answers(self, reply: Reply | Command) -> list[DoorReply]:
         """Return what to send for the reply to a request; the caller has already subtracted the request from `count`.
@@ -118,7 +118,7 @@ class Pipeline:
     def _settle(self, reply: Reply, sent: list[DoorReply]) -> None:
         """Add the reply to the request completed last, and the server's own replies that follow it."""
         hooks = self.hooks
-        completed_count = self._issued_count - self.count
+        completed_count = self.issued_count - self.count
         final: DoorReply | NoReply = reply
         number, hook, _ = hooks[0] if hooks else (0, None, None)
         if hooks and hook is not None and number == completed_count - 1:

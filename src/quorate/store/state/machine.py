@@ -15,7 +15,15 @@ from quorate.kernel import FORMAT, LogIndex, RequestKey, marks
 from quorate.kernel.errors import ForeignData, QuorateError
 from quorate.store import decisions, moves
 from quorate.store.command import COMMANDS, Command, needs_format
-from quorate.store.limits import ARGUMENT, CREATED_BYTES_PER_ELEMENT, LOOKED_UP, ORDERED, WIDE_ARG_COUNT, Limits
+from quorate.store.limits import (
+    ARGUMENT,
+    CREATED_BYTES_PER_ELEMENT,
+    LARGE_BYTES,
+    LOOKED_UP,
+    ORDERED,
+    WIDE_ARG_COUNT,
+    Limits,
+)
 from quorate.store.random_stream import Stream
 from quorate.store.reply import NEEDS_LOG, OK, CommandError, NeedsLog, Reply, ReplyError, unknown_command
 from quorate.store.state.cache import Cache
@@ -265,9 +273,18 @@ class KeyValueStore:
         Raises:
             StorageError: the base could not be read; the node must stop.
         """
+        self.element_count += LOOKED_UP
+        args = command.args
+        if len(args) == 2 and args[0] == b"GET" and 0 <= command.db < len(self.spaces):
+            # The most frequent query needs none of the steps below if a short string is in memory and is not due.
+            entry = self.spaces[command.db].table.get(args[1])
+            if entry is not None and type(value := entry.value) is bytes and len(value) <= LARGE_BYTES:
+                due_ms = entry.expires_ms
+                is_due = due_ms and (due_ms <= self.horizon_ms or due_ms <= wall_ms + self.log_time.offset_ms)
+                if not (is_due or self.moves.closed or self.eviction.is_on):
+                    return value
         self.is_querying = True
         self._command_element_count = 0
-        self.element_count += LOOKED_UP
         if wall_ms and (horizon_ms := wall_ms + self.log_time.offset_ms) > self.horizon_ms:
             self.horizon_ms = horizon_ms
         try:
