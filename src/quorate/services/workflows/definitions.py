@@ -59,7 +59,7 @@ class _Definition:
         self._signature = inspect.signature(function)
         self._is_checked = False
         # The number of positional arguments and the keywords of the last call that fitted.
-        self._fitting_shape: tuple[int | str, ...] = ()
+        self._fitting_shape: tuple[object, ...] = ()
         with contextlib.suppress(NameError):  # the annotation may name a later class; then the first call checks it
             self._check_result_type()
 
