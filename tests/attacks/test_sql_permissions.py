@@ -4,6 +4,7 @@ import pytest
 
 from quorate.kernel.errors import Denied
 from quorate.sql.databases.changes import Changes
+from quorate.sql.databases.layout import Layout
 from quorate.sql.databases.store import store_of
 
 
@@ -33,3 +34,6 @@ def test_a_user_writes_or_reads_only_the_databases_that_it_was_granted(secured, 
             for call, db, name in [(write, reader, "app"), (write, writer, "app2"), (read, writer, "app2")]:
                 with pytest.raises(Denied):
                     await call(db, keyspace, name)
+            for db, name in [(reader, "app"), (writer, "app2")]:
+                with pytest.raises(Denied):
+                    await db.executor.ask_node(db.executor.address, [b"QUORATE.BATON", Layout(name).head])

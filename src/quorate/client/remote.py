@@ -387,6 +387,11 @@ class RemoteExecutor:
         """The given addresses."""
         return self._given
 
+    @property
+    def address(self) -> Address | None:
+        """The node that gets the requests now; None while there is no connection."""
+        return self._address if self._connection is not None and self._connection.is_open else None
+
     async def connect_to(self, address: Address) -> Connection:
         """Return a new connection to one node with this client's login. The caller closes it."""
         return await self._open(address, self._deadline())

@@ -50,7 +50,7 @@ class Connection(asyncio.Protocol):
         # Called once when the connection ends, unless cleared.
         self.on_lost: Callable[[], None] | None = None
         self.on_push = on_push
-        self._address: Address | None = None
+        self.address: Address | None = None
         # The reply to the last QUORATE.TRACE.
         self._traced: asyncio.Future[Any] | None = None
         self._transport: asyncio.Transport | None = None
@@ -72,7 +72,7 @@ class Connection(asyncio.Protocol):
     ) -> "Connection":
         """Connect and log in. Raise Unreachable, or the node's error."""
         connection = cls() if on_push is None else cls(on_push)
-        connection._address = address
+        connection.address = address
         try:
             await streams.connect(address, lambda: connection, tls=tls)
         except OSError as cause:
@@ -99,7 +99,7 @@ class Connection(asyncio.Protocol):
 
     async def traced_request(self, args: Sequence[bytes], timeout_s: float) -> Any:
         """Like `request`, in a span. The node gets its context, unless it has refused one, as version 0.1 does."""
-        with request_span(args, self._address) as context:
+        with request_span(args, self.address) as context:
             if not (self._traced and self._traced.done() and isinstance(self._traced.result(), QuorateError)):
                 self._traced = self.send([b"QUORATE.TRACE", *context.to_headers()])
             return await self.request(args, timeout_s)

@@ -60,7 +60,7 @@ class StoredSizes:
         return size_bytes + min((key_count + removed_count) * PAGE_BYTES, hit_bytes + size_bytes // 4)
 
     def is_ripe(self, store: KeyValueStore) -> bool:
-        """Return whether so many keys are new that waiting for more would only cost memory, and time in a restart."""
+        """Return whether waiting for more new keys would only cost memory, and time in a restart."""
         return _added_count(store) >= max(_RIPE_KEY_COUNT_MIN, _RIPE_PER_PAGE * self._key_bytes // PAGE_BYTES)
 
 

@@ -22,6 +22,7 @@ from quorate.sql.databases import collector, commits, keys, layout
 from quorate.sql.databases.store import cache_of, store_of
 
 LAYOUT = layout.Layout("app")
+CROWDED_SEED = 100
 
 
 class Bed:
@@ -37,9 +38,12 @@ class Bed:
         )
         self.cluster.start()
 
-    def client(self, env=None, timeout_s=10):
+    def client(self, env=None, timeout_s=10, node=None):
         addresses = [self.cluster.address_of(place) for place in range(len(self.cluster.hosts))]
-        return Client(RemoteExecutor(env or self.env, addresses, timeout=seconds(timeout_s)))
+        executor = RemoteExecutor(env or self.env, addresses, timeout=seconds(timeout_s))
+        if node is not None:
+            executor._next = node - 2  # it connects to this node first
+        return Client(executor)
 
     async def in_thread(self, db, work):
         """Call a function with a connection."""
@@ -75,10 +79,13 @@ class Bed:
 
 class Campaign(Bed):
     def __init__(self, world, seed, monkeypatch):
-        super().__init__(world, keyspace="shop" * (seed % 3 == 0), group_count=2 if seed % 4 == 2 else 1)
+        # From this seed on, many clients with one writer each begin on one node, so that they pass turns directly.
+        self.is_crowded = seed >= CROWDED_SEED
+        keyspace = "shop" * (seed % 3 == 0 and not self.is_crowded)
+        super().__init__(world, keyspace=keyspace, group_count=2 if seed % 4 == 2 else 1)
         self.rng, self.numbers = random.Random(seed), itertools.count(1)
         self.events, self.with_job, self.is_calm = [], set(), True
-        self.hosts = [world.host(f"client-{number}") for number in range(3)]
+        self.hosts = [world.host(f"client-{number}") for number in range(6 if self.is_crowded else 3)]
         self.host_of = {}
         monkeypatch.setattr(collector, "KEEP_S", 1.0)
         monkeypatch.setattr(commits, "PART_PAGE_COUNT", 4)
@@ -133,16 +140,16 @@ class Campaign(Bed):
 
     async def work(self, env, host):
         self.host_of[asyncio.get_running_loop()] = host
-        async with self.client(env, timeout_s=1) as db:
+        async with self.client(env, timeout_s=1, node=1 if self.is_crowded else None) as db:
             cache_of(db).size_bytes = self.rng.choice([32_768, 1 << 20])
-            await asyncio.gather(*(self.keep_working(db) for _ in range(3)))
+            await asyncio.gather(*(self.keep_working(db) for _ in range(1 if self.is_crowded else 3)))
 
     async def keep_working(self, db):
         def work(sql):
             sql.execute("PRAGMA cache_size = 8")
             while not self.is_calm:
                 self.transact(sql)
-                time.sleep(self.rng.choice([0, 0, 0, 0.1, 0.5]))
+                time.sleep(self.rng.choice([0] * (30 if self.is_crowded else 3) + [0.1, 0.5]))
 
         while not self.is_calm:
             with contextlib.suppress(sqlite3.OperationalError):
@@ -184,7 +191,7 @@ class Campaign(Bed):
             if kind == "r":
                 query = "SELECT value FROM lists WHERE key = ? ORDER BY rowid"
                 found.append([kind, key, [one for (one,) in sql.execute(query, [key])]])
-                if self.rng.random() < 0.2:
+                if self.rng.random() < (0.02 if self.is_crowded else 0.2):
                     time.sleep(self.rng.choice([0.01, 0.05, 0.3]))
                 continue
             found.append([kind, key, value])

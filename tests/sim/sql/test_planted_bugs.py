@@ -23,10 +23,15 @@ BUGS = {
         "write(Write({}, self.write.puts),",
         directed.test_a_writer_that_was_paused_does_not_overwrite_a_later_commit,
     ),
-    "a commit in doubt is reported as failed": (commits.Commit.send, "if await self._has_happened():", "if False:", 1),
+    "a commit in doubt is reported as failed": (
+        commits.Commit.send,
+        "if await _has_happened(self._pages, self.head):",
+        "if False:",
+        1,
+    ),
     "a commit in doubt is reported as done": (
-        commits.Commit._has_happened,
-        "return tag == self._changes.tag",
+        commits._has_happened,
+        "return tag == version.tag",
         "return True",
         lambda: directed.test_a_commit_whose_reply_is_lost_reports_what_has_happened(outcome="overtaken"),
     ),

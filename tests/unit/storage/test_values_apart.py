@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 
+from quorate.kernel import marks
 from quorate.kernel.errors import Corrupt, DiskFull
 from quorate.storage import Erasure, LMDBBase, inspect_lmdb, lmdbbase, lmdbrows, restore_chunks, state_format
 from quorate.storage.first_release import read_only
@@ -102,7 +103,8 @@ def test_a_view_keeps_the_values_that_are_replaced_and_swept(tmp_path):
         asyncio.run(base.checkpoint(model, b"meta"))
         scan = base.scan(b"", None)
         first = next(scan)
-        asyncio.run(base.checkpoint({b"001": b"x" * 200}, b"meta", [Erasure(b"1", None)]))
+        with marks.expect("lmdb: orphans were swept"):
+            asyncio.run(base.checkpoint({b"001": b"x" * 200}, b"meta", [Erasure(b"1", None)]))
         asyncio.run(base.checkpoint({b"new": b"y" * 200}, b"meta"))
         assert dict([first, *scan]) == model
 

@@ -6,12 +6,13 @@ succeeds has all its pages, whatever collectors and restores have done meanwhile
 """
 
 import asyncio
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
 from quorate.kernel import marks, seconds
-from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut
+from quorate.kernel.errors import Conflict, IndefiniteError, QuorateError, TimedOut
 from quorate.sql.databases.changes import ZEROS, Changes
 from quorate.sql.databases.keys import PASSING, RETRY_S, Step, Unexpected, Write, repeated, span_of
 from quorate.sql.databases.layout import (
@@ -32,13 +33,22 @@ from quorate.sql.databases.pages import EMPTY_NODE, Pages, root_tag
 RECENT_COUNT_MAX: Final = 64
 PART_PAGE_COUNT: Final = 256
 _RESOLVE_FOR: Final = seconds(30)
+# How long the commit of another client may take while the cluster answers and the database does not change.
+_LATE_S_MAX: Final = 5.0
+BASE_LOST: Final = "it was built on a transaction of another client, whose commit has failed"
 
 
 class Commit:
     """One commit on top of a version."""
 
-    def __init__(self, pages: Pages, base: Head, changes: Changes) -> None:
+    def __init__(
+        self, pages: Pages, base: Head, changes: Changes, has_base: Callable[[], Awaitable[bool]] | None = None
+    ) -> None:
+        """Begin. If the commit of `base` may be in progress, `has_base` waits for it and returns its success."""
         self.head = base
+        # The pages of the last write, by name.
+        self.added: dict[bytes, bytes] = {}
+        self._has_base = has_base
         # The last write, after `prepare`.
         self.write = Write({pages.layout.head: base.stamp})
         self._pages = pages
@@ -61,6 +71,7 @@ class Commit:
                 recent[number] = self._replace(0, number, tag, changes.get(number))
         schema = changes.tag if changes.changes_schema else base.schema
         self.head = Head(self._sequence, changes.tag, changes.size_bytes, changes.header, schema, roots, recent)
+        self.added = self._added
         self.write.puts = self._part(LAST_PART) | {self._pages.layout.head: self.head.encode()}
 
     def _replace(self, level: int, number: int, old_tag: bytes, page: bytes | bytearray | None) -> bytes:
@@ -122,6 +133,7 @@ class Commit:
 
     async def _stage(self) -> None:
         marks.hit("sql: a commit staged pages")
+        await self._require_base(is_in_doubt=False)
         pages, part = self._pages, len(self.write.expected)
         write = Write({pages.layout.head: self._base.stamp}, self._part(part))
         await repeated(pages.db, partial(pages.keys.write, write))
@@ -141,8 +153,12 @@ class Commit:
                 await self._pages.keys.write(self.write, steps)
             except QuorateError as cause:
                 is_in_doubt = is_in_doubt or isinstance(cause, IndefiniteError)
+                if isinstance(cause, Unexpected) and self._has_base is not None:
+                    marks.hit("sql: a commit overtook the one before it")
+                    await self._require_base(is_in_doubt=is_in_doubt)
+                    continue
                 if is_in_doubt and isinstance(cause, Unexpected):
-                    if await self._has_happened():
+                    if await _has_happened(self._pages, self.head):
                         marks.hit("sql: a commit in doubt had happened")
                         return
                     raise
@@ -157,23 +173,45 @@ class Commit:
             else:
                 return
 
-    async def _has_happened(self) -> bool:
-        """Return whether this commit has taken its place in the sequence, after the last write has been refused."""
-        pages, layout = self._pages, self._pages.layout
-        start, end = span_of(layout.record(self._sequence, NO_TAG).rsplit(b":", 2)[0])
-        try:
-            head = await pages.read_head()
-            if head.sequence <= self._sequence:
-                return head.tag == self._changes.tag
-            while rows := await repeated(pages.db, partial(pages.keys.scan, start, end, PART_PAGE_COUNT)):
-                for key, _value in rows:
-                    _sequence, tag, part = layout.parse_record(key)
-                    if part == LAST_PART:
-                        return tag == self._changes.tag
-                start = rows[-1][0] + b"\0"
-        except QuorateError as cause:
-            raise TimedOut(f"the outcome could not be read: {cause}") from cause
-        raise TimedOut("the record of the outcome was removed before this client could read it")
+    async def _require_base(self, *, is_in_doubt: bool) -> None:
+        has_base, self._has_base = self._has_base, None
+        if has_base is not None and not await has_base():
+            # Its commit may still arrive, and then an earlier attempt of this one.
+            raise TimedOut(BASE_LOST) if is_in_doubt else Conflict(BASE_LOST)
+
+
+async def is_committed(pages: Pages, version: Head) -> bool:
+    """Wait for the commit of another client, and return whether it has happened; False if that stays unknown."""
+    sequence, waited_s = -1, 0.0
+    with contextlib.suppress(QuorateError):
+        while (head := await pages.read_head()).sequence < version.sequence:
+            if head.sequence != sequence:
+                sequence, waited_s = head.sequence, 0.0
+            elif waited_s > _LATE_S_MAX:
+                return False
+            await asyncio.sleep(delay_s := min(0.001 + waited_s, RETRY_S))
+            waited_s += delay_s
+        return head.tag == version.tag or await _has_happened(pages, version)
+    return False
+
+
+async def _has_happened(pages: Pages, version: Head) -> bool:
+    """Return whether a commit has taken its place in the sequence, once the version before it was replaced."""
+    layout = pages.layout
+    start, end = span_of(layout.record(version.sequence, NO_TAG).rsplit(b":", 2)[0])
+    try:
+        head = await pages.read_head()
+        if head.sequence <= version.sequence:
+            return head.tag == version.tag
+        while rows := await repeated(pages.db, partial(pages.keys.scan, start, end, PART_PAGE_COUNT)):
+            for key, _value in rows:
+                _sequence, tag, part = layout.parse_record(key)
+                if part == LAST_PART:
+                    return tag == version.tag
+            start = rows[-1][0] + b"\0"
+    except QuorateError as cause:
+        raise TimedOut(f"the outcome could not be read: {cause}") from cause
+    raise TimedOut("the record of the outcome was removed before this client could read it")
 
 
 def _set_tag(node: bytearray, number: int, tag: bytes) -> None:

@@ -23,7 +23,7 @@ _RENEW_S: Final = 0.75
 _ASK_S: Final = 2.0
 _RELEASE_S_MAX: Final = 2.0
 # Another client keeps the turn for a moment after its commit. That must not fail a writer without a timeout.
-_WAIT_S_MIN: Final = 0.2
+WAIT_S_MIN: Final = 0.2
 
 
 class Busy(Overloaded):
@@ -38,14 +38,17 @@ def turn_name(pages: Pages) -> bytes:
 class Turn:
     """One tenure, from the request for it until `end`."""
 
-    def __init__(self, pages: Pages) -> None:
+    def __init__(self, pages: Pages, holder: bytes = b"") -> None:
+        """Begin a request; or with a `holder`, continue the turn that another client has passed on."""
         self._pages = pages
         self._db = pages.db
         # A new name each time, so that a late release cannot end a later turn.
-        self._holder = pages.new_tag().hex().encode()
-        self._take = [b"QUORATE.TAKE", turn_name(pages), self._holder, b"%d" % LEASE_MS]
-        self._release = [b"QUORATE.RELEASE", turn_name(pages), self._holder]
-        self._is_released = False
+        self.holder = holder or pages.new_tag().hex().encode()
+        self._take = [b"QUORATE.TAKE", turn_name(pages), self.holder, b"%d" % LEASE_MS]
+        self._release = [b"QUORATE.RELEASE", turn_name(pages), self.holder]
+        self._is_released = self.has_waited = False
+        # While it is set, the turn must not be passed on, because the renewal could outlive its release.
+        self.is_renewing = False
         self._ended = asyncio.Event()
         self._db.spawn(self._keep(), "keep the turn of a writer")
 
@@ -57,6 +60,7 @@ class Turn:
             if previous is not None:
                 previous.end()
         if not is_held:
+            self.has_waited = True
             await self._wait(timeout_s)
         return head if is_held and head is not None else await self._pages.read_head()
 
@@ -74,14 +78,14 @@ class Turn:
 
     async def _is_held(self) -> bool:
         holders = await self._db.executor.read([b"QUORATE.HOLDERS", self._take[1]], "linearizable")
-        return any(holder == self._holder for holder, _epoch, _lease_ms in holders)
+        return any(holder == self.holder for holder, _epoch, _lease_ms in holders)
 
     async def _wait(self, timeout_s: float) -> None:
         try:
-            async with asyncio.timeout(max(timeout_s, _WAIT_S_MIN)):
+            async with asyncio.timeout(max(timeout_s, WAIT_S_MIN)):
                 while True:
                     with contextlib.suppress(*PASSING):
-                        async with self._db.watch(GRANTED_PREFIX + self._holder) as grants:
+                        async with self._db.watch(GRANTED_PREFIX + self.holder) as grants:
                             while not await self._is_held():
                                 with contextlib.suppress(TimeoutError):
                                     async with asyncio.timeout(_ASK_S):
@@ -102,22 +106,22 @@ class Turn:
         self._ended.set()
 
     async def _keep(self) -> None:
-        is_renewing = False
         try:
             while not self._ended.is_set():
-                is_renewing = False
+                self.is_renewing = False
                 try:
                     async with asyncio.timeout(_RENEW_S):
                         await self._ended.wait()
                 except TimeoutError:
-                    is_renewing = True
+                    self.is_renewing = True
                     with contextlib.suppress(QuorateError):
                         await self._db.executor.write(list(self._take))
         except asyncio.CancelledError:  # the client is being closed
-            await self._give_up()
+            if self.is_renewing or not self._is_released:
+                await self._give_up()
             raise
         # A renewal that was applied after the release has taken the tenure again.
-        if is_renewing or not self._is_released:
+        if self.is_renewing or not self._is_released:
             self._db.releases[task := asyncio.create_task(self._give_up(), name="release a turn")] = None
             task.add_done_callback(self._db.releases.pop)
 

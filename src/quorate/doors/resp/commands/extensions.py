@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.doors.resp import access
+from quorate.doors.resp import access, batons
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, DoorCommand, InMulti, NoReply, door_command, find_command
 from quorate.doors.resp.wire import DoorReply
@@ -55,6 +55,26 @@ def _once(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     if not (user := connection.account.user).is_unrestricted:  # it must not get the stored reply of another user
         client = int.from_bytes(blake2b(f"{client} {user.name}".encode(), digest_size=8).digest()) & _CLIENT_MAX
     connection.server.backend.write(Command(connection.db, call, RequestKey(client, sequence)), connection)
+    return NO_REPLY
+
+
+@door_command(
+    "QUORATE.BATON",
+    -2,
+    "Waits for a baton of this node, or passes it on with a message: QUORATE.BATON key [message].",
+    "write",
+    keys=(1, 1, 1),
+    barrier=True,
+    in_multi=InMulti.REFUSE,
+)
+def _baton(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
+    name = (connection.db, args[1])
+    if len(args) > 3 or max(map(len, args)) > batons.MESSAGE_BYTES_MAX:
+        return ReplyError("ERR", f"a baton has one key and one message, of at most {batons.MESSAGE_BYTES_MAX} bytes")
+    if len(args) == 2:
+        connection.server.batons.take(connection, name)
+    else:
+        connection.server.batons.pass_on(connection, name, args[2])
     return NO_REPLY
 
 

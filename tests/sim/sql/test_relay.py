@@ -1,0 +1,194 @@
+"""Clients of one node pass the turn directly, and build on commits that are still in progress."""
+
+import asyncio
+import contextlib
+import sqlite3
+import time
+
+import pytest
+
+from quorate.doors.resp.table import DOOR_COMMANDS
+from quorate.kernel import marks
+from quorate.kernel.errors import DiskFull
+from tests.searches import search
+from tests.sim.sql.campaign import CROWDED_SEED, run_campaign
+from tests.sim.sql.test_databases import around_writes, simulated
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
+
+PASSED = "sql: a turn was passed directly"
+
+
+def increments(count):
+    def work(sql):
+        for _ in range(count):
+            sql.execute("UPDATE t SET n = n + 1")
+
+    return work
+
+
+@contextlib.asynccontextmanager
+async def clients(bed, nodes):
+    async with contextlib.AsyncExitStack() as stack:
+        yield [await stack.enter_async_context(bed.client(node=node)) for node in nodes]
+
+
+async def increment_together(bed, dbs, count):
+    """Return the time that it takes."""
+    began = time.monotonic()
+    await asyncio.gather(*(bed.in_thread(db, increments(count)) for db in dbs))
+    return time.monotonic() - began
+
+
+async def behind(bed, first_text, on_write, second):
+    """Run a function on top of a statement of another client, whose commit goes through `on_write`."""
+    async with clients(bed, [1, 1]) as (one, other):
+        await increment_together(bed, [one, other], 20)
+        await bed.query(one, "UPDATE t SET n = 0")
+        await asyncio.sleep(0.1)
+        around_writes(one, on_write)
+
+        def write(sql):
+            sql.execute("BEGIN IMMEDIATE")
+            sql.execute(first_text)
+            time.sleep(0.03)
+            sql.commit()
+
+        def follow(sql):
+            time.sleep(0.015)
+            return second(sql)
+
+        with marks.expect(PASSED):
+            both = bed.in_thread(one, write), bed.in_thread(other, follow)
+            return await asyncio.gather(*both, return_exceptions=True)
+
+
+async def late(_write, send):
+    await asyncio.sleep(0.3)
+    await send()
+
+
+async def lost(_write, _send):
+    await asyncio.sleep(0.3)
+    raise DiskFull("no space")
+
+
+def read_and_then(ending):
+    def work(sql):
+        sql.execute("BEGIN IMMEDIATE")
+        seen = sql.execute("SELECT sum(length(n)), max(n) FROM t").fetchone()
+        sql.execute(ending)
+        return seen, sql.execute("SELECT sum(length(n)), max(n) FROM t").fetchone()
+
+    return work
+
+
+@pytest.mark.parametrize("seed", search(range(CROWDED_SEED, CROWDED_SEED + 24), quick_count=1))
+def test_crowded_clients_and_nodes_fail_without_an_anomaly_or_damage(seed, monkeypatch):
+    with marks.expect(PASSED):
+        assert run_campaign(seed, monkeypatch, span_s=5 if seed == CROWDED_SEED else 10) > 10
+
+
+@simulated
+async def test_many_clients_of_the_leader_commit_faster_than_one(bed, db):
+    async with clients(bed, [bed.cluster.leader()] * 6) as dbs:
+        await increment_together(bed, dbs, 5)
+        assert await increment_together(bed, dbs, 30) < await increment_together(bed, dbs[:1], 180)
+    assert await bed.query(db, "SELECT n FROM t") == [(390,)]
+
+
+@pytest.mark.parametrize("is_own_node", [False, True])
+@simulated
+async def test_the_loss_of_the_leader_is_invisible_to_them(bed, db, is_own_node):
+    leader = bed.cluster.leader()
+    async with clients(bed, [leader if is_own_node else leader % 3 + 1] * 5) as dbs:
+        with marks.expect(PASSED):
+            work = asyncio.ensure_future(increment_together(bed, dbs, 60))
+            while await bed.query(db, "SELECT n < 100 FROM t") == [(1,)]:
+                await asyncio.sleep(0.005)
+        assert not work.done()
+        bed.cluster.host_of(leader).crash()
+        await work
+    assert await bed.query(db, "SELECT n FROM t") == [(300,)]
+
+
+@simulated
+async def test_a_client_of_the_leader_gets_a_turn_while_those_of_another_node_are_busy(bed, db):
+    leader, is_over = bed.cluster.leader(), []
+
+    def keep_writing(sql):
+        while not is_over:
+            sql.execute("UPDATE t SET n = n + 1")
+
+    async with clients(bed, [leader, *[leader % 3 + 1] * 3]) as (lone, *crowd):
+        work = asyncio.gather(*(bed.in_thread(one, keep_writing) for one in crowd))
+        await asyncio.sleep(0.3)
+        assert await increment_together(bed, [lone], 1) < 0.4
+        is_over.append(True)
+        await work
+    assert await increment_together(bed, [db], 1) < 0.1, "the shared turn was released"
+
+
+@simulated
+async def test_a_commit_waits_for_the_one_that_it_has_overtaken(bed, db):
+    with marks.expect("sql: a commit overtook the one before it"):
+        assert await behind(bed, "UPDATE t SET n = 5", late, increments(1)) == [None, None]
+    assert await bed.query(db, "SELECT n FROM t") == [(6,)]
+
+
+@simulated
+async def test_a_large_commit_waits_for_the_one_before_it(bed, db):
+    def grow(sql):
+        sql.execute("INSERT INTO t SELECT printf('%.*c', 1500000, n) FROM t")
+
+    assert await behind(bed, "UPDATE t SET n = 5", late, grow) == [None, None]
+    assert await bed.query(db, "SELECT substr(n, -2) FROM t") == [("5",), ("55",)]
+
+
+@simulated
+async def test_pages_that_did_not_come_with_the_turn_are_read_after_their_commit(bed, _db):
+    text = "x" * 200_000
+    results = await behind(bed, "UPDATE t SET n = printf('%.*c', 200000, 'x')", late, read_and_then("COMMIT"))
+    assert results == [None, ((len(text), text),) * 2]
+
+
+@simulated
+async def test_what_a_transaction_has_seen_stays_visible_after_its_rollback(bed, _db):
+    assert await behind(bed, "UPDATE t SET n = 5", late, read_and_then("ROLLBACK")) == [None, ((1, 5), (1, 5))]
+
+
+@pytest.mark.parametrize("writes", [False, True])
+@simulated
+async def test_a_transaction_on_top_of_a_lost_commit_fails_and_the_next_one_works(bed, db, writes):
+    def second(sql):
+        with pytest.raises(sqlite3.OperationalError, match="whose commit has failed"):
+            (increments(1) if writes else read_and_then("COMMIT"))(sql)
+        sql.rollback()
+        increments(1)(sql)
+
+    failure, result = await behind(bed, "UPDATE t SET n = 5", lost, second)
+    assert (type(failure), result) == (sqlite3.OperationalError, None)
+    assert await bed.query(db, "SELECT n FROM t") == [(1,)]
+    await bed.assert_sound()
+
+
+@simulated
+async def test_a_slow_writer_loses_the_baton_but_not_its_turn(bed, db):
+    def slow(sql):
+        sql.executescript("BEGIN; UPDATE t SET n = n + 1000")
+        time.sleep(3.5)
+        sql.commit()
+
+    async with clients(bed, [1] * 3) as dbs:
+        await increment_together(bed, dbs, 20)
+        await asyncio.gather(bed.in_thread(dbs[0], slow), increment_together(bed, dbs[1:], 20))
+    assert await bed.query(db, "SELECT n FROM t") == [(1100,)]
+
+
+@simulated
+async def test_clients_without_batons_take_turns_through_the_log(bed, db):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delitem(DOOR_COMMANDS, b"QUORATE.BATON")
+        async with clients(bed, [1] * 3) as dbs:
+            await increment_together(bed, dbs, 80)
+    assert await bed.query(db, "SELECT n FROM t") == [(240,)]
