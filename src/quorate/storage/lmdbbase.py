@@ -170,7 +170,7 @@ class LMDBBase:
         Args:
             path: directory of the environment; created if missing.
             executor: runs all work in one thread; `close` or an error shuts it down.
-            may_raise_format: returns whether older versions need not read the file any more; called in that thread.
+            may_raise_format: returns whether older versions no longer need to read the file; called in that thread.
 
         Raises:
             DiskFull, DiskError: the environment cannot be created or read.

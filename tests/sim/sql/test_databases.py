@@ -13,7 +13,7 @@ import quorate.sync
 from quorate.api.blocking.database import BorrowedDatabase
 from quorate.client import Connection
 from quorate.kernel import marks, seconds
-from quorate.kernel.errors import TimedOut
+from quorate.kernel.errors import DiskFull, TimedOut
 from quorate.lab.campaigns.cluster import ADMIN_PASSWORD
 from quorate.services.workflows import step, workflow
 from quorate.sim import World
@@ -379,3 +379,36 @@ async def test_a_handler_is_not_repeated_because_other_rows_have_changed(bed, db
         await asyncio.sleep(1.5)
     assert (await bed.query(db, "SELECT sum(n) FROM t"), len(sent)) == ([(4,)], 4)
     assert (await db.queue("later").counts()).ready == 4
+
+
+@simulated
+async def test_a_repetition_that_only_reads_sees_no_commit_in_progress(bed, db):
+    async def lose(_write, _send):
+        await asyncio.sleep(1)
+        raise DiskFull("no space")
+
+    def repeat(sql):
+        sql.execute("BEGIN")
+        sql.execute("SELECT n FROM t").fetchall()
+        time.sleep(0.5)
+        with pytest.raises(quorate.sql.SerializationFailure):
+            sql.execute("UPDATE t SET n = 9")
+        sql.rollback()
+        time.sleep(1.005 - (time.monotonic() - began))
+        sql.execute("BEGIN")
+        seen = sql.execute("SELECT n FROM t").fetchall()
+        sql.commit()
+        return seen
+
+    def write(sql):
+        time.sleep(0.2)
+        sql.execute("UPDATE t SET n = 1")
+        around_writes(db, lose)
+        time.sleep(0.99 - (time.monotonic() - began))
+        sql.executescript("BEGIN; UPDATE t SET n = 2")
+        time.sleep(0.02)
+        with pytest.raises(sqlite3.OperationalError):
+            sql.commit()
+
+    began = time.monotonic()
+    assert await asyncio.gather(bed.in_thread(db, repeat), bed.in_thread(db, write)) == [[(1,)], None]

@@ -42,7 +42,7 @@ class _Baton:
     holder: Client
     since_ns: int
     waiting: deque[Client] = field(default_factory=deque)
-    # The message of a holder that waits for somebody to take it.
+    # The message of a holder that waits for another client to take it.
     offer: bytes | None = None
     was_passed: bool = False
 

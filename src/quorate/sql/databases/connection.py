@@ -61,8 +61,9 @@ class Database(dbapi.Connection):
 
     def _translated(self, error: Exception) -> Exception:
         failure = self._file.take_failure()
-        if isinstance(error, apsw.ConstraintError):
-            self._file.session.settle()  # a caller may now look for the row that was in the way
+        # A caller may now look for the row that was in the way, or read on and end without a write.
+        if isinstance(error, apsw.ConstraintError) or self._file.level == apsw.SQLITE_LOCK_SHARED:
+            self._file.session.settle()
         if failure is None:
             return super()._translated(error)
         if not isinstance(failure, Exception):

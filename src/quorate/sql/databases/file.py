@@ -117,7 +117,9 @@ class DatabaseFile(Plain):
     def _first_view(self) -> View:
         is_writer, self.expects_write, self._is_retrying = self.expects_write or self._is_retrying, False, False
         if self._was_stale and self.engine.in_transaction:  # probably a repetition, which must not fail again
-            is_writer, self._was_stale = True, False
+            self._was_stale = False
+            if not is_writer and not self.session.ticket:
+                return self.session.read_view_with_turn()
         return self.session.write_view() if is_writer or self.session.ticket else self.session.read_view()
 
     def _reserve(self) -> None:

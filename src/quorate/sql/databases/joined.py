@@ -80,6 +80,8 @@ class JoinedSession(Session):
             self.adopt(current if self._head is None or self._head.tag == current.head.tag else None)
         return self.read_view()
 
+    read_view_with_turn = write_view
+
     async def _take_turn(self) -> None:
         with contextlib.suppress(Busy):
             await self._begin(is_alone=True)

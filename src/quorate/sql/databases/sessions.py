@@ -62,6 +62,13 @@ class Session:
         run = self.runner.run if pages.keys.name else self.runner.run_direct  # the client of ranges needs the loop
         return View(run(pages.read_head()))
 
+    def read_view_with_turn(self) -> View:
+        """Wait for the turn, and return a committed state: the transaction may end without a write to confirm it."""
+        if self.store.fork_count != fork_count():
+            self._leave_parent()
+        self.runner.run(self._begin(is_alone=True))
+        return self.read_view()
+
     def settle(self) -> None:
         """Wait for the commits on top of which the last writer began, so that what it has seen is visible to all."""
         if self._earlier is not None:
