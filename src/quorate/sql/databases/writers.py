@@ -342,7 +342,8 @@ class Writers:
             changes = Changes(self._head.size_bytes, self._head.header)
             for member in batch.members:
                 changes.absorb(member)
-        commit = Commit(self._pages, self._head, changes, self._inherited and partial(self._settle, self._inherited))
+        has_base = None if self._inherited is None else partial(self._settle, self._inherited)
+        commit = Commit(self._pages, self._head, changes, has_base)
         await commit.prepare()
         self._relay.note_commit(commit.head.sequence, commit.added)
         is_idle = self._user_count <= waiting_count and (self._relay.is_held or not self._is_busy)
