@@ -66,11 +66,14 @@ def observe(
         link: The `traceparent` of a producer that does not wait for it.
     """
     # Many libraries import OpenTelemetry. Without a provider, a block can only pass on the context of its caller.
-    is_needed = _is_enabled() and (parent or _has_provider())
+    is_needed = (parent and _is_enabled()) or is_recorded()
     return _record(operation, name, parent, state, link) if is_needed else _NOTHING
 
 
-def _has_provider() -> bool:
+def is_recorded() -> bool:
+    """Return whether the program has a provider of spans or of metrics."""
+    if not _is_enabled():
+        return False
     trace, metrics = _api()
     found = (trace.get_tracer("quorate"), metrics.get_meter_provider(), _durations())
     return not all(type(one).__module__.startswith(_API_MODULES) for one in found)

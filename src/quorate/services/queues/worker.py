@@ -26,7 +26,7 @@ from quorate.services.objects.payloads import encode_large
 from quorate.services.queues.lookup import NOT_RETURNED
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
-from quorate.services.telemetry import observe
+from quorate.services.telemetry import is_recorded, observe
 from quorate.services.values import PAYLOAD_BYTES_MAX, check_type, decode
 from quorate.store import queue_messages as messages
 
@@ -40,6 +40,7 @@ Handler: TypeAlias = "Callable[[Job[Any]], Awaitable[object]]"
 
 # An idle worker still asks this often, to remove old dead letters and to notice a clock that was set back.
 _IDLE_S_MAX: Final = 30.0
+_UNOBSERVED: Final = contextlib.nullcontext()
 _TAKEN: Final = msgspec.msgpack.Decoder(messages.TakenWithNotes)
 
 running_job: Final[contextvars.ContextVar[asyncio.Task[Any] | None]] = contextvars.ContextVar("job", default=None)
@@ -236,7 +237,7 @@ class _Shift:
         # Whether the queue knows of a free place, and so will call when it has a job.
         self._is_expected = self._is_stepping = False
         self.on_stepped: Callable[[], None] | None = None
-        self._is_interrupted = self._is_over = self._is_resting = False
+        self._is_interrupted = self._is_over = self._is_resting = self._is_recorded = False
         self.due_ms: int | None = None
         self._collected_at = asyncio.get_running_loop().time()
 
@@ -311,6 +312,7 @@ class _Shift:
         if taken.deliveries and not worker.concurrency:
             self._answered = answered  # the next step gives them back, as if this reply was lost
             return
+        self._is_recorded = is_recorded()  # asking for each job would take a tenth of its time
         for delivery in taken.deliveries:
             work = self._run_job(delivery, self._number, taken.wall_ms / 1000)
             self._tasks[delivery.id, self._number] = asyncio.create_task(work, name="run a job")
@@ -369,7 +371,9 @@ class _Shift:
         outcome = messages.Outcome(delivery.id, step, "done")
         try:
             with (
-                observe("queue.process", self._queue.name, link=delivery.traceparent.decode()),
+                observe("queue.process", self._queue.name, link=delivery.traceparent.decode())
+                if self._is_recorded
+                else _UNOBSERVED,
                 self._db._contender() as contender,
             ):
                 is_ended = was_refused = False
