@@ -7,7 +7,7 @@ import statistics
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -71,31 +71,32 @@ def _timed_us(store: KeyValueStore, args: list[bytes]) -> float:
     return (time.perf_counter() - began) * 1e6
 
 
-async def _cost(store: KeyValueStore, shape: Shape, size: int) -> Cost:
-    """Return medians of single changes, each first after a restart and then again with its pages in memory."""
-    rng, cached, uncached, written = random.Random(size), [], [], []
-    for _ in range(_CHANGE_COUNT):
-        await store.checkpoint()
-        store.reload()
-        number, new = rng.randrange(size), rng.randrange(size)
-        uncached.append(_timed_us(store, shape.change(number, new).encode().split()))
-        names = [(space, list(space.dirty)) for space in store.all_spaces]
-        await store.checkpoint()
-        written.append(sum(len(store.base.get(space.prefix + key) or b"") for space, keys in names for key in keys))
-        cached.append(_timed_us(store, shape.change(number, new + 1).encode().split()))
-    return Cost(statistics.median(cached), statistics.median(uncached), max(written))
+async def _change(store: KeyValueStore, shape: Shape, number: int, new: int) -> Cost:
+    """Make one change right after a restart, and then another one with its pages in memory."""
+    await store.checkpoint()
+    store.reload()
+    uncached_us = _timed_us(store, shape.change(number, new).encode().split())
+    names = [(space, list(space.dirty)) for space in store.all_spaces]
+    await store.checkpoint()
+    written = sum(len(store.base.get(space.prefix + key) or b"") for space, keys in names for key in keys)
+    return Cost(_timed_us(store, shape.change(number, new + 1).encode().split()), uncached_us, written)
 
 
 async def _measure(name: str, sizes: Sequence[int], directory: Path) -> list[Cost]:
-    costs, count = [], 0
-    with closing(LMDBBase(directory, worker("benchmark"))) as base:
-        store = KeyValueStore(base, Limits(cache_bytes_max=2 << 30))
+    """Return the median times for each size. The sizes take turns, because the speed of a machine varies."""
+    shape, rng, stores = SHAPES[name], random.Random(1), {}
+    with ExitStack() as stack:
         for size in sizes:
-            for start in range(count, size, _BATCH_COUNT):
-                _apply(store, SHAPES[name].fill(range(start, min(start + _BATCH_COUNT, size))))
-            count = size
-            costs.append(await _cost(store, SHAPES[name], size))
-    return costs
+            base = LMDBBase(directory / str(size), worker("benchmark"), may_raise_format=lambda: True)
+            stores[size] = KeyValueStore(stack.enter_context(closing(base)), Limits(cache_bytes_max=2 << 30))
+            for start in range(0, size, _BATCH_COUNT):
+                _apply(stores[size], shape.fill(range(start, min(start + _BATCH_COUNT, size))))
+        rounds = [
+            [await _change(stores[size], shape, rng.randrange(size), rng.randrange(size)) for size in sizes]
+            for _ in range(_CHANGE_COUNT)
+        ]
+    columns = (zip(*costs, strict=True) for costs in zip(*rounds, strict=True))
+    return [Cost(statistics.median(warm), statistics.median(cold), max(written)) for warm, cold, written in columns]
 
 
 def measure_collections(names: Sequence[str], sizes: Sequence[int]) -> Iterator[str]:
@@ -103,8 +104,8 @@ def measure_collections(names: Sequence[str], sizes: Sequence[int]) -> Iterator[
     gc.disable()
     for name in names:
         with tempfile.TemporaryDirectory() as directory:
-            costs = asyncio.run(_measure(name, sorted(sizes), Path(directory)))
-        for size, cost in zip(sorted(sizes), costs, strict=True):
+            costs = asyncio.run(_measure(name, sorted(set(sizes)), Path(directory)))
+        for size, cost in zip(sorted(set(sizes)), costs, strict=True):
             yield (
                 f"{name:6} {size:>10,} elements: cached {cost.cached_us:4.0f} µs "
                 f"({cost.cached_us / costs[0].cached_us:.2f}), not cached {cost.uncached_us:4.0f} µs "
