@@ -389,7 +389,7 @@ class RemoteExecutor:
 
     @property
     def address(self) -> Address | None:
-        """The node that gets the requests now; None while there is no connection."""
+        """The node that receives the requests; None while there is no connection."""
         return self._address if self._connection is not None and self._connection.is_open else None
 
     async def connect_to(self, address: Address) -> Connection:
