@@ -71,7 +71,7 @@ BUGS = {
     "SQLite keeps the pages of an old version": (file.DatabaseFile._show, "self._counter + 2", "self._counter or 2", 1),
     "changed reads are accepted": (reads.catch_up, "statements) == before", "statements)", 1),
     "a writer builds on a failed commit": (
-        writers.Writers._check,
+        writers.Writers.has_failed_since,
         "ticket.failure_count != self._failure_count",
         "False",
         directed.test_transactions_that_were_built_on_a_failed_commit_fail_too,

@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+import quorate.sql
 from quorate.doors.resp.table import DOOR_COMMANDS
 from quorate.kernel import marks
 from quorate.kernel.errors import DiskFull
@@ -193,3 +194,34 @@ async def test_clients_without_batons_take_turns_through_the_log(bed, db):
         async with clients(bed, [1] * 3) as dbs:
             await increment_together(bed, dbs, 80)
     assert await bed.query(db, "SELECT n FROM t") == [(240,)]
+
+
+@pytest.mark.parametrize("method", ["execute", "executemany"])
+@simulated
+async def test_a_reader_whose_write_does_not_begin_does_not_go_on_with_a_lost_commit(bed, _db, method):
+    def second(sql):
+        sql.executemany("UPDATE t SET n = ?", [])  # prepares it, and expects no later write
+        sql.execute("BEGIN")
+        sql.execute("SELECT count(*) FROM t").fetchall()
+        with pytest.raises(quorate.sql.SerializationFailure):
+            getattr(sql, method)("UPDATE t SET n = ?", [])
+        return sql.in_transaction, sql.execute("SELECT n FROM t").fetchall()
+
+    assert (await behind(bed, "UPDATE t SET n = 5", lost, second))[1] == (False, [(0,)])
+
+
+@simulated
+async def test_a_row_that_was_in_the_way_is_visible_to_all_while_the_transaction_is_open(bed, db):
+    def second(sql):
+        sql.execute("BEGIN IMMEDIATE")
+        with pytest.raises(sqlite3.IntegrityError):
+            sql.execute("INSERT INTO u VALUES (1)")
+        with contextlib.closing(quorate.sql.open(sql.blocking, "app")) as other:
+            seen = other.execute("SELECT id FROM u").fetchall()
+        sql.execute("INSERT INTO u VALUES (2)")
+        sql.commit()
+        return seen
+
+    await bed.query(db, "CREATE TABLE u (id INTEGER PRIMARY KEY)")
+    assert await behind(bed, "INSERT INTO u VALUES (1)", late, second) == [None, [(1,)]]
+    assert await bed.query(db, "SELECT id FROM u") == [(1,), (2,)]

@@ -20,7 +20,7 @@ from quorate.api import (
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, QuorateError, UsageError
 from quorate.sql import dbapi
-from quorate.sql.databases.errors import to_sqlite
+from quorate.sql.databases.errors import stale_snapshot, to_sqlite
 from quorate.sql.databases.file import UNREPEATABLE, DatabaseFile
 from quorate.sql.databases.joined import JoinedSession, Participant
 from quorate.sql.databases.keys import Step
@@ -61,14 +61,31 @@ class Database(dbapi.Connection):
 
     def _translated(self, error: Exception) -> Exception:
         failure = self._file.take_failure()
-        # A caller may now look for the row that was in the way, or read on and end without a write.
-        if isinstance(error, apsw.ConstraintError) or self._file.level == apsw.SQLITE_LOCK_SHARED:
-            self._file.session.settle()
+        if isinstance(error, apsw.ConstraintError):
+            self._file.session.settle()  # a caller may now look for the row that was in the way
+        if self._has_lost_reads():
+            return stale_snapshot()
         if failure is None:
             return super()._translated(error)
         if not isinstance(failure, Exception):
             raise failure
         return failure
+
+    def _has_lost_reads(self) -> bool:
+        """Handle a write that did not begin, so no commit will confirm the version that it has moved to."""
+        session = self._file.session
+        if self._file.level != apsw.SQLITE_LOCK_SHARED or (ticket := session.ticket) is None:
+            return False
+        session.settle()
+        is_lost = session.store.writers.has_failed_since(ticket)
+        if is_lost and self.engine.in_transaction:
+            self.engine.execute("ROLLBACK")
+        return is_lost
+
+    def _after_many(self) -> None:
+        self._file.expects_write = False  # there may have been no item
+        if self._has_lost_reads():
+            raise stale_snapshot()
 
     def _run(self, sql: str) -> None:
         if sql in ("BEGIN IMMEDIATE", "BEGIN EXCLUSIVE"):

@@ -74,7 +74,7 @@ class Session:
         if self._earlier is not None:
             earlier, self._earlier = self._earlier, None
             if not earlier.is_set() and self.store.fork_count == fork_count():
-                self.runner.run(earlier.wait())
+                self.runner.run(self.store.writers.wait_for(earlier))
 
     def write_view(self) -> View:
         """Wait for the turn, and return the state that a writer must begin with."""

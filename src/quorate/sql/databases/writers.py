@@ -231,6 +231,11 @@ class Writers:
             await inherited.done.wait()
         return inherited.is_committed
 
+    async def wait_for(self, done: asyncio.Event) -> None:
+        """Wait for the commit that a ticket is `after`. That of another client ends only if the cluster is asked."""
+        self._ask_about_inherited()
+        await done.wait()
+
     def end(self, ticket: Ticket) -> None:
         """Pass the right to write to the next transaction. A second call does nothing."""
         if self._owner is ticket:
@@ -269,8 +274,7 @@ class Writers:
         """End a transaction that has written nothing. Raise Conflict unless what it has read was committed."""
         try:
             if ticket.after is not None:
-                await self._settle()
-                await ticket.after.done.wait()
+                await self.wait_for(ticket.after.done)
                 self._check(ticket)
             if not ticket.is_confirmed and (await self._pages.read_head()).tag != ticket.view.top.tag:
                 self._drop_turn()
@@ -278,8 +282,12 @@ class Writers:
         finally:
             self.end(ticket)
 
+    def has_failed_since(self, ticket: Ticket) -> bool:
+        """Return whether a commit that a transaction may have seen has failed. Any thread may call it."""
+        return ticket.failure_count != self._failure_count
+
     def _check(self, ticket: Ticket) -> None:
-        if ticket.failure_count != self._failure_count:
+        if self.has_failed_since(ticket):
             raise Conflict(_EARLIER_FAILED)
 
     async def commit(self, ticket: Ticket, changes: Changes, steps: Sequence[Step] = ()) -> Head:

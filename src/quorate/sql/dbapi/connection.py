@@ -147,6 +147,9 @@ class Connection(sqlite3.Connection):
         if self._autocommit == LEGACY_TRANSACTION_CONTROL and self.engine.in_transaction:
             self.commit()
 
+    def _after_many(self) -> None:
+        """Do nothing. It is called when `executemany` has run all its items."""
+
     def _after_script(self) -> None:
         """Note that statements have run which are not in `_reads`."""
 

@@ -251,6 +251,7 @@ class Cursor(sqlite3.Cursor):
                 rows.execute(statement.text, values).fetchall()
                 count += engine.changes()
                 values = ()
+            connection._after_many()
             self._columns = None
             self.rowcount = count if statement.changes_rows else -1
         except BaseException as error:  # noqa: BLE001
