@@ -7,6 +7,7 @@ import pytest
 
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, ReplySet, transaction
 from quorate.store.limits import PageLimits
+from quorate.store.state.open_leaves import CACHE_BYTES_PER_LEAF
 from quorate.store.state.page_audit import audit_pages
 from tests.searches import search
 
@@ -63,7 +64,8 @@ def unordered(reply):
 async def compare(kind, seed):
     rng = random.Random(f"{kind} {seed}")
     whole, steady = KeyValueStore(MemoryBase(), Limits(pages=None)), KeyValueStore(MemoryBase(), Limits(pages=TINY))
-    restless = KeyValueStore(MemoryBase(), Limits(pages=TINY, cache_bytes_max=2_000))
+    cache_bytes = rng.choice([2_000, 2_000, CACHE_BYTES_PER_LEAF - 1, 3 * CACHE_BYTES_PER_LEAF])
+    restless = KeyValueStore(MemoryBase(), Limits(pages=TINY, cache_bytes_max=cache_bytes))
     reads = [Command(0, line.replace(" k", f" {key}", 1).encode().split()) for line in CONTENT[kind] for key in "ab"]
     log, checkpoint = [], None
     for index in range(1, 250):

@@ -29,6 +29,8 @@ _TRAILING_BYTES_MAX: Final = 64 << 20
 _FEW_KEY_COUNT: Final = 500
 # With this many new keys, and this many for each page of keys, a later checkpoint would save little per key.
 _RIPE_KEY_COUNT_MIN, _RIPE_PER_PAGE = 20_000, 4
+# Changed pages of collections take little memory. But a commit of more would delay the syncs of the log.
+_RIPE_PAGE_BYTES: Final = 20 << 20
 
 
 def trailing_bytes_max(config: Config) -> int:
@@ -60,7 +62,9 @@ class StoredSizes:
         return size_bytes + min((key_count + removed_count) * PAGE_BYTES, hit_bytes + size_bytes // 4)
 
     def is_ripe(self, store: KeyValueStore) -> bool:
-        """Return whether waiting for more new keys would only cost memory, and time in a restart."""
+        """Return whether waiting for more changes would only cost memory, and time in a commit or a restart."""
+        if store.pages.dirty_bytes >= _RIPE_PAGE_BYTES:
+            return True
         return _added_count(store) >= max(_RIPE_KEY_COUNT_MIN, _RIPE_PER_PAGE * self._key_bytes // PAGE_BYTES)
 
 

@@ -4,9 +4,11 @@ import asyncio
 
 import pytest
 
+from quorate.kernel.errors import DiskFull
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
 from quorate.store.limits import PageLimits
 from quorate.store.reply import Pairs
+from quorate.store.state.open_leaves import CACHE_BYTES_PER_LEAF
 from quorate.store.state.page_audit import audit_pages
 from quorate.store.state.page_space import OWNER, PAGE
 
@@ -59,6 +61,44 @@ def test_one_change_reads_and_writes_a_few_pages(driven, kind, change):
     assert len(driven.store.pages.table) < 12
     asyncio.run(driven.store.checkpoint())
     assert 0 < sum(len(value) for key, value in driven.base.scan(b"", None) if before.get(key) != value) < 32 << 10
+
+
+def test_a_leaf_that_is_opened_during_a_failing_checkpoint_keeps_its_later_changes(drive, monkeypatch):
+    driven = drive(TINY)
+    cache = driven.store.cache
+
+    def pack_all():
+        cache.bytes_max, old = CACHE_BYTES_PER_LEAF - 1, cache.bytes_max
+        cache.trim()
+        cache.bytes_max = old
+
+    async def fail(*_args):
+        assert driven.ask("LINDEX k 20") == b"20"
+        raise DiskFull("no space")
+
+    fill(driven, "list", 40)
+    pack_all()
+    monkeypatch.setattr(driven.base, "checkpoint", fail)
+    with pytest.raises(DiskFull):
+        asyncio.run(driven.store.checkpoint())
+    driven.do("LSET k 20 new")
+    pack_all()
+    assert driven.ask("LINDEX k 20") == b"new"
+
+
+def test_leaves_in_frequent_use_take_the_place_of_those_that_were_opened_before(drive):
+    driven = drive(Limits(pages=TINY.pages, cache_bytes_max=8 * CACHE_BYTES_PER_LEAF))
+    fill(driven, "list", 400)
+    assert len(driven.store.pages.leaves.names) == 8
+
+    def cost_of_round():
+        before = driven.store.element_count
+        assert [driven.ask(f"LINDEX k {at}") for at in (100, 200, 300)] == [b"100", b"200", b"300"]
+        return driven.store.element_count - before
+
+    first, *_, last = (cost_of_round() for _ in range(50))
+    driven.store.cache.bytes_max *= 100
+    assert first > last == min(cost_of_round(), cost_of_round())
 
 
 def test_only_the_disk_limits_a_list_and_ordinary_commands_work_at_any_size(driven):

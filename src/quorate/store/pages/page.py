@@ -10,6 +10,7 @@ from quorate.store.untracked import untrack
 NUMBER_BYTES: Final = 6
 # What MessagePack adds to a key and its value, at most for all but very long ones.
 CELL_BYTES: Final = 6
+_PACKED_BYTES_MAX: Final = 16 << 10
 
 
 class Page(msgspec.Struct, array_like=True, gc=False):
@@ -66,6 +67,21 @@ class Page(msgspec.Struct, array_like=True, gc=False):
         if self.height:
             return sum(map(len, self.keys)) + (NUMBER_BYTES + 2 * CELL_BYTES) * len(self.keys)
         return self.size_bytes + CELL_BYTES * len(self.keys)
+
+    @property
+    def is_packable(self) -> bool:
+        """Whether it may become a `PackedLeaf`. Inner pages are used too often, and long values gain nothing."""
+        return not self.height and self.size_bytes <= _PACKED_BYTES_MAX
+
+
+class PackedLeaf(msgspec.Struct, gc=False):
+    """A leaf that is not in use, as the entry that a checkpoint stores. It needs a quarter of the memory."""
+
+    data: bytes
+
+    def __len__(self) -> int:
+        """A packed leaf has no elements that take memory of their own."""
+        return 0
 
 
 class PageStore(Protocol):

@@ -18,7 +18,7 @@ from quorate.store.commands.tenures import all_tenures
 from quorate.store.commands.transactions import named_keys
 from quorate.store.limits import ARGUMENT_BYTES_MAX
 from quorate.store.pages.head import Head
-from quorate.store.pages.page import NUMBER_BYTES, PageFile
+from quorate.store.pages.page import NUMBER_BYTES, PackedLeaf, PageFile
 from quorate.store.range_pages import rows
 from quorate.store.slots import place_of
 from quorate.store.state.machine import KeyValueStore
@@ -219,6 +219,7 @@ def _page_of(key: bytes) -> tuple[int, bytes]:
 def _peek(space: Space, key: bytes) -> Entry[Value] | None:
     """Return an entry without adding it to the cache, from which a move would push the keys that clients use."""
     if key in space.table:
-        return space.table[key]
+        entry = space.table[key]
+        return decode_entry(entry.value.data) if entry is not None and type(entry.value) is PackedLeaf else entry
     data = None if space.hidden.covers(key) else space.store.base.get(space.prefix + key)
     return None if data is None else decode_entry(data)

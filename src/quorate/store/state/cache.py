@@ -4,6 +4,8 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 from quorate.store.state.footprint import CLEAN_KEY_BYTES
+from quorate.store.state.open_leaves import CACHE_BYTES_PER_LEAF, OpenLeaves
+from quorate.store.untracked import untrack
 
 if TYPE_CHECKING:
     from quorate.store.state.space import Space
@@ -12,33 +14,38 @@ if TYPE_CHECKING:
 class Cache:
     """Clean values in the order in which they became clean; the oldest are evicted first."""
 
-    def __init__(self, spaces: "list[Space]", bytes_max: int) -> None:
+    def __init__(self, spaces: "list[Space]", leaves: OpenLeaves, bytes_max: int) -> None:
         self._spaces = {space.db: space for space in spaces}
+        self._leaves = leaves
         self.bytes_max = bytes_max
         # An OrderedDict, because finding the first key of a plain dict is slow after many deletions at the front.
-        self._sizes: OrderedDict[tuple[int, bytes], int] = OrderedDict()
+        self._sizes: OrderedDict[bytes, int] = OrderedDict()
+        untrack(self._sizes)
         # Approximate memory use of the clean values.
         self.clean_bytes = 0
 
     def note_clean(self, db: int, key: bytes, size_bytes: int) -> None:
         """Record that a value in the table equals the stored one; the size is that of `decoded_bytes`."""
-        cell = (db, key)
-        self.clean_bytes -= self._sizes.pop(cell, 0)
-        self._sizes[cell] = size_bytes + len(key) + CLEAN_KEY_BYTES
-        self.clean_bytes += self._sizes[cell]
+        cell = self._spaces[db].prefix + key
+        size_bytes += 2 * len(key) + CLEAN_KEY_BYTES
+        self.clean_bytes += size_bytes - self._sizes.pop(cell, 0)
+        self._sizes[cell] = size_bytes
 
     def admits(self, db: int, key: bytes, size_bytes: int) -> bool:
         """Return whether to keep a string that was just stored. Keys that were only written displace no others."""
-        return self.clean_bytes + size_bytes + len(key) + CLEAN_KEY_BYTES <= self.bytes_max or (db, key) in self._sizes
+        has_room = self.clean_bytes + size_bytes + 2 * len(key) + CLEAN_KEY_BYTES <= self.bytes_max
+        return has_room or self._spaces[db].prefix + key in self._sizes
 
     def trim(self) -> None:
-        """Evict clean values until the rest is within the limit.
+        """Evict clean values until the rest is within the limit, and pack leaves. No command may be running.
 
         Complexity: O(1) amortised over `note_clean`.
         """
+        if self._leaves.names:
+            self._leaves.trim(self.bytes_max // CACHE_BYTES_PER_LEAF)
         while self.clean_bytes > self.bytes_max:
-            (db, key), size_bytes = self._sizes.popitem(last=False)
+            cell, size_bytes = self._sizes.popitem(last=False)
             self.clean_bytes -= size_bytes
-            space = self._spaces[db]
+            space, key = self._spaces[cell[0]], cell[1:]
             if key not in space.dirty and not space.is_frozen(key):
                 space.table.pop(key, None)

@@ -6,7 +6,7 @@ They decide only when values leave the cache and when checkpoints begin, so repl
 from typing import Any, Final
 
 from quorate.store.pages.head import Head
-from quorate.store.pages.page import Page
+from quorate.store.pages.page import PackedLeaf, Page
 from quorate.store.state.streams import Stream
 from quorate.store.state.values import Entry, Hash, List, Set, SortedSet, Value, value_bytes
 
@@ -44,7 +44,9 @@ def _overhead_bytes(value: Any) -> int:
 
 def decoded_bytes(value: Value, stored_bytes: int) -> int:
     """Return the heap of a value, given the length of its encoding."""
-    return stored_bytes if type(value) is bytes else min(stored_bytes + _overhead_bytes(value), COLLECTION_BYTES_MAX)
+    if type(value) is bytes or type(value) is PackedLeaf:
+        return stored_bytes
+    return min(stored_bytes + _overhead_bytes(value), COLLECTION_BYTES_MAX)
 
 
 def changed_collection_bytes(entry: Entry[Value], last_bytes: int) -> int:
@@ -57,6 +59,8 @@ def changed_collection_bytes(entry: Entry[Value], last_bytes: int) -> int:
         # Counting the groups for every new entry would be too slow.
         overhead_bytes = 0 if last_bytes else _overhead_bytes(value)
         return min(max(last_bytes, CHANGED_KEY_BYTES + 2 * value.size_bytes + overhead_bytes), COLLECTION_BYTES_MAX)
+    if type(value) is PackedLeaf:
+        return CHANGED_KEY_BYTES + len(value.data)
     if size_bytes is None:
         if last_bytes:
             return last_bytes

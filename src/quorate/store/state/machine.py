@@ -153,7 +153,7 @@ class KeyValueStore:
         self.has_removals = False
         self.pages = PageSpace(self)
         self.all_spaces = [*self.spaces, self.pages]
-        self.cache = Cache(self.all_spaces, self.limits.cache_bytes_max)
+        self.cache = Cache(self.all_spaces, self.pages.leaves, self.limits.cache_bytes_max)
         # Flushed tables, which `tidy` frees step by step.
         self.waste: list[dict[bytes, Any]] = []
         self.sessions = Sessions(self.limits.session_count_max, on_evict=partial(note_evicted, self))
@@ -294,8 +294,7 @@ class KeyValueStore:
         finally:
             self.is_querying = False
             self.horizon_ms = self.time_ms
-            if self.cache.clean_bytes > self.cache.bytes_max:
-                self.cache.trim()
+            self.cache.trim()
 
     def run(self, command: Command) -> Reply:
         """Execute one command, ignoring its session. Internal to this package."""

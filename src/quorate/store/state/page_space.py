@@ -24,8 +24,9 @@ import msgspec
 from quorate.kernel import errors
 from quorate.store.limits import CREATED_BYTES_PER_ELEMENT, LOOKED_UP, PageLimits
 from quorate.store.pages.head import Head
-from quorate.store.pages.page import NUMBER_BYTES, Page, PageFile, PageStore
+from quorate.store.pages.page import NUMBER_BYTES, PackedLeaf, Page, PageFile, PageStore
 from quorate.store.runs import RUN_COUNT
+from quorate.store.state.open_leaves import OpenLeaves
 from quorate.store.state.ordered_keys import live_keys, prefix_end
 from quorate.store.state.space import Space
 from quorate.store.state.streams import Stream
@@ -69,6 +70,7 @@ class PageSpace(Space):
         # Heads are in entries, which the garbage collector does not see; it could never free a cycle through them.
         self.for_heads: PageStore = weakref.proxy(self)
         self._state = _State()
+        self.leaves = OpenLeaves(self)
         # Called with the name of each row that is about to change, if set.
         self.on_write: Callable[[bytes], None] | None = None
 
@@ -77,9 +79,22 @@ class PageSpace(Space):
         if data := self._text(_STATE):
             self._state = _State(*_STATE_FORMAT.unpack(data))
 
+    def peek(self, key: bytes) -> Entry[Value] | None:
+        """Return the entry of a row; a page is decoded."""
+        entry = self.table.get(key)
+        if entry is None:
+            entry = super().peek(key)
+            if entry is not None and type(entry.value) is Page and not entry.value.height:
+                self.leaves.add(key)
+        elif type(entry.value) is PackedLeaf:
+            self.leaves.open(key, entry, entry.value)
+        return entry
+
     def read(self, name: bytes) -> Page:
         """Return a page that the caller does not change."""
-        entry = self.table.get(name) or self.peek(name)
+        entry = self.table.get(name)
+        if entry is None or type(entry.value) is not Page:
+            entry = self.peek(name)
         if entry is None:
             raise errors.Corrupt(f"page {name.hex()} of a collection is missing")
         return entry.value  # type: ignore[return-value]  # `cast` is a call, and this is a hot path
@@ -87,7 +102,8 @@ class PageSpace(Space):
     def change(self, name: bytes) -> Page:
         """Return a page that the caller changes in place."""
         entry, undo = self.table.get(name), self.store.undo
-        page: Page = self.read(name) if entry is None else entry.value  # type: ignore[assignment]  # as in `read`
+        if entry is None or type(page := entry.value) is not Page:
+            page = self.read(name)
         if undo is not None and name not in undo.pages:
             page = page.copy()
             self._write(name, page)
@@ -132,6 +148,8 @@ class PageSpace(Space):
             )
 
     def _set(self, name: bytes, entry: Entry[Value] | None) -> None:
+        if entry is not None and type(entry.value) is Page and not entry.value.height:
+            self.leaves.add(name)
         if entry is not None and self.table.get(name) is None:
             self.fresh.append(name)
             if len(self.fresh) >= RUN_COUNT:

@@ -22,7 +22,7 @@ from quorate.kernel import errors
 from quorate.store.pages.head import Head
 from quorate.store.pages.lists import PagedList
 from quorate.store.pages.names import PagedHash, PagedSet
-from quorate.store.pages.page import Page, PageFile
+from quorate.store.pages.page import PackedLeaf, Page, PageFile
 from quorate.store.pages.sorted_sets import PagedSortedSet
 from quorate.store.pages.streams import PagedStream
 from quorate.store.state.streams import Stream
@@ -181,7 +181,7 @@ class SortedSet:
 
 
 Whole: TypeAlias = Hash | List | Set | SortedSet | Stream
-Value: TypeAlias = bytes | Whole | Head | Page
+Value: TypeAlias = bytes | Whole | Head | Page | PackedLeaf
 V = TypeVar("V", bound=Value)
 
 
@@ -257,6 +257,7 @@ def value_bytes(value: Value) -> int:
     """Return the total length of the strings in a value. Complexity: O(elements); O(1) in pages."""
     if isinstance(value, bytes):
         return len(value)
+    assert not isinstance(value, PackedLeaf), "a page is unpacked when it is read"
     if isinstance(value, Head | Page):
         return value.size_bytes
     if isinstance(value, Stream):
@@ -306,6 +307,8 @@ def encode_entry(entry: Entry[Value]) -> bytes:
     value = entry.value
     if type(value) is bytes:  # by far the most common type
         return _HEADER.pack(_FORMAT, entry.expires_ms, entry.version) + value
+    if type(value) is PackedLeaf:
+        return value.data
     kind = type(value)
     payload = _encode(KINDS[kind].dump(value))
     return _HEADER.pack(_FORMAT | _NUMBERS[kind], entry.expires_ms, entry.version) + payload
