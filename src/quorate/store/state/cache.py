@@ -1,7 +1,7 @@
 """Tracks clean values: those that equal the last checkpoint and can be evicted from memory."""
 
 from collections import OrderedDict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from quorate.store.state.footprint import CLEAN_KEY_BYTES
 from quorate.store.state.open_leaves import CACHE_BYTES_PER_LEAF, OpenLeaves
@@ -9,6 +9,10 @@ from quorate.store.untracked import untrack
 
 if TYPE_CHECKING:
     from quorate.store.state.space import Space
+
+# New keys that nobody reads pass through the tables, which are therefore rebuilt again and again. With more keys than
+# this, that would stop the node for tens of milliseconds.
+_WRITTEN_KEY_COUNT_MAX: Final = 30_000
 
 
 class Cache:
@@ -34,6 +38,7 @@ class Cache:
     def admits(self, db: int, key: bytes, size_bytes: int) -> bool:
         """Return whether to keep a string that was just stored. Keys that were only written displace no others."""
         has_room = self.clean_bytes + size_bytes + 2 * len(key) + CLEAN_KEY_BYTES <= self.bytes_max
+        has_room = has_room and len(self._sizes) < _WRITTEN_KEY_COUNT_MAX
         return has_room or self._spaces[db].prefix + key in self._sizes
 
     def trim(self) -> None:
