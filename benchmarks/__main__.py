@@ -58,14 +58,32 @@ def audit(rounds: int = 5, seconds: float = 1.0) -> None:
 
 
 @app.command()
-def builds(trees: list[Path], clients: int = 64, rounds: int = 7, seconds: float = 1.0) -> None:
+def builds(
+    trees: list[Path],
+    clients: int = 64,
+    rounds: int = 7,
+    seconds: float = 1.0,
+    *,
+    calls: Annotated[bool, typer.Option(help="Measure the Python client, services and the etcd port.")] = False,
+) -> None:
     """Compare the speed of clusters that run from several checkouts with that of the first."""
+    from benchmarks.build_calls import compare_calls
     from benchmarks.builds import compare_builds
     from quorate.lab.bench import BenchOptions
     from quorate.runtime import run
 
+    async def print_calls() -> None:
+        async for line in compare_calls(trees, rounds, seconds):
+            typer.echo(line)
+
+    trees = [tree.resolve() for tree in trees]
+    if missing := [tree for tree in trees if not (tree / "src" / "quorate").is_dir()]:
+        raise typer.BadParameter(f"{missing[0]} is not a checkout: it has no src/quorate")
+    if calls:
+        run(print_calls())
+        return
     options = BenchOptions(client_counts=(clients,), round_count=rounds, measure_s=seconds)
-    typer.echo("\n".join(run(compare_builds([tree.resolve() for tree in trees], options)) or []))
+    typer.echo("\n".join(run(compare_builds(trees, options)) or []))
 
 
 @app.command()

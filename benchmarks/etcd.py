@@ -50,7 +50,7 @@ class Row(NamedTuple):
     ratio: float
 
 
-async def _latencies(address: Address, method: str, depth: int, length_s: float) -> list[float]:
+async def call_times(address: Address, method: str, depth: int, length_s: float) -> list[float]:
     """Keep some calls in flight on one connection, as etcd's own client does; return the seconds of each success."""
     reader, writer = await asyncio.open_connection(*address)
     encoder, path = hpack.Encoder(), f"/etcdserverpb.KV/{method}"
@@ -94,10 +94,10 @@ async def _latencies(address: Address, method: str, depth: int, length_s: float)
 async def _measure(system: StartedSystem, method: str, depth: int, length_s: float) -> Figures:
     address = system.door((await system.leader()).node or NodeId(1))
     cpu_s, started_at = system.cpu_s(), time.monotonic()
-    latencies = await _latencies(address, method, depth, length_s)
-    count, cpu_s, elapsed_s = len(latencies), system.cpu_s() - cpu_s, time.monotonic() - started_at
+    times = await call_times(address, method, depth, length_s)
+    count, cpu_s, elapsed_s = len(times), system.cpu_s() - cpu_s, time.monotonic() - started_at
     assert count, "some calls succeed"
-    return Figures(count / elapsed_s, 1e3 * sorted(latencies)[count * 99 // 100], 1e6 * cpu_s / count)
+    return Figures(count / elapsed_s, 1e3 * sorted(times)[count * 99 // 100], 1e6 * cpu_s / count)
 
 
 async def etcd_rows(round_count: int = 5, length_s: float = 0.8, depths: Sequence[int] = (128,)) -> list[Row]:

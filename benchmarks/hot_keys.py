@@ -22,7 +22,7 @@ from quorate.runtime import run
 Write = Callable[[str], Awaitable[object]]
 """Makes one write, given the prefix of its keyspace."""
 
-_KEYSPACE = '[keyspaces.shop]\nprefix = "shop:"\nplacement = { by = "range" }\n'
+KEYSPACE = '[keyspaces.shop]\nprefix = "shop:"\nplacement = { by = "range" }\n'
 _CLIENT_COUNT = 64
 _SCRIPT = "redis.call('HINCRBY',KEYS[1],ARGV[1],1);return(1)"
 # Inline commands of which the last has an integer reply. {p} is the prefix, and {n} the number of the client.
@@ -82,18 +82,30 @@ async def _clients(stack: contextlib.AsyncExitStack, case: str, doors: list[Addr
     return [partial(increment, dbs[number % len(dbs)]) for number in range(_CLIENT_COUNT)]
 
 
-async def _measure(clients: list[Write], nodes: list[Any], prefix: str, seconds: float) -> Cost:
-    def nodes_s() -> float:
-        return float(sum(info["used_cpu_user"] + info["used_cpu_sys"] for info in [one.info("cpu") for one in nodes]))
-
+async def _repeat(clients: list[Write], prefix: str, seconds: float) -> list[int]:
     async def repeat(write: Write) -> None:
-        while (sent_ns := time.perf_counter_ns()) < began_ns + seconds * 1e9:
+        while (sent_ns := time.perf_counter_ns()) < ends_ns:
             await write(prefix)
             latencies_ns.append(time.perf_counter_ns() - sent_ns)
 
     latencies_ns: list[int] = []
-    before_s, began_ns = nodes_s(), time.perf_counter_ns()
+    ends_ns = time.perf_counter_ns() + seconds * 1e9
     await asyncio.gather(*map(repeat, clients))
+    return latencies_ns
+
+
+async def call_times(door: Address, case: str, seconds: float) -> list[float]:
+    """Return the seconds that each write of a case took in ranges."""
+    async with contextlib.AsyncExitStack() as stack:
+        return [one / 1e9 for one in await _repeat(await _clients(stack, case, [door]), "shop:", seconds)]
+
+
+async def _measure(clients: list[Write], nodes: list[Any], prefix: str, seconds: float) -> Cost:
+    def nodes_s() -> float:
+        return float(sum(info["used_cpu_user"] + info["used_cpu_sys"] for info in [one.info("cpu") for one in nodes]))
+
+    before_s, began_ns = nodes_s(), time.perf_counter_ns()
+    latencies_ns = await _repeat(clients, prefix, seconds)
     count, passed_s = len(latencies_ns), (time.perf_counter_ns() - began_ns) / 1e9
     return Cost((nodes_s() - before_s) * 1e6 / count, count / passed_s, percentile(sorted(latencies_ns), 0.99) / 1e6)
 
@@ -103,7 +115,7 @@ async def compare_hot_keys(
 ) -> list[Comparison]:
     """Measure both keyspaces in alternation, with 64 clients of the leader of three nodes, or of all nodes."""
     async with contextlib.AsyncExitStack() as stack:
-        system = await start_cluster("quorate", stack, QuorateSystem(extra=_KEYSPACE))
+        system = await start_cluster("quorate", stack, QuorateSystem(extra=KEYSPACE))
         doors, redis = [system.door(NodeId(node)) for node in (1, 2, 3)], importlib.import_module("redis")
         leader = system.door((await system.leader()).node or NodeId(1))
         nodes = [stack.enter_context(redis.from_url(f"redis://{door}")) for door in doors]
