@@ -43,13 +43,13 @@ class ExecutorCalls:
         _current.set(self)
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _trace: object) -> None:
-        await self._close(kind)
-        raise_instead_of_exit(error)
+        self._is_open = False
+        if self._ends and kind is not GeneratorExit:
+            await self._close(kind)
+        if error is not None:
+            raise_instead_of_exit(error)
 
     async def _close(self, kind: type[BaseException] | None) -> None:
-        self._is_open = False
-        if not self._ends or kind is GeneratorExit:
-            return
         task = asyncio.current_task()
         if kind is None and not (task and task.cancelling()):
             for end in list(self._ends):

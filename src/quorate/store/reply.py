@@ -100,13 +100,18 @@ PONG: Final = SimpleString("PONG")
 QUEUED: Final = SimpleString("QUEUED")
 
 
+def are_integers(replies: list[Reply]) -> bool:
+    """Return whether all replies are integers, without a call for each."""
+    return {int}.issuperset(map(type, replies))
+
+
 def reply_bytes(reply: Reply) -> int:
     """Return the approximate size of a reply, the same on every machine. Complexity: O(elements)."""
     match reply:
         case bytes():
             return len(reply)
         case list():
-            return 8 * len(reply) + sum(map(reply_bytes, reply))
+            return 8 * len(reply) + (8 * len(reply) if are_integers(reply) else sum(map(reply_bytes, reply)))
         case dict():
             return sum(reply_bytes(key) + reply_bytes(value) for key, value in reply.items())
         case ReplySet(items):

@@ -170,6 +170,30 @@ def test_stop_finishes_short_jobs_and_returns_long_ones_without_blame(fleet: Fle
     assert started == [(3, 1), (100, 1), (100, 1), (2, 1)]
 
 
+@pytest.mark.parametrize("length_s", [0, 2])
+def test_a_stop_while_many_jobs_are_started_returns_the_rest_without_blame(fleet: Fleet, length_s: int) -> None:
+    started = []
+
+    async def main(db: Client) -> None:
+        async def handle(job: Job[int]) -> None:
+            started.append((job.payload, job.attempt))
+            if len(started) == 1:
+                stops.append(asyncio.create_task(worker.stop()))
+            await asyncio.sleep(length_s)
+
+        queue, stops = db.queue("q"), []
+        await queue.put_many(range(300))
+        worker = queue.worker(concurrency=300)(handle)
+        await asyncio.sleep(5)
+        await stops[0]
+        assert 0 < (await queue.counts()).done == len(started) < 300
+        queue.worker(concurrency=300)(handle)
+        await asyncio.sleep(5)
+
+    fleet.run(main)
+    assert sorted(started) == [(number, 1) for number in range(300)]
+
+
 @pytest.mark.parametrize("outage_s", [0, 30])
 def test_an_idle_worker_is_quiet_and_prompt_also_after_an_outage(fleet: Fleet, outage_s: int) -> None:
     async def main(db: Client) -> None:

@@ -103,6 +103,8 @@ def encode_parts(reply: DoorReply, protocol: int) -> Iterator[bytes]:
         for item in items[start : start + count]:
             if type(item) is bytes and len(item) < _TABLE_COUNT:
                 out.append(BULK_HEADERS[len(item)] + item + b"\r\n")
+            elif type(item) is int:
+                out.append(b":%d\r\n" % item)
             elif type(item) in ARRAYS:
                 yield b"".join(out)
                 out.clear()

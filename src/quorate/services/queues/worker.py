@@ -40,6 +40,8 @@ Handler: TypeAlias = "Callable[[Job[Any]], Awaitable[object]]"
 
 # An idle worker still asks this often, to remove old dead letters and to notice a clock that was set back.
 _IDLE_S_MAX: Final = 30.0
+# Jobs that are started in one turn of the loop. The tasks of more would cause garbage collections.
+_START_COUNT: Final = 64
 _UNOBSERVED: Final = contextlib.nullcontext()
 _TAKEN: Final = msgspec.msgpack.Decoder(messages.TakenWithNotes)
 
@@ -313,10 +315,7 @@ class _Shift:
             self._answered = answered  # the next step gives them back, as if this reply was lost
             return
         self._is_recorded = is_recorded()  # asking for each job would take a tenth of its time
-        for delivery in taken.deliveries:
-            work = self._run_job(delivery, self._number, taken.wall_ms / 1000)
-            self._tasks[delivery.id, self._number] = asyncio.create_task(work, name="run a job")
-        await asyncio.sleep(0)  # short jobs finish now, and are reported in the next step
+        await self._start_jobs(taken.deliveries, taken.wall_ms / 1000)
         self._report_step()
         if worker.concurrency or self._tasks:
             wait_s = _IDLE_S_MAX if taken.wait_ms is None else min(taken.wait_ms / 1000, _IDLE_S_MAX)
@@ -326,6 +325,18 @@ class _Shift:
                 async with asyncio.timeout(wait_s):
                     await worker.wake.wait()
             self._is_resting = False
+
+    async def _start_jobs(self, deliveries: list[messages.Delivery], taken_at: float) -> None:
+        """Start the jobs of the last step. Short ones finish meanwhile, and are reported in the next step."""
+        loop, step = asyncio.get_running_loop(), self._number
+        for first in range(0, len(deliveries) or 1, _START_COUNT):
+            if first and not self._worker.concurrency:
+                self._outcomes += [messages.Outcome(one.id, step, "conflict") for one in deliveries[first:]]
+                return
+            for delivery in deliveries[first : first + _START_COUNT]:
+                work = self._run_job(delivery, step, taken_at)
+                self._tasks[delivery.id, step] = loop.create_task(work, name="run a job")
+            await asyncio.sleep(0)
 
     def _follow_notes(self, taken: messages.TakenWithNotes) -> None:
         for delivered, job in self._jobs.items() if taken.cancelled else ():

@@ -137,17 +137,20 @@ class Dispatch(Jobs):
 
     def _finish_bundled(self, worker: bytes, outcomes: list[Outcome]) -> Iterator[Outcome]:
         """Do what `settle` does for jobs in bundles that are done, with fewer calls. Yield the other outcomes."""
-        header, running = self.header, self.running[worker]
+        header, running, bundles, store = self.header, self.running[worker], self.bundles, self.space.store
         for outcome in outcomes:
-            job, field = self.bundles[outcome.id // ID_COUNT].get(outcome.id), outcome.id.to_bytes(8)
-            if job is None or (outcome.verdict, outcome.step, running.get(field)) != ("done", job.step, b""):
+            records = bundles[number := outcome.id // ID_COUNT]
+            job, field = records.get(outcome.id), outcome.id.to_bytes(8)
+            if job is None or outcome.verdict != "done" or outcome.step != job.step or running.get(field) != b"":
                 yield outcome
                 continue
-            del running[field]
+            del running[field], records[job.id]
+            bundles.changed[number] = None
             header.counts["running"] -= 1
             header.done_count += 1
-            self.space.store.element_count += JOB_COST
-            self.remove(job)
+            store.element_count += JOB_COST
+            if store.on_change is not None:
+                self._report_removal(job)
 
     def _first(self, seat: Seat, count: int) -> Iterator[Record]:
         """Return the first jobs that are offered to a worker."""

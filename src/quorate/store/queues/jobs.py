@@ -363,17 +363,19 @@ class Jobs:
     def remove(self, job: Record, keep_key_ms: int = 0) -> None:
         """Remove a detached job."""
         if self.bundles[number := job.id // ID_COUNT].pop(job.id, None) is not None:
-            self.bundles.changed[number], store = None, self.space.store
-            if store.on_change is not None:  # for clients that wait for its end
-                store.on_change(
-                    Change(store.revision + 1, self.space.db, b"%bjob:%d" % (self.prefix, job.id), "delete")
-                )
+            self.bundles.changed[number] = None
+            self._report_removal(job)
             return
         self._release(job, keep_key_ms)
         self.space.remove(b"%bjob:%d" % (self.prefix, job.id))
         if not job.given.payload:
             self.space.delete(self._payload_key(job))
         self._keep_blob(job, self.space.store.time_ms + BLOB_GRACE_MS)
+
+    def _report_removal(self, job: Record) -> None:
+        """Wake the clients that wait for the end of a job that had no key of its own."""
+        if (store := self.space.store).on_change is not None:
+            store.on_change(Change(store.revision + 1, self.space.db, b"%bjob:%d" % (self.prefix, job.id), "delete"))
 
     def _keep_blob(self, job: Record, expires_ms: int) -> None:
         """If a job has a large payload, set the end of its lease; 0: never. Clients collect it after that."""

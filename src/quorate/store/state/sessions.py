@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.kernel import RequestKey, marks
-from quorate.store.reply import Pairs, Reply, ReplyError, reply_bytes
+from quorate.store.reply import Pairs, Reply, ReplyError, are_integers, reply_bytes
 
 LONG_REPLY_BYTES: Final = 1_024
 """Replies of this size or more count towards `long_bytes_max`."""
@@ -27,7 +27,7 @@ _FORGOTTEN: Final = ReplyError("SESSION", "the request was applied, but its long
 def _uncounted_bytes(reply: Reply) -> int:
     """Return the size of the values of HRANDFIELD. `reply_bytes` omits them, and stored sessions depend on that."""
     if type(reply) is list:
-        return sum(map(_uncounted_bytes, reply))
+        return 0 if are_integers(reply) else sum(map(_uncounted_bytes, reply))
     return sum(len(value) for _, value in reply.items if type(value) is bytes) if type(reply) is Pairs else 0
 
 
