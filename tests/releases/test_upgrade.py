@@ -17,6 +17,7 @@ from quorate.kernel import FORMAT, seconds
 from quorate.kernel.errors import DefiniteError, OperationError, Refused
 from quorate.lab.processes import Children
 from quorate.runtime import free_address
+from quorate.services import step, workflow
 from tests.releases.shelves import Shelves
 from tests.releases.trees import ROOT, SECOND, environment_of, run_python, source_tree
 
@@ -31,6 +32,16 @@ keyspaces.shop = { database = 5, placement = { by = "range", split_at = ["r1"] }
 keyspaces.carts = { replication = { by = "leaderless" } }
 """
 SCRIPT = b"return redis.call('APPEND', KEYS[1], math.random(9) .. redis.pcall('QUORATE.FORMAT').err:len())"
+
+
+@step
+async def double(number: int) -> int:
+    return 2 * number
+
+
+@workflow
+async def doubles(count: int) -> int:
+    return sum([await double(number) for number in range(count)])
 
 
 class Cluster:
@@ -84,6 +95,26 @@ class Cluster:
         ]
         assert all(script.startswith(replies[0][0][0]) and mark == version for (script, _), (_, mark) in replies)
 
+    async def require_services(self, node):
+        """Today's client combines requests and has newer commands, which a node of either version may get."""
+
+        async def buy(number):
+            async with db.lock(f"seat-{number}"):
+                await db.queue("mails").put(number)
+            return await (await db.start(doubles, number)).result()
+
+        async with quorate.connect(f"quorate://{self.redis[node]}", timeout=60) as db:
+            mails = []
+
+            @db.queue("mails").worker(concurrency=8)
+            async def send(job):
+                mails.append(job.payload)
+
+            db.workflow_worker(doubles)
+            assert await asyncio.gather(*map(buy, range(5))) == [0, 0, 2, 6, 12]
+            await until(lambda: len(set(mails)) == 5)
+            await send.stop()
+
     async def require_no_wrong_order(self):
         """An old gateway or range ignores the direction of a scan. The client must notice that."""
         for node in (1, 2, 3):
@@ -109,6 +140,8 @@ async def roll(cluster, rollout, db, tree, *nodes):
     await cluster.serve()
     await cluster.require_equal_replicas(db)
     await cluster.require_no_wrong_order()
+    for node in (1, 2):
+        await cluster.require_services(node)
 
 
 async def require_refusal_to_finalize(cluster, db):
