@@ -18,6 +18,7 @@ class _LimitedConnection(Connection):
     """A connection with the old limits. They apply before a command enters the log, so replicas cannot differ."""
 
     __slots__ = ("_limits", "_value_bytes_max")
+    _may_skip_start = False
 
     def __init__(self, server: RespServer, connection_id: int, *, limits: Limits | None) -> None:
         super().__init__(server, connection_id)

@@ -222,14 +222,28 @@ class KeyValueStore:
         replies: list[Reply] = []
         if self.eviction.is_on and not self.eviction.make_room():
             commands = ()
+        spaces, short_bytes = self.spaces, min(LARGE_BYTES, self.limits.value_bytes_max)
         for command in commands:
-            self._command_element_count = self._created_bytes = 0
-            self._is_admitted = False
             self.element_count += LOOKED_UP
-            if self.is_expiry_behind and self.format >= 3:
-                replies.append(self._run_and_expire(command))
+            args = command.args
+            # The most frequent write needs a third of the time without the steps of `run`.
+            if (
+                len(args) == 3
+                and args[0] == b"SET"
+                and command.key is None
+                and len(args[2]) <= short_bytes
+                and 0 <= command.db < len(spaces)
+                and not (self.on_change or self.undo or self.moves.closed or self.eviction.is_on)
+                and spaces[command.db].maybe_overwrite(args[1], args[2])
+            ):
+                replies.append(OK)
             else:
-                replies.append(self.run(command) if command.key is None else self._run_once(command, command.key))
+                self._command_element_count = self._created_bytes = 0
+                self._is_admitted = False
+                if self.is_expiry_behind and self.format >= 3:
+                    replies.append(self._run_and_expire(command))
+                else:
+                    replies.append(self.run(command) if command.key is None else self._run_once(command, command.key))
             if self.element_count > self._stop_count:
                 break
         self.applied_element_count += self.element_count - start_count

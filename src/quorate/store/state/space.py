@@ -315,6 +315,23 @@ class Space:
             return
         self.note_change(key, "put")
 
+    def maybe_overwrite(self, key: bytes, value: bytes) -> bool:
+        """Do all that SET does to a string without an expiry that has already changed; return False for other keys.
+
+        The caller makes sure that the value is allowed, and that nothing observes or undoes the change.
+        """
+        entry = self.table.get(key)
+        if entry is None or entry.expires_ms or type(old := entry.value) is not bytes or key not in self.dirty:
+            return False
+        if self.frozen is not None and key in self.frozen:
+            self.encode_frozen(key)
+        store = self.store
+        entry.value, entry.size_bytes = value, None
+        entry.version = store.revision = store.revision + 1
+        if len(value) != len(old):
+            self.mark_dirty(key)
+        return True
+
     def set_expiry(self, key: bytes, expires_ms: int) -> None:
         """Change the expiry of an existing key; 0: never."""
         if self.frozen is not None and key in self.frozen:
