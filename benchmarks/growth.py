@@ -6,6 +6,7 @@ The heap is the anonymous resident memory of a process; the mapped state file is
 
 import asyncio
 import contextlib
+import os
 import re
 import shutil
 import statistics
@@ -103,7 +104,7 @@ class Cluster(QuorateSystem):
     async def step(self, label: str) -> AsyncIterator[Row]:
         """Measure a block, and report it."""
         row, term, cpu_s, started_at = Row(), await self._term(), self.cpu_s(), time.monotonic()
-        is_over = asyncio.Event()
+        is_over, stolen_s = asyncio.Event(), _stolen_s()
         probes = asyncio.create_task(self._probe(row, is_over))
         try:
             yield row
@@ -113,11 +114,13 @@ class Cluster(QuorateSystem):
             row.length_s, row.cpu_s = time.monotonic() - started_at, self.cpu_s() - cpu_s
             is_over.set()
             await probes
+        stolen_s = _stolen_s() - stolen_s
         row.election_count = await self._term() - term
         self.rows.append(row)
         self.report(
             f"{label}: {row.length_s:.1f} s, {row.cpu_s:.1f} s of CPU; heap at most {row.heap_mb:.0f} MB; another "
             f"client waited {row.wait_ms:.0f} ms, {row.error_count} errors, {row.election_count} elections"
+            + (f"; other virtual machines took {stolen_s:.1f} s" if stolen_s > 0.05 * max(1, row.length_s) else "")
         )
 
     async def _term(self) -> int:
@@ -135,6 +138,11 @@ class Cluster(QuorateSystem):
                 row.wait_ms = max(row.wait_ms, (time.monotonic() - started_at) * 1e3)
                 row.heap_mb = max(row.heap_mb, self.heap_mb())
                 await asyncio.sleep(0.01)
+
+
+def _stolen_s() -> float:
+    """Return how long the processors of this virtual machine have waited for its host."""
+    return int(Path("/proc/stat").read_text(encoding="utf-8").split()[8]) / os.sysconf("SC_CLK_TCK")
 
 
 async def _until(check: Callable[[], Awaitable[object]]) -> None:
