@@ -42,8 +42,11 @@ def encode(value: object, what: str, kind: Any = UNKNOWN, *, is_limited: bool = 
         is_limited: Whether `PAYLOAD_BYTES_MAX` applies.
     """
     try:
-        shape = _UNKNOWN if kind is UNKNOWN else shape_of(kind)
-        data = _encode_plain(value, shape) or dump(_lower(value, shape))
+        if kind is UNKNOWN and type(value) in _UNMARKED:
+            data = dump(value)
+        else:
+            shape = _UNKNOWN if kind is UNKNOWN else shape_of(kind)
+            data = _encode_plain(value, shape) or dump(_lower(value, shape))
     except (TypeError, ValueError, RecursionError) as cause:
         reason = str(cause).removeprefix("Encoding ").replace("is unsupported", "are not supported")
         raise UsageError(f"{what} cannot be stored as JSON: {reason}") from cause

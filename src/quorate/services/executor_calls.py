@@ -28,8 +28,8 @@ class ExecutorCalls:
     An attempt that succeeds is neither repeated nor handed on, so it may leave threads behind.
     """
 
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
+    def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        self._loop = loop or asyncio.get_running_loop()
         self._threads = worker_threads.get()
         # Each is done when its function has returned, or can no longer start.
         self._ends: dict[asyncio.Future[None], None] = {}

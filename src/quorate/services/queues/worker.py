@@ -241,7 +241,9 @@ class _Shift:
         self.on_stepped: Callable[[], None] | None = None
         self._is_interrupted = self._is_over = self._is_resting = self._is_recorded = False
         self.due_ms: int | None = None
-        self._collected_at = asyncio.get_running_loop().time()
+        # Asking for the running loop is a system call, which is too slow for each job.
+        self._loop = asyncio.get_running_loop()
+        self._collected_at = self._loop.time()
 
     @property
     def resting_with(self) -> list[asyncio.Task[None]] | None:
@@ -328,14 +330,14 @@ class _Shift:
 
     async def _start_jobs(self, deliveries: list[messages.Delivery], taken_at: float) -> None:
         """Start the jobs of the last step. Short ones finish meanwhile, and are reported in the next step."""
-        loop, step = asyncio.get_running_loop(), self._number
+        step = self._number
         for first in range(0, len(deliveries) or 1, _START_COUNT):
             if first and not self._worker.concurrency:
                 self._outcomes += [messages.Outcome(one.id, step, "conflict") for one in deliveries[first:]]
                 return
             for delivery in deliveries[first : first + _START_COUNT]:
                 work = self._run_job(delivery, step, taken_at)
-                self._tasks[delivery.id, step] = loop.create_task(work, name="run a job")
+                self._tasks[delivery.id, step] = self._loop.create_task(work, name="run a job")
             await asyncio.sleep(0)
 
     def _follow_notes(self, taken: messages.TakenWithNotes) -> None:
@@ -378,7 +380,7 @@ class _Shift:
                 self._keep_result(tx, delivery.id, NOT_RETURNED)  # remains only if the handler commits
             return tx
 
-        running_job.set(asyncio.current_task())
+        running_job.set(asyncio.current_task(self._loop))
         outcome = messages.Outcome(delivery.id, step, "done")
         try:
             with (
@@ -388,7 +390,8 @@ class _Shift:
                 self._db._contender() as contender,
             ):
                 is_ended = was_refused = False
-                data = await self._queue.payloads.load(delivery.payload, "the payload", is_patient=True)
+                if messages.REFERENCE.match(data := delivery.payload):
+                    data = await self._queue.payloads.load(data, "the payload", is_patient=True)
                 while not is_ended:
                     payload = decode(data, self._worker.payload_type, "the payload", find_subclasses=True)
                     job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
@@ -438,7 +441,7 @@ class _Shift:
     async def _call_handler(self, job: Job[Any]) -> object:
         """Run the handler within its time limit. The end is delayed until its threads have ended."""
         if (timeout_s := self._worker.timeout_s) is None:
-            async with ExecutorCalls():
+            async with ExecutorCalls(self._loop):
                 return await self._worker.handler(job)
         now = self._db.executor.env.clock.now
         ends_at = now() / SECOND + timeout_s
