@@ -29,8 +29,8 @@ _TRAILING_BYTES_MAX: Final = 64 << 20
 _FEW_KEY_COUNT: Final = 500
 # With this many new keys, and this many for each page of keys, a later checkpoint would save little per key.
 _RIPE_KEY_COUNT_MIN, _RIPE_PER_PAGE = 20_000, 4
-# Changed pages of collections take little memory. But a commit of more would delay the syncs of the log.
-_RIPE_PAGE_BYTES: Final = 20 << 20
+# Changed pages of collections may take little memory. But a commit of more would delay the syncs of the log.
+_RIPE_PAGE_COUNT: Final = 5_000
 
 
 def trailing_bytes_max(config: Config) -> int:
@@ -63,7 +63,7 @@ class StoredSizes:
 
     def is_ripe(self, store: KeyValueStore) -> bool:
         """Return whether waiting for more changes would only cost memory, and time in a commit or a restart."""
-        if store.pages.dirty_bytes >= _RIPE_PAGE_BYTES:
+        if len(store.pages.dirty) >= _RIPE_PAGE_COUNT:
             return True
         return _added_count(store) >= max(_RIPE_KEY_COUNT_MIN, _RIPE_PER_PAGE * self._key_bytes // PAGE_BYTES)
 

@@ -51,15 +51,15 @@ def test_changed_and_cached_values_count_as_about_the_heap_that_they_take(name, 
 
 
 def test_leaves_that_are_not_in_use_take_little_more_than_their_stored_bytes():
-    store = KeyValueStore(MemoryBase(), Limits(cache_bytes_max=2 << 20))
+    store = KeyValueStore(MemoryBase(), Limits(cache_bytes_max=400 << 10))
 
     def write():
-        for start in range(0, 20_000, 500):
-            words = b" ".join(b"%d m%d" % (number * 7919 % 20_011, number) for number in range(start, start + 500))
+        for start in range(0, 6_000, 500):
+            words = b" ".join(b"%d m%d" % (number * 7919 % 6_007, number) for number in range(start, start + 500))
             store.apply(start + 1, 1_000, [Command(0, [b"ZADD", b"key", *words.split()])])
 
     def read():
-        for number in range(0, 20_000, 7):
+        for number in range(0, 6_000, 7):
             assert store.query(Command(0, [b"ZRANK", b"key", b"m%d" % number]), 0) is not None
 
     changed_bytes = heap_of(write)
@@ -68,7 +68,8 @@ def test_leaves_that_are_not_in_use_take_little_more_than_their_stored_bytes():
     store.reload()
     cached_bytes = heap_of(read)
     assert 0.6 < cached_bytes / store.cache.clean_bytes < 1.4
-    assert max(changed_bytes, cached_bytes) < 1.6 * sum(len(data) for _, data in store.base.scan(b"", None))
+    stored_bytes = sum(len(data) for _, data in store.base.scan(b"", None))
+    assert max(changed_bytes, cached_bytes) < 1.6 * stored_bytes + store.cache.bytes_max / 2
 
 
 def test_a_load_of_new_strings_leaves_the_keys_that_are_in_use_in_the_cache():

@@ -1,8 +1,8 @@
 """The leaves of paged collections that are decoded. All other leaves in memory are packed, changed or not.
 
-A decoded leaf is hundreds of objects. If they stay until a checkpoint, they crowd out other pages, and have left the
-processor's cache when they are encoded and freed. So once there are too many, those that were opened last are packed
-first. Now and then it is the oldest one, so that leaves in frequent use take the place of others.
+A decoded leaf is hundreds of objects, which take four times its stored size. Once there are too many such leaves, those
+that were opened last are packed first, because their objects are still in the processor's cache. Now and then it is the
+oldest one, so that leaves in frequent use take the place of others.
 """
 
 from collections import OrderedDict
@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.store.limits import LOADED_BYTES_PER_ELEMENT
 from quorate.store.pages.page import PackedLeaf, Page
+from quorate.store.state.footprint import CHANGED_KEY_BYTES, decoded_bytes
 from quorate.store.state.values import Entry, Value, decode_entry, encode_entry
 
 if TYPE_CHECKING:
     from quorate.store.state.space import Space
 
-CACHE_BYTES_PER_LEAF: Final = 256 << 10
-"""One leaf may be open for this much of the cache. It takes about a sixteenth of that, which is not always counted."""
+CACHE_BYTES_PER_LEAF: Final = 24 << 10
+"""One leaf may be open for this much of the cache. It takes about half of that."""
 _OLDEST_INTERVAL: Final = 16
 
 
@@ -40,6 +41,7 @@ class OpenLeaves:
         space.store.element_count += len(packed.data) // LOADED_BYTES_PER_ELEMENT
         # A frozen leaf is dirty again if its checkpoint fails.
         self.names[name] = None if name in space.dirty or space.is_frozen(name) else packed
+        self._recount(name, entry.value, len(packed.data))
 
     def trim(self, count_max: int) -> None:
         """Pack leaves until at most this many are open. No command may be running."""
@@ -50,7 +52,13 @@ class OpenLeaves:
             entry = space.table.get(name)
             if entry is not None and type(entry.value) is Page and entry.value.is_packable:
                 entry.value = packed = PackedLeaf(encode_entry(entry)) if packed is None else packed
-                if name in space.dirty:
-                    space.mark_dirty(name)
-                elif not space.is_frozen(name):
-                    space.store.cache.note_clean(space.db, name, len(packed.data))
+                self._recount(name, packed, len(packed.data))
+
+    def _recount(self, name: bytes, value: Value, stored_bytes: int) -> None:
+        space, size_bytes = self._space, decoded_bytes(value, stored_bytes)
+        if name in space.dirty:
+            size_bytes += CHANGED_KEY_BYTES + stored_bytes * (type(value) is Page)  # a checkpoint encodes a copy
+            space.dirty_bytes += size_bytes - space.dirty[name]
+            space.dirty[name] = size_bytes
+        elif not space.is_frozen(name):
+            space.store.cache.note_clean(space.db, name, size_bytes)
