@@ -44,6 +44,14 @@ def test_the_short_path_of_set_changes_nothing(seed):
     asyncio.run(compare(seed))
 
 
+def test_a_change_that_has_no_revision_yet_shares_that_of_the_next_set():
+    store = KeyValueStore(MemoryBase())
+    store.apply(1, 1, [Command(0, [b"SET", b"k", b"v"])])
+    store.spaces[0].put(b"other", b"v")
+    store.proceed([Command(0, [b"SET", b"k", b"w"]), Command(0, [b"DEL", b"missing"])])
+    assert store.revision == 2
+
+
 def test_a_longer_value_counts_as_more_memory():
     store = KeyValueStore(MemoryBase())
     store.apply(1, 1, [Command(0, [b"SET", b"k", value]) for value in (b"v", bytes(10_000))])

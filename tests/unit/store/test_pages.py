@@ -101,6 +101,21 @@ def test_leaves_in_frequent_use_take_the_place_of_those_that_were_opened_before(
     assert first > last == min(cost_of_round(), cost_of_round())
 
 
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_leaves_that_have_left_the_memory_make_room_for_others(driven, is_deleted):
+    fill(driven, "hash", 3_000)
+    asyncio.run(driven.store.checkpoint())
+    cache, pages = driven.store.cache, driven.store.pages
+    assert len(pages.leaves.names) > 20
+    if is_deleted:
+        driven.do("DEL k")
+        sweep(driven)
+    else:
+        cache.note_clean(0, b"other", cache.bytes_max)
+        cache.trim()
+    assert not pages.leaves.names
+
+
 def test_only_the_disk_limits_a_list_and_ordinary_commands_work_at_any_size(driven):
     for _ in range(40):
         length = driven.send(Command(0, [b"RPUSH", b"k", *[b"x"] * 30_000]))

@@ -55,9 +55,10 @@ class OpenLeaves:
                 self._recount(name, packed, len(packed.data))
 
     def _recount(self, name: bytes, value: Value, stored_bytes: int) -> None:
-        space, size_bytes = self._space, decoded_bytes(value, stored_bytes)
+        # An open leaf keeps its packed form, or a checkpoint will encode one.
+        space, size_bytes = self._space, decoded_bytes(value, stored_bytes) + stored_bytes * (type(value) is Page)
         if name in space.dirty:
-            size_bytes += CHANGED_KEY_BYTES + stored_bytes * (type(value) is Page)  # a checkpoint encodes a copy
+            size_bytes += CHANGED_KEY_BYTES
             space.dirty_bytes += size_bytes - space.dirty[name]
             space.dirty[name] = size_bytes
         elif not space.is_frozen(name):

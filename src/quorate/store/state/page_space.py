@@ -150,6 +150,8 @@ class PageSpace(Space):
     def _set(self, name: bytes, entry: Entry[Value] | None) -> None:
         if entry is not None and type(entry.value) is Page and not entry.value.height:
             self.leaves.add(name)
+        elif entry is None:
+            self.leaves.names.pop(name, None)
         if entry is not None and self.table.get(name) is None:
             self.fresh.append(name)
             if len(self.fresh) >= RUN_COUNT:

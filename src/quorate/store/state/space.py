@@ -318,7 +318,8 @@ class Space:
     def maybe_overwrite(self, key: bytes, value: bytes) -> bool:
         """Do all that SET does to a string without an expiry that has already changed; return False for other keys.
 
-        The caller makes sure that the value is allowed, and that nothing observes or undoes the change.
+        It ends the command too, because replicas that take the long way must get the same revisions. The caller makes
+        sure that the value is allowed, and that nothing observes or undoes the change.
         """
         entry = self.table.get(key)
         if entry is None or entry.expires_ms or type(old := entry.value) is not bytes or key not in self.dirty:
@@ -326,7 +327,7 @@ class Space:
         if self.frozen is not None and key in self.frozen:
             self.encode_frozen(key)
         store = self.store
-        entry.value, entry.size_bytes = value, None
+        entry.value, entry.size_bytes, store.is_changed = value, None, False
         entry.version = store.revision = store.revision + 1
         if len(value) != len(old):
             self.mark_dirty(key)
