@@ -10,7 +10,7 @@ from quorate.store.untracked import untrack
 if TYPE_CHECKING:
     from quorate.store.state.space import Space
 
-# New keys that nobody reads pass through the tables, which are therefore rebuilt again and again. With more keys than
+# New keys that are not read pass through the tables, which are therefore rebuilt again and again. With more keys than
 # this, that would stop the node for tens of milliseconds.
 _WRITTEN_KEY_COUNT_MAX: Final = 30_000
 
