@@ -9,6 +9,7 @@ from quorate.store import Command, KeyValueStore, Limits, MemoryBase, transactio
 
 SHAPES = ["SET k v"] * 8 + ["SET k v PX 5", "SET k v KEEPTTL", "PERSIST k", "DEL k", "APPEND k v", "RPUSH k v"]
 SHAPES += ["RENAME k k", "COPY k k REPLACE", "QUORATE.GET k", "FLUSHDB"]
+SHAPES += ["SET k 9", "SET k 99 PX 5"] * 2 + ["INCR k", "DECRBY k 95", "INCRBYFLOAT k 1"] * 3
 
 
 def draw(rng):
@@ -40,7 +41,7 @@ async def compare(seed):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_short_path_of_set_changes_nothing(seed):
+def test_the_short_paths_change_nothing(seed):
     asyncio.run(compare(seed))
 
 

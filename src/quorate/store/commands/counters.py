@@ -22,7 +22,7 @@ def _add(space: Space, args: list[bytes], *, sign: int) -> Reply:
     value = delta if entry is None else integer(entry.value) + delta
     if not INT_MIN <= value <= INT_MAX:
         raise CommandError("ERR", "increment or decrement would overflow")
-    space.put(args[1], b"%d" % value, None)
+    space.rewrite(args[1], entry, b"%d" % value)
     return value
 
 
@@ -31,5 +31,5 @@ def _incrbyfloat(space: Space, args: list[bytes]) -> Reply:
     entry = space.find_as(args[1], bytes)
     old = extended(b"0" if entry is None else entry.value)
     value = printed(add(old, extended(args[2])))
-    space.put(args[1], value, None)
+    space.rewrite(args[1], entry, value)
     return value

@@ -315,6 +315,17 @@ class Space:
             return
         self.note_change(key, "put")
 
+    def rewrite(self, key: bytes, entry: Entry[bytes] | None, value: bytes) -> None:
+        """Set a string and keep its expiry. The entry is what `find_as` has just returned for the key."""
+        store = self.store
+        if entry is None or self.frozen is not None or self.ledger is not None or store.undo or store.on_change:
+            self.put(key, value, None)
+            return
+        is_counted = len(value) == len(entry.value) and key in self.dirty
+        entry.value, entry.version, entry.size_bytes, store.is_changed = value, store.revision + 1, None, True
+        if not is_counted:
+            self.mark_dirty(key)
+
     def maybe_overwrite(self, key: bytes, value: bytes) -> bool:
         """Do all that SET does to a string without an expiry that has already changed; return False for other keys.
 
