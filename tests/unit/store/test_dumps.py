@@ -1,5 +1,7 @@
 """DUMP, RESTORE, the commands for pieces, and the two formats of HyperLogLogs."""
 
+from math import nan
+
 import msgspec
 import pytest
 
@@ -75,6 +77,18 @@ def test_a_piece_that_is_refused_halfway_changes_nothing(drive, whole_count_max)
     assert load(driven, b"APPEND", b"list", [b"x"]).code == "WRONGTYPE"
     assert load(driven, b"APPEND", b"stream", STREAM[1:]) == 1
     assert elements(driven) == STREAM
+
+
+@pytest.mark.parametrize("whole_count_max", [0, 512])
+@pytest.mark.parametrize(("last", "words"), [((b"a", 3.0), "twice"), ((b"b", 3.0), "twice"), ((b"c", nan), "number")])
+def test_a_refused_piece_of_a_sorted_set_changes_nothing(drive, whole_count_max, last, words):
+    driven = drive(Limits(pages=PageLimits(whole_count_max=whole_count_max)))
+    first = [(b"z", 0.0), (b"a", 1.0)]
+    assert load(driven, b"NEW", b"zset", first) == 1
+    assert words in load(driven, b"APPEND", b"zset", [(b"b", 2.0), last]).text
+    assert [elements(driven), driven.do("ZSCORE k b")] == [first, None]
+    assert load(driven, b"APPEND", b"zset", [(b"b", 2.0)]) == 1
+    assert elements(driven) == [*first, (b"b", 2.0)]
 
 
 def test_an_upgraded_store_keeps_one_kind_of_hyperloglog(drive):

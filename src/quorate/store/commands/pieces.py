@@ -4,6 +4,7 @@ A piece is a run of elements that is small enough for one request. A position co
 """
 
 from collections.abc import Iterable, Iterator
+from contextlib import nullcontext
 from itertools import groupby, islice
 from math import isnan
 from typing import Any, Final, cast
@@ -30,6 +31,7 @@ command = family("keyspace", Where.ORDERED)
 
 # A reply of QUORATE.PIECES ends with the element that exceeds one of them.
 _READ_COUNT_MAX, _READ_BYTES_MAX = 4_000, 2 << 20
+_TWICE: Final = "has a field or member twice"
 _COLLECTIONS: Final[dict[str, Any]] = {"list": List, "set": Set, "hash": Hash, "zset": SortedSet, "stream": Stream}
 
 
@@ -179,7 +181,7 @@ def _add_record(space: Space, stream: Any, record: Any) -> None:
 
 
 def _extend(space: Space, value: Any, elements: list[Any]) -> None:
-    """Add elements to a collection. If it raises, the collection may have some of them."""
+    """Add elements to a collection. If it raises, it may have some of them, unless it is a paged sorted set."""
     kind, count = kind_of(value), len(value) + len(elements)
     if kind == "stream":
         for record_type, records in groupby(elements, type):
@@ -204,10 +206,11 @@ def _extend(space: Space, value: Any, elements: list[Any]) -> None:
         scores = dict(elements)
         _require(not any(map(isnan, scores.values())), "has a score that is not a number")
         if isinstance(value, PagedSortedSet):
-            value.update(scores, {member: value.scores.get(member) for member in scores})
+            _require(len(scores) == len(elements) and not any(map(value.__contains__, scores)), _TWICE)
+            value.update(scores, dict.fromkeys(scores))
         else:
             value.extend((score, member) for member, score in scores.items())
-    _require(len(value) == count, "has a field or member twice")
+    _require(len(value) == count, _TWICE)
 
 
 def _pay_for(space: Space, elements: list[Any]) -> None:
@@ -236,7 +239,8 @@ def put_built(space: Space, key: bytes, value: Any, expires_ms: int) -> None:
 def _append(space: Space, key: bytes, kind: str, elements: list[Any], expires_ms: int) -> None:
     _require(kind != "string", "is a string, to which nothing can be added")
     _pay_for(space, elements)
-    with Undo(space.store):
+    # An undo log copies each leaf that changes, and the members of a sorted set are scattered over all of them.
+    with nullcontext() if kind == "zset" else Undo(space.store):
         value = space.mutable(key, _COLLECTIONS[kind])
         check_growth(space, key, sum(map(rdb.element_bytes, elements)))
         if isinstance(value, Head):
