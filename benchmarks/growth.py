@@ -36,6 +36,8 @@ class Row:
     length_s: float = 0
     cpu_s: float = 0
     wait_ms: float = 0
+    # What other virtual machines took from all cores during that wait.
+    wait_stolen_ms: float = 0
     heap_mb: float = 0
     error_count: int = 0
     election_count: int = 0
@@ -117,10 +119,11 @@ class Cluster(QuorateSystem):
         stolen_s = _stolen_s() - stolen_s
         row.election_count = await self._term() - term
         self.rows.append(row)
+        theft = f"; other virtual machines took {stolen_s:.1f} s, {row.wait_stolen_ms:.0f} ms of it in that wait"
         self.report(
             f"{label}: {row.length_s:.1f} s, {row.cpu_s:.1f} s of CPU; heap at most {row.heap_mb:.0f} MB; another "
             f"client waited {row.wait_ms:.0f} ms, {row.error_count} errors, {row.election_count} elections"
-            + (f"; other virtual machines took {stolen_s:.1f} s" if stolen_s > 0.05 * max(1, row.length_s) else "")
+            + (theft if stolen_s > 0.05 * max(1, row.length_s) or row.wait_stolen_ms > max(10, row.wait_ms / 4) else "")
         )
 
     async def _term(self) -> int:
@@ -130,12 +133,13 @@ class Cluster(QuorateSystem):
     async def _probe(self, row: Row, is_over: asyncio.Event) -> None:
         async with self._connect(_NODES[1]) as client:
             while not is_over.is_set():
-                started_at = time.monotonic()
+                started_at, stolen_s = time.monotonic(), _stolen_s()
                 try:
                     await client.command("SET", "probe", 1)
                 except errors.OperationError:
                     row.error_count += 1
-                row.wait_ms = max(row.wait_ms, (time.monotonic() - started_at) * 1e3)
+                if (wait_ms := (time.monotonic() - started_at) * 1e3) > row.wait_ms:
+                    row.wait_ms, row.wait_stolen_ms = wait_ms, (_stolen_s() - stolen_s) * 1e3
                 row.heap_mb = max(row.heap_mb, self.heap_mb())
                 await asyncio.sleep(0.01)
 
