@@ -1,7 +1,9 @@
 """Large collections in ranges: replies, rounds, removal of pages, feeds, backups and damaged rows."""
 
 import asyncio
+import gc
 import random
+from functools import reduce
 from pathlib import Path
 
 import msgspec
@@ -19,6 +21,8 @@ from quorate.server.ranges import page_sweeper
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, range_calls, transaction
 from quorate.store.limits import PageLimits
 from quorate.store.range_pages import plain, rows
+from quorate.store.range_pages.probe import Probe
+from quorate.store.range_pages.snapshot import Snapshot
 from tests.sim.test_ranges import Bed, simulated
 
 EXPORT = Path(__file__).parents[1] / "releases" / "export-with-pages-3.bin"
@@ -83,7 +87,8 @@ def test_rounds_follow_the_depth_and_pages_follow_the_elements() -> None:
         f"ZADD z {words(40, '7 w{0}', 70)}": (7, 120), "ZRANGEBYSCORE z 100 900": (7, 90), "ZPOPMIN z 50": (9, 90),
         "SRANDMEMBER s 40": (3, 60), "SPOP s 60": (6, 200), "SINTERCARD 2 s s": (7, 400), "LRANGE l 900 1900": (3, 80),
         "LPOS l w2999": (9, 220), "LTRIM l 1000 2000": (5, 16), "XREADGROUP GROUP g c COUNT 500 STREAMS x >": (9, 80),
-        f"XACK x g {words(200, '1-{0}', 2)}": (9, 140), "DEL h z s": (0, 0),
+        f"XACK x g {words(200, '1-{0}', 2)}": (9, 140),
+        "XPENDING x g - + 500 c": (7, 90), "COPY z y": (5, 600), "COPY x y REPLACE": (4, 220), "DEL h z s": (0, 0),
     }  # fmt: skip
     costs = {}
     for line in bounds:
@@ -93,6 +98,37 @@ def test_rounds_follow_the_depth_and_pages_follow_the_elements() -> None:
     assert len(table.writes) == 6
     assert table.run(*["LPOP l"] * 256)[-1] == b"w1255"
     assert table.fetch_count <= 12
+
+
+@pytest.mark.parametrize(
+    ("body", "total", "fetch_count_max", "row_count_max"),
+    [
+        ("n = n + get(i)", 5150, 9, 120),
+        ("n = get(n * 37 % 2900)", None, 30, 300),  # each field depends on the last reply
+    ],
+)
+def test_a_script_is_not_run_again_for_each_page(body, total, fetch_count_max, row_count_max, caplog) -> None:
+    table = Table(PageLimits(whole_count_max=16, cell_count_max=32))
+    table.run("HSET h " + " ".join(f"{number} {number + 1}" for number in range(3000)))
+    source = "local function get(f) return tonumber(redis.call('HGET', KEYS[1], f)) end "
+    source += f"local n = 0 for i = 1, 100 do {body} end redis.call('HSET', KEYS[1], 'n', n) return n"
+    total = total or reduce(lambda number, _: number * 37 % 2900 + 1, range(100), 0)
+    assert table.run([b"EVAL", source.encode(), b"1", b"h"]) == [total]
+    assert table.fetch_count <= fetch_count_max and table.row_count <= row_count_max
+    assert table.run("HGET h n", "HLEN h") == [b"%d" % total, 3001]
+    assert not caplog.records
+
+
+def test_the_pages_of_a_request_are_freed_without_the_garbage_collector() -> None:
+    table = Table(TINY_PAGES)
+    table.run(f"ZADD z {words(100, '{0} w{0}')}")
+    gc.collect()
+    gc.disable()
+    try:
+        table.run("COPY z y", [b"EVAL", b"return redis.call('ZRANGE', KEYS[1], 0, -1)", b"1", b"z"])
+        assert not [one for one in gc.get_objects(0) if type(one) in (Snapshot, Probe)]
+    finally:
+        gc.enable()
 
 
 def test_old_values_stay_whole_until_the_upgrade_is_finalized_and_they_are_written() -> None:

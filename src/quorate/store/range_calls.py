@@ -1,6 +1,7 @@
 """Redis commands over ranges: a gateway reads their keys, runs the usual handlers, and commits the changes."""
 
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import replace
 from functools import cache, partial
 from itertools import filterfalse
@@ -77,6 +78,11 @@ WITH_VERSIONS: Final = (b"QUORATE.VERSIONS", b"QUORATE.GET", b"QUORATE.PUT", b"Q
 """The commands that return or compare versions. The version of a key in ranges is the time of its last commit."""
 UNCOMMITTED: Final = 1 << 61
 """Versions from this one on stand for the time of the commit that is being made; see `dated`."""
+# A guess can keep a script in a loop until its limit. So scripts are probed only once they have missed this many pages,
+# and again whenever that number has doubled.
+_SCRIPT_MISS_COUNT: Final = 4
+# Each round runs the calls again. Calls that need more rounds than this get the siblings of their pages too.
+_EXACT_ROUND_COUNT: Final = 16
 _LISTINGS: Final = (b"SCAN", b"KEYS", b"DBSIZE", b"QUORATE.SCAN", b"FLUSHDB")
 _OTHER_DATABASE: Final = "it reaches into another database; read the value, and write it there"
 _PATTERNS: Final = "BY and GET read keys that the command does not name; sort without them, then use MGET"
@@ -265,7 +271,18 @@ class _Store(KeyValueStore):
         for key in list(space.table):
             space.find(key)  # deletes it if it has expired, so it cannot return on a node with a slower clock
 
+    def close(self) -> None:
+        """Free the values now. The garbage collector does not see their size, and may leave these cycles for long."""
+        vars(self.pages).clear()
+        vars(self).clear()
+
     def run(self, command: Command) -> Reply:
+        if self.probe is not None:
+            self.args = command.args
+            if range_scripts.is_script(command.args):
+                self.probe.has_met_script = True
+                self.declared_keys = range_scripts.DeclaredKeys(self._keyspace, command.args)
+            return self.probe.run(partial(COMMANDS[command.args[0]].handler, self.spaces[0], command.args))
         if command.args[0] == phantoms.COMMAND and len(command.args) > 2:
             return phantoms.compare(command.args, (key for key in self.times if self.spaces[0].find(key) is not None))
         if not range_scripts.is_script(command.args):
@@ -292,15 +309,19 @@ async def fetch_and_run(calls: Sequence[Call], read: Rows, setting: Setting, fet
         Refused, TooLarge: see `Snapshot.fetch`.
     """
     heads = {key: head for key, _time, value in read.rows if (head := rows.head_in(value)) is not None}
-    snapshot = Snapshot(heads)
-    while heads and (wanted := _probe(calls, read, setting, snapshot)):
-        await snapshot.fetch(wanted, fetch)
+    snapshot, is_probing = Snapshot(heads), bool(heads)
+    round_count = miss_count = 0
     while True:
-        try:
-            return _run(calls, read, setting, snapshot)
-        except MissingRowError as missing:
-            wanted = snapshot.around(missing.name)
-        await snapshot.fetch(wanted, fetch)
+        wanted = _probe(calls, read, setting, snapshot, has_scripts=miss_count > 0) if is_probing else []
+        if not wanted:
+            try:
+                return _run(calls, read, setting, snapshot)
+            except MissingRowError as missing:
+                wanted = snapshot.around(missing.name)
+            miss_count += 1
+            is_probing = miss_count >= _SCRIPT_MISS_COUNT and miss_count.bit_count() == 1
+        await snapshot.fetch([*wanted, *snapshot.siblings(wanted if round_count >= _EXACT_ROUND_COUNT else ())], fetch)
+        round_count += 1
 
 
 def run_calls(calls: Sequence[Call], read: Rows, prefix: bytes, *, seed: int, now_ms: int) -> Outcome:
@@ -308,22 +329,26 @@ def run_calls(calls: Sequence[Call], read: Rows, prefix: bytes, *, seed: int, no
     return _run(calls, read, Setting(prefix, seed, now_ms), Snapshot({}))
 
 
-def _probe(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot) -> list[bytes]:
+def _probe(
+    calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot, *, has_scripts: bool
+) -> list[bytes]:
     """Return the names of rows that the calls will probably need next."""
-    store = _Store(read, setting, snapshot, is_probing=True)
-    probe = store.probe
-    assert probe is not None, "the store is probing"
-    for number, call in enumerate(calls):
-        store.reset_cost()
-        store.place = (number, 0)
-        for args in filterfalse(range_scripts.is_script, call.commands):  # a guess could send a script anywhere
-            store.args = args
-            probe.run(partial(COMMANDS[args[0]].handler, store.spaces[0], args))
-    return list(probe.wanted)
+    with closing(_Store(read, setting, snapshot, is_probing=True)) as store:
+        for number, call in enumerate(calls):
+            store.reset_cost()
+            store.place = (number, 0)
+            for args in call.commands if has_scripts else filterfalse(range_scripts.is_script, call.commands):
+                store.run(Command(0, args))
+        assert store.probe is not None, "the store is probing"
+        return list(store.probe.wanted)
 
 
 def _run(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot) -> Outcome:
-    store, prefix = _Store(read, setting, snapshot), setting.prefix
+    with closing(_Store(read, setting, snapshot)) as store:
+        return _run_in(store, calls, setting.prefix)
+
+
+def _run_in(store: _Store, calls: Sequence[Call], prefix: bytes) -> Outcome:
     space = store.spaces[0]
     replies: list[Reply] = []
     for number, call in enumerate(calls):

@@ -53,6 +53,7 @@ from quorate.protocols.transactions import (
     born_at,
     split_expiry,
 )
+from quorate.replication import TURN_TIME
 from quorate.server.ranges.call_reads import read_for
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
@@ -413,7 +414,13 @@ class Clients:
             self._prefix, seed, now_ms, ahead_ms, self._format, self._shared.page_limits, self._name, scripts
         )
 
+        paused_at = self._shared.now()
+
         async def fetch(keys: list[bytes]) -> list[Row]:
+            nonlocal paused_at
+            if self._shared.now() > paused_at + TURN_TIME:  # a read of this node's own ranges does not yield
+                await asyncio.sleep(0)
+                paused_at = self._shared.now()
             return (await self.gateway.get(Get(keys, read.at))).rows
 
         replies, writes = await range_calls.fetch_and_run(calls, read, setting, fetch)

@@ -83,10 +83,7 @@ class PagedHash(Names):
     """Stands in for `Hash`."""
 
     def __getitem__(self, field: bytes) -> bytes:
-        value = self.get(field)
-        if value is None:
-            raise KeyError(field)
-        return value
+        return self.names.value_of(key_of(field))
 
     def get(self, field: bytes, default: bytes | None = None) -> bytes | None:
         """Return the value of a field."""

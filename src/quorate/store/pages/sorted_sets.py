@@ -72,10 +72,7 @@ class Scores:
         return self._tree.get(key_of(member)) is not None
 
     def __getitem__(self, member: bytes) -> float:
-        score = self.get(member)
-        if score is None:
-            raise KeyError(member)
-        return score
+        return _score(self._tree.value_of(key_of(member)))
 
     def get(self, member: bytes) -> float | None:
         """Return the score of a member, or None."""

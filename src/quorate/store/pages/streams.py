@@ -53,10 +53,7 @@ class Owners:
         return self._tree.get(_ID.pack(*entry_id)) is not None
 
     def __getitem__(self, entry_id: EntryId) -> bytes:
-        data = self._tree.get(_ID.pack(*entry_id))
-        if data is None:
-            raise KeyError(entry_id)
-        return data[_DELIVERY.size :]
+        return self._tree.value_of(_ID.pack(*entry_id))[_DELIVERY.size :]
 
     def peekitem(self, position: int) -> tuple[EntryId, bytes]:
         """Return the ID and the consumer at a position."""
@@ -159,9 +156,7 @@ class PagedGroup(msgspec.Struct, array_like=True):
 
     def delivery(self, entry_id: EntryId) -> Delivery:
         """Return the last delivery of a pending entry."""
-        data = self.deliveries.get(_ID.pack(*entry_id))
-        assert data is not None, "the entry is pending"
-        return Delivery(*_DELIVERY.unpack_from(data))
+        return Delivery(*_DELIVERY.unpack_from(self.deliveries.value_of(_ID.pack(*entry_id))))
 
     def assign(self, entry_id: EntryId, name: bytes, delivery: Delivery) -> None:
         """Make an entry pending for an existing consumer, and for no other."""

@@ -65,6 +65,13 @@ class Tree(msgspec.Struct, array_like=True, dict=True):
         index = bisect_left(page.keys, key)
         return page.values[index] if index < page.count and page.keys[index] == key else None
 
+    def value_of(self, key: bytes) -> bytes:
+        """Return the value of a key that exists; else raise KeyError."""
+        value = self.get(key)
+        if value is None:
+            raise KeyError(key)
+        return value
+
     def rank(self, key: bytes) -> int:
         """Return the number of lower keys."""
         if not self.root:

@@ -1,8 +1,8 @@
 """Finds the pages that commands will need, so that a gateway fetches each level of the trees with one round.
 
 The commands run on trees that never change. Where a page is missing, such a tree notes it and returns a guess, so the
-command goes on to its other elements. The replies are thrown away. A wrong guess costs only time: the real run stops at
-any page that is still missing.
+command goes on to its other elements. Only scripts see the replies. A wrong guess costs only time: the real run stops
+at any page that is still missing.
 """
 
 from bisect import bisect_right
@@ -17,12 +17,15 @@ from quorate.store.pages.head import Head
 from quorate.store.pages.streams import PagedStream
 from quorate.store.pages.tree import Tree
 from quorate.store.range_pages.snapshot import MissingRowError, Snapshot
+from quorate.store.reply import CommandError, Reply
 from quorate.store.state.machine import KeyValueStore
 
 _AHEAD_BYTES_MAX: Final = 32 << 20
 _AHEAD_FACTOR: Final = 8
 # As long as the ID of a stream entry, and as a delivery.
 _GUESS: Final = (bytes(16), bytes(16))
+# A script often computes with what it reads, and would stop at a nil. This is valid as a number and as a stored score.
+_SCRIPT_GUESS: Final = b"1" * 16
 
 
 class Probe:
@@ -33,6 +36,7 @@ class Probe:
         self.pages = snapshot.pages
         # Whether the current command has got a rank that is a guess, so that its positions have no meaning.
         self.is_lost = False
+        self.has_met_script = False
         # Elements that the commands remove from each leaf.
         self.removed: Counter[bytes] = Counter()
         self._store = store
@@ -49,15 +53,18 @@ class Probe:
                     probed.attach(self)
                     setattr(holder, field, probed)
 
-    def run(self, command: Callable[[], object]) -> None:
-        """Run the next command."""
+    def run(self, command: Callable[[], Reply]) -> Reply:
+        """Run the next command, and return a guess of its reply."""
         self.is_lost, self._start_count = False, self._store.element_count
         try:
-            command()
+            return command()
         except MissingRowError as missing:
             self.wanted[missing.name] = None
+        except CommandError as refused:
+            return refused.reply
         except Exception:  # noqa: BLE001  (a guess can cause any error; the real run reports the true ones)
-            return
+            return None
+        return None
 
     @property
     def paid_count(self) -> int:
@@ -92,7 +99,14 @@ class _ProbedTree(Tree):
             return super().get(key)
         except MissingRowError as missing:
             self.probe.wanted[missing.name] = None
-            return None
+            return _SCRIPT_GUESS if self.probe.has_met_script else None
+
+    def value_of(self, key: bytes) -> bytes:
+        return self.get(key) or _GUESS[1]
+
+    def numbers(self) -> Iterator[bytes]:
+        self._want(0, self.count)
+        return iter(())
 
     def rank(self, key: bytes) -> int:
         try:

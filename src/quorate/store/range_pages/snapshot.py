@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, TypeAlias
 from quorate.kernel.errors import Refused, TooLarge
 from quorate.protocols.transactions import RESERVED, STRING, Row
 from quorate.store.pages.head import Head
-from quorate.store.pages.page import NUMBER_BYTES, Page
+from quorate.store.pages.page import CELL_BYTES, NUMBER_BYTES, Page
 from quorate.store.range_pages import rows
 from quorate.store.reply import printable
 from quorate.store.state.space import NeedsLogError
@@ -20,6 +20,7 @@ Read: TypeAlias = Callable[[list[bytes]], Awaitable[list[Row]]]
 
 _READ_ROW_COUNT: Final = 256
 _BYTES_MAX: Final = 256 << 20
+_SIBLING_BYTES_MAX: Final = 32 << 20
 
 
 class MissingRowError(NeedsLogError):
@@ -48,7 +49,7 @@ class Snapshot:
         self._claims: dict[bytes, list[tuple[bytes, Head]]] = {}
         self._confirmed: set[bytes] = set()
         self._places: dict[bytes, _Place] = {}
-        self._size_bytes = 0
+        self._size_bytes = self._sibling_bytes = 0
         for key, head in heads.items():
             self._claims.setdefault(head.file.id, []).append((key, head))
 
@@ -73,6 +74,16 @@ class Snapshot:
             for behind, ahead in ((before, after), (after, before)):
                 found += ahead[: next((at for at, one in enumerate(behind) if one not in self.pages), len(behind))]
         return [one for one in found if one not in self.pages]
+
+    def siblings(self, names: Iterable[bytes]) -> set[bytes]:
+        """Return the missing siblings of pages. All calls together return a limited number of bytes."""
+        found: set[bytes] = set()
+        for name in names:
+            parent = self._places[name].parent if name in self._places else None
+            if parent is not None and name not in found and self._sibling_bytes < _SIBLING_BYTES_MAX:
+                found.update(name[:-NUMBER_BYTES] + number for number in parent.values)
+                self._sibling_bytes += parent.size_bytes + CELL_BYTES * parent.count if parent.height == 1 else 0
+        return {name for name in found if name not in self.pages}
 
     async def fetch(self, names: Iterable[bytes], read: Read) -> None:
         """Add owner rows, roots, or children of fetched pages.
