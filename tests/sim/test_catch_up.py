@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from quorate.client import Connection
+from quorate.doors.http.health import probe
 from quorate.kernel import marks, milliseconds, seconds
 from quorate.kernel.errors import OperationError
 from quorate.lab.campaigns.cluster import SimCluster
@@ -86,10 +87,14 @@ class Site:
         await self.fall_behind()
         await self.write_until(lambda: self.total("snapshot_received_bytes") > DATA_BYTES // 2)
         assert (self.total("snapshots_sending"), self.total("snapshots_receiving")) == (1, 1)
+        assert self.name or self.readiness() == (503, "it is receiving a snapshot")
+
+    def readiness(self):
+        return probe("/ready", self.cluster.live()[3].node.info())
 
     async def check_copies(self):
         await asyncio.sleep(2)
-        assert self.lag() == 0
+        assert (self.lag(), self.readiness()) == (0, (200, "ok"))
         copies = []
         for part in map(self.part, self.cluster.live()):
             if self.name:

@@ -190,9 +190,14 @@ class Snapshots:
         """The number of snapshots that were installed."""
         return self._counts.received_count
 
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a snapshot is arriving or being installed."""
+        return self._arrival is not None or self._finishing is not None
+
     def counters(self) -> dict[str, int]:
         """Return metrics by name."""
-        return self._counts.counters(sending_count=len(self._departures), receiving_count=int(bool(self._arrival)))
+        return self._counts.counters(sending_count=len(self._departures), receiving_count=int(self.is_receiving))
 
     def look(self) -> None:
         """Discard a snapshot whose sender has stopped. Call it regularly."""

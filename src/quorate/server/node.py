@@ -476,6 +476,7 @@ class Node:
             "groups": len(self.replicas),
             "frames_dropped": self.links.dropped_count,
             "peers_refused": self.links.refused_count,
+            "snapshots_receiving": sum(one.snapshots.is_receiving for one in self.replicas.values()),
             "longest_turn_ms": self.turn.longest // 1_000_000,
             **key_counters([replica.state for replica in self.replicas.values()]),
             **self.eviction.counters(),

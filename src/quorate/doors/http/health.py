@@ -20,9 +20,11 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
     elif path == "/ready":
         lag_count = info.commit_index - info.applied_index
         slow = f"{lag_count} entries behind" if lag_count > _LAG_COUNT_MAX else None
+        # The commit index of such a node is as old as its state.
+        late = "it is receiving a snapshot" if info.counters.get("snapshots_receiving") else None
         # With a full disk, this node misses committed entries, and linearizable reads wait for them.
         full = info.write_refusal if info.counters.get("disk_is_full") else None
-        problem = _problem(info) or full or slow
+        problem = _problem(info) or full or late or slow
     elif path.startswith("/ready/"):
         problem = _keyspace_problem(info, path.removeprefix("/ready/"))
     else:
