@@ -152,6 +152,7 @@ def _become(request: dict[str, Any], descriptors: list[int]) -> None:
     os.environ.clear()
     os.environ.update(request["environment"])
     sys.argv = ["quorate", *request["args"]]
+    sys.orig_argv = [sys.executable, "-m", *sys.argv]  # a node that restarts itself executes this
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """Random geospatial commands get the same replies from the store and from Redis 7.0."""
 
 import random
+import re
 
 import pytest
 
@@ -66,7 +67,8 @@ def rounded(shape):
     kind, content = shape
     if kind == "array":
         return [rounded(item) for item in content]
-    return content if content[:1] == b"m" or content.isdigit() else pytest.approx(float(content), rel=1e-14)
+    is_distance = re.fullmatch(rb"\d+\.\d+(e-\d+)?", content)
+    return pytest.approx(float(content), rel=1e-14) if is_distance else content
 
 
 @pytest.mark.parametrize("seed", search(range(200), quick_count=6))

@@ -267,7 +267,8 @@ class LoopRun:
             }
             for _ in range(100):
                 indexes = [await self._result(node, replica.checkpoint) for node, replica in replicas.items()]
-                if len(dict.fromkeys(indexes)) == 1:
+                # A node that has applied more since then may have taken another checkpoint by itself.
+                if len({*indexes, *(replica.state.applied_index for replica in replicas.values())}) == 1:
                     break
                 await asyncio.sleep(0.1)
             else:
