@@ -20,7 +20,7 @@ def doctor(
         str | None, typer.Option(help="Instead check the pages of this keyspace in ranges, in the running cluster.")
     ] = None,
 ) -> None:
-    """Examine a data directory, or a keyspace in ranges, without changing it (exit status 1: damaged)."""
+    """Examine a data directory, or a keyspace in ranges, without changing it (exit status 0: sound)."""
     from quorate.api import connect, examine
 
     async def page_problems(name: str) -> list[str]:

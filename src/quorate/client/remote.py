@@ -414,7 +414,8 @@ class RemoteExecutor:
                         failed.pop_all()
         except ConnectionLost:
             hint = "a valid client certificate" if self._tls else "TLS (give `authority`)"
-            raise Unreachable(f"{address} closed the connection; it may need {hint}; nothing was sent") from None
+            why = f"it may need {hint}, or not be a Redis port"
+            raise Unreachable(f"{address} closed the connection; {why}; nothing was sent") from None
         except (TimeoutError, IndefiniteError):  # only the login was sent
             raise Unreachable(f"no answer from {address}; nothing was sent") from None
         if self._is_closed:

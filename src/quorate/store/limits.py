@@ -37,6 +37,16 @@ SCRIPT_COUNT_MAX: Final = 500
 """Scripts in the cache; the oldest one is evicted first."""
 
 
+def remedy_for(args: list[bytes], cluster_format: int) -> str:
+    """Return what to do about a command that is too expensive. Before format 3, a script could store this text."""
+    name = args[0] if args and cluster_format >= 3 else b""
+    if name in (b"DUMP", b"RESTORE"):
+        return "copy large values with `quorate export` and `quorate import`"
+    if name in (b"XRANGE", b"XREVRANGE", b"XREAD", b"XREADGROUP"):
+        return "read fewer entries at once, with COUNT"
+    return "use SCAN, SSCAN, HSCAN, ZSCAN or ranges, or split the command"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PageLimits:
     """When a collection is stored in pages, and how. They decide the stored rows, so all replicas need the same."""

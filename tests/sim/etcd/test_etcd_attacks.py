@@ -174,6 +174,8 @@ async def test_hostile_bytes_get_an_error_and_harm_no_other_client(cluster: Clus
         (post(b"[" * 100_000), b"cannot decode"),
         (post(b"{}", b"Origin: http://evil\r\n"), b"web pages"),
         (post(b"{}") + post(b'{"compare": 1}'), b"wrong type"),
+        (post(b"{}") + post(b'{"compare": [{"version": "x"}]}'), b"version must be a whole number"),
+        (post(b"{}") + post(b'{"compare": [{"key": "!"}]}'), b"key is not Base64"),
         (b"HEAD / HTTP/1.0\r\n\r\n", b"501"),
         (b"\x16\x03\x01", b"400"),
     ]:

@@ -121,6 +121,7 @@ def test_an_impossible_declaration_is_refused_with_the_reason(keyspace: Keyspace
         ("[merges]\nm = 'os.path'", "merges.m: 'os.path' is not module:function"),
         ("[nodes.1]\nweight = 0", "nodes.1.weight: must be above 0"),
         ("[nodes.x]\nzone = 'a'", "nodes.x: a node id is a whole number from 1"),
+        ("[eviction.databases.cache]", "eviction.databases.cache: give the number of a database"),
         ("[nodes.1]\nrak = 'a'", "unknown key nodes.1.rak; did you mean nodes.1.rack?"),
         ("keyspaces.a = 3", "Expected `object`, got `int`"),
     ],

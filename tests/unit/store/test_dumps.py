@@ -91,6 +91,14 @@ def test_a_refused_piece_of_a_sorted_set_changes_nothing(drive, whole_count_max,
     assert elements(driven) == [*first, (b"b", 2.0)]
 
 
+def test_an_expensive_command_is_told_a_remedy_that_fits(drive):
+    driven = drive(Limits(command_element_count_max=500))
+    for _ in range(100):
+        driven.do("XADD x * f v")
+    assert "quorate export" in driven.do("DUMP x").text
+    assert "with COUNT" in driven.do("XRANGE x - +").text
+
+
 def test_an_upgraded_store_keeps_one_kind_of_hyperloglog(drive):
     driven = drive(Limits(database_count=2, system_database=1))
     driven.store.set_initial_format(2)

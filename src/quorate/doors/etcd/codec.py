@@ -256,9 +256,17 @@ class Decoder:
         if (kind in (bool, str) and isinstance(value, kind)) or value in field.choices:
             return value
         if kind is bytes and isinstance(value, str):
-            return b64decode(value + "=" * (-len(value) % 4), b"-_", validate=True)
-        if kind is int and isinstance(value, int | str) and -(1 << 63) <= int(value) < 1 << 64:
-            return _number(field, int(value))
+            try:
+                return b64decode(value + "=" * (-len(value) % 4), b"-_", validate=True)
+            except ValueError as cause:
+                raise ValueError(f"{field.name} is not Base64") from cause
+        if kind is int and isinstance(value, int | str):
+            try:
+                number = int(value)
+            except ValueError as cause:
+                raise ValueError(f"{field.name} must be {' or '.join(field.choices) or 'a whole number'}") from cause
+            if -(1 << 63) <= number < 1 << 64:
+                return _number(field, number)
         if issubclass(kind, m.Message):
             return self.json(kind, value, depth + 1)
         raise ValueError(f"{field.name} has the wrong type or is out of range")

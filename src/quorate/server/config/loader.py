@@ -68,6 +68,10 @@ def parse(text: str, *, name: str = "configuration", expand: Callable[[Any], Any
             for key in keys:
                 if not str(key).isdigit() or int(key) < 1:
                     raise ConfigError(f"{name}: {table}.{key}: a node id is a whole number from 1")
+    databases = eviction.get("databases") if isinstance(eviction := tree.get("eviction"), dict) else None
+    for key in databases if isinstance(databases, dict) else ():
+        if not str(key).removeprefix("-").isdigit():
+            raise ConfigError(f"{name}: eviction.databases.{key}: give the number of a database")
     try:
         config = msgspec.convert(tree, Config, strict=False)
     except msgspec.ValidationError as cause:

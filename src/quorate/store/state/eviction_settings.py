@@ -103,7 +103,7 @@ def checked_setting(name: str, text: str, database_count: int) -> str:
         size_bytes = int(size[1]) * (1024 if size[3] else 1000) ** ("", "k", "m", "g").index(size[2])
         if size_bytes <= _LIMIT_BYTES_MAX:
             return str(size_bytes)
-    raise ValueError("argument must be a memory value, such as 1048576, 100mb or 2gb")
+    raise ValueError("argument must be a memory value, such as 1048576, 100mb or 2gb, without a fraction")
 
 
 def setting_of(settings: dict[str, str], name: str, db: int) -> str:

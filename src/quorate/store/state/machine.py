@@ -23,6 +23,7 @@ from quorate.store.limits import (
     ORDERED,
     WIDE_ARG_COUNT,
     Limits,
+    remedy_for,
 )
 from quorate.store.random_stream import Stream
 from quorate.store.reply import NEEDS_LOG, OK, CommandError, NeedsLog, Reply, ReplyError, unknown_command
@@ -391,8 +392,7 @@ class KeyValueStore:
             raise CommandError(
                 "TOOLARGE",
                 f"command too expensive: costs at least {count}, the limit is {self.limits.command_element_count_max} "
-                "(reading an element costs 1, a lookup 2, sorting 8); use SCAN, SSCAN, HSCAN, ZSCAN or ranges, or "
-                "split the command",
+                f"(reading an element costs 1, a lookup 2, sorting 8); {remedy_for(self.args, self.format)}",
             )
         if count > EXPENSIVE_ELEMENT_COUNT:
             if not self.is_querying:
