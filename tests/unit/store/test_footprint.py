@@ -7,6 +7,7 @@ import tracemalloc
 import pytest
 
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase
+from quorate.store.state import cache
 
 # The command, the words of one element, and the number of keys; a single one is large enough to be paged.
 CASES = [
@@ -97,3 +98,12 @@ def test_the_garbage_collector_does_not_visit_pages_and_little_of_a_sorted_set(k
         store.apply(number + 1, 1_000, [Command(0, [b"ZADD", b"key:%d" % number, *words])])
     store.args = []
     assert visited_count() - before < 1_100
+
+
+def test_the_cache_holds_a_limited_number_of_short_values(monkeypatch):
+    monkeypatch.setattr(cache, "_KEY_COUNT_MAX", 50)
+    store, keys = KeyValueStore(MemoryBase()), [b"%d" % number for number in range(200)]
+    store.apply(1, 1_000, [Command(0, [b"SET", key, key]) for key in keys])
+    asyncio.run(store.checkpoint())
+    assert [store.query(Command(0, [b"GET", key]), 0) for key in keys] == keys
+    assert list(store.spaces[0].table) == keys[-50:]

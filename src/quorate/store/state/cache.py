@@ -10,8 +10,9 @@ from quorate.store.untracked import untrack
 if TYPE_CHECKING:
     from quorate.store.state.space import Space
 
-# New keys that are not read pass through the tables, which are therefore rebuilt again and again. With more keys than
-# this, that would stop the node for tens of milliseconds.
+# Keys pass through the tables, which are therefore rebuilt again and again. That stops the node for up to 40 ms per
+# 100,000 keys. Only short values reach these numbers, and reading one of them from disk is cheap.
+_KEY_COUNT_MAX: Final = 80_000
 _WRITTEN_KEY_COUNT_MAX: Final = 30_000
 
 
@@ -42,13 +43,13 @@ class Cache:
         return has_room or self._spaces[db].prefix + key in self._sizes
 
     def trim(self) -> None:
-        """Evict clean values until the rest is within the limit, and pack leaves. No command may be running.
+        """Evict clean values until the rest is within the limits, and pack leaves. No command may be running.
 
         Complexity: O(1) amortised over `note_clean`.
         """
         if self._leaves.names:
             self._leaves.trim(self.bytes_max // CACHE_BYTES_PER_LEAF)
-        while self.clean_bytes > self.bytes_max:
+        while self.clean_bytes > self.bytes_max or len(self._sizes) > _KEY_COUNT_MAX:
             cell, size_bytes = self._sizes.popitem(last=False)
             self.clean_bytes -= size_bytes
             space, key = self._spaces[cell[0]], cell[1:]
