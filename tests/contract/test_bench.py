@@ -85,3 +85,9 @@ def test_two_clusters_are_measured_pair_by_pair_without_errors() -> None:
 def test_an_unknown_system_is_refused() -> None:
     with pytest.raises(errors.UsageError, match="zookeper"):
         run_bench(BenchOptions(systems=("zookeper",)), console=Console(file=io.StringIO()))
+
+
+@pytest.mark.parametrize("given", [{"round_count": 0}, {"client_counts": (1, 0)}, {"measure_s": -1}])
+def test_a_number_that_measures_nothing_is_refused(given) -> None:
+    with pytest.raises(errors.UsageError, match=f"{next(iter(given))} must be above 0"):
+        run_bench(BenchOptions(**given), console=Console(file=io.StringIO()))

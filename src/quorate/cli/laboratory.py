@@ -75,7 +75,7 @@ def league(
 def bench(
     context: typer.Context,
     systems: Annotated[
-        str, typer.Option(help="Names with commas; the first is compared with all others.")
+        str, typer.Option(help="quorate, etcd, redis or a design; the first is compared with all others.")
     ] = "quorate,etcd,redis",
     clients: Annotated[str, typer.Option(help="Numbers of clients, with commas.")] = "1,16,64,256",
     kinds: Annotated[str, typer.Option(help="write, read.")] = "write,read",

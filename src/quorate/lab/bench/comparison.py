@@ -12,7 +12,7 @@ import statistics
 import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -101,14 +101,14 @@ def run_bench(options: BenchOptions, *, console: Console | None = None) -> Bench
     """Start the clusters, measure them in turn, and print each round and the medians.
 
     Raises:
-        UsageError: unknown system or kind of load, or none of the systems is installed.
+        UsageError: an option is invalid, or none of the systems is installed.
+        Refused: a cluster answered all requests with errors.
         Unreachable: a cluster did not become ready.
     """
     console = console if console is not None else Console()
-    for what, names, known in (("kind of load", options.kinds, _KINDS), ("system", options.systems, _SYSTEMS)):
-        if unknown := [name for name in names if name not in known]:
-            raise errors.UsageError(f"unknown {what} {unknown[0]!r} (known: {', '.join(known)})")
-    present = tuple(name for name in options.systems if shutil.which(_SYSTEMS[name][1]) is not None)
+    _check(options)
+    options = replace(options, client_counts=tuple(dict.fromkeys(options.client_counts)))
+    present = tuple(name for name in dict.fromkeys(options.systems) if shutil.which(_SYSTEMS[name][1]) is not None)
     for name in options.systems:
         if name not in present:
             console.print(f"{name} is skipped: {_SYSTEMS[name][1]} is not on the PATH", highlight=False)
@@ -118,6 +118,16 @@ def run_bench(options: BenchOptions, *, console: Console | None = None) -> Bench
         result = runner.run(_run(options, present, console))
     print_result(console, result)
     return result
+
+
+def _check(options: BenchOptions) -> None:
+    for what, names, known in (("kind of load", options.kinds, _KINDS), ("system", options.systems, _SYSTEMS)):
+        if unknown := [name for name in names if name not in known]:
+            raise errors.UsageError(f"unknown {what} {unknown[0]!r} (known: {', '.join(known)})")
+    for name in ("client_counts", "round_count", "measure_s"):
+        given = getattr(options, name)
+        if not all(number > 0 for number in (given if name == "client_counts" else [given])):
+            raise errors.UsageError(f"{name} must be above 0, got {given!r}")
 
 
 async def _run(options: BenchOptions, names: Sequence[str], console: Console) -> BenchResult:
@@ -131,6 +141,8 @@ async def _run(options: BenchOptions, names: Sequence[str], console: Console) ->
                 for number in range(1, options.round_count + 1):
                     for name in names:
                         found = await measure(clusters[name], name, kind, client_count, number, options)
+                        if found.load.error_count and not found.load.per_second:
+                            raise errors.Refused(f"every {kind} on {name} failed: {found.load.first_error}")
                         result.measurements.append(found)
                     _print_round(console, result, kind, client_count, number)
     return result
