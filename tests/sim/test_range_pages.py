@@ -20,6 +20,8 @@ from quorate.server import Index
 from quorate.server.ranges import page_sweeper
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, range_calls, transaction
 from quorate.store.limits import PageLimits
+from quorate.store.lua.translated import engine
+from quorate.store.lua.translated.statements import translate
 from quorate.store.range_pages import plain, rows
 from quorate.store.range_pages.probe import Probe
 from quorate.store.range_pages.snapshot import Snapshot
@@ -71,6 +73,22 @@ def test_tiny_pages_reply_like_whole_values(seed: int) -> None:
         assert table.run(*commands) == expected, commands
 
 
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 40))])
+def test_scripts_and_copies_on_tiny_pages_reply_like_whole_values(seed: int, caplog) -> None:
+    rng, table, keys = random.Random(seed), Table(TINY_PAGES), [b"{pages}%c" % letter for letter in b"lmhszxt"]
+    client, model = RangeCollections(None, rng), KeyValueStore(MemoryBase(), Limits(pages=None))
+    for index in range(1, 100):
+        commands = [args for _ in range(4) for args in client._draw()]
+        pair = rng.choice(keys[:-1]), keys[-1]
+        commands[1:1] = [[b"COPY", *pair, b"REPLACE"], [b"COPY", *pair[::-1], b"REPLACE"]] * (index % 2)
+        if index % 3:
+            calls = ", ".join(f"redis.pcall('{joined}')" for joined in (b"','".join(one).decode() for one in commands))
+            commands = [[b"EVAL", f"return {{{calls}}}".encode(), b"7", *keys]]
+        expected = model.apply(LogIndex(index), 1, [Command(0, args) for args in commands])
+        assert table.run(*commands) == expected, commands
+    assert not caplog.records
+
+
 def test_the_refusal_of_a_listing_in_a_transaction_names_the_cause() -> None:
     request = transaction(0, [], [Command(0, [b"SCAN", b"0"])])
     assert "'scan' is not available inside MULTI" in range_calls.parse_call(request.args, "shop", b"").text
@@ -117,6 +135,14 @@ def test_a_script_is_not_run_again_for_each_page(body, total, fetch_count_max, r
     assert table.fetch_count <= fetch_count_max and table.row_count <= row_count_max
     assert table.run("HGET h n", "HLEN h") == [b"%d" % total, 3001]
     assert not caplog.records
+
+
+def test_a_script_is_translated_once_for_all_requests(monkeypatch) -> None:
+    sources, table = [], Table(PageLimits())
+    monkeypatch.setattr(engine, "translate", lambda source: sources.append(source) or translate(source))
+    script = [b"EVAL", b"return redis.call('INCRBY', KEYS[1], 17)", b"1", b"n"]
+    assert [table.run(script) for _ in range(3)] == [[17], [34], [51]]
+    assert sources == [script[1]]
 
 
 def test_the_pages_of_a_request_are_freed_without_the_garbage_collector() -> None:

@@ -1,7 +1,7 @@
 """Redis commands over ranges: a gateway reads their keys, runs the usual handlers, and commits the changes."""
 
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import cache, partial
 from itertools import filterfalse
@@ -23,6 +23,7 @@ from quorate.store.limits import (
     Limits,
     PageLimits,
 )
+from quorate.store.lua.host import Host
 from quorate.store.pages.head import Head
 from quorate.store.random_stream import Stream
 from quorate.store.range_pages import rows
@@ -244,6 +245,10 @@ class _ExactRemovals(Removals):
         return self._times[key] > revision or key in self._space.dirty
 
 
+# Interpreters that no run is using. Creating one and compiling a script would take longer than most runs.
+_SPARE_HOSTS: Final[list[Host]] = []
+
+
 class _Store(KeyValueStore):
     """The store for one run of calls. The random numbers of a command do not depend on the results of earlier ones."""
 
@@ -273,21 +278,26 @@ class _Store(KeyValueStore):
 
     def close(self) -> None:
         """Free the values now. The garbage collector does not see their size, and may leave these cycles for long."""
+        if self.interpreter is not None:
+            _SPARE_HOSTS.append(self.interpreter)
         vars(self.pages).clear()
         vars(self).clear()
 
     def run(self, command: Command) -> Reply:
+        if is_script := range_scripts.is_script(command.args):
+            self.declared_keys = range_scripts.DeclaredKeys(self._keyspace, command.args)
+            if self.interpreter is None:
+                with suppress(IndexError):  # another thread may take the last one
+                    _SPARE_HOSTS.pop().attach(self)
         if self.probe is not None:
             self.args = command.args
-            if range_scripts.is_script(command.args):
-                self.probe.has_met_script = True
-                self.declared_keys = range_scripts.DeclaredKeys(self._keyspace, command.args)
+            self.probe.has_met_script |= is_script
             return self.probe.run(partial(COMMANDS[command.args[0]].handler, self.spaces[0], command.args))
         if command.args[0] == phantoms.COMMAND and len(command.args) > 2:
             return phantoms.compare(command.args, (key for key in self.times if self.spaces[0].find(key) is not None))
-        if not range_scripts.is_script(command.args):
+        if not is_script:
             return super().run(command)
-        self.declared_keys, dirty = range_scripts.DeclaredKeys(self._keyspace, command.args), dict(self.spaces[0].dirty)
+        dirty = dict(self.spaces[0].dirty)
         reply = super().run(command)
         if isinstance(reply, ReplyError) and reply.code in CAPACITY_CODES:  # it was undone
             self.spaces[0].dirty = dirty
@@ -340,7 +350,7 @@ def _probe(
             for args in call.commands if has_scripts else filterfalse(range_scripts.is_script, call.commands):
                 store.run(Command(0, args))
         assert store.probe is not None, "the store is probing"
-        return list(store.probe.wanted)
+        return list(filter(snapshot.is_stored, store.probe.wanted))  # a probe copies no pages
 
 
 def _run(calls: Sequence[Call], read: Rows, setting: Setting, snapshot: Snapshot) -> Outcome:

@@ -55,7 +55,7 @@ class Host(ABC):
     def __init__(self, store: "KeyValueStore") -> None:
         self._store = store
         self._functions: dict[bytes, Callable[..., Any]] = {
-            **library_functions(store.spend),
+            **library_functions(self._spend),
             b"redis.call": partial(self._call, raises=True),
             b"redis.pcall": partial(self._call, raises=False),
             b"redis.sha1hex": lambda value: sha1_hex(text(value)),
@@ -69,6 +69,13 @@ class Host(ABC):
         self._calls: Calls
         self._protocol = 2
         self._random: Stream | None = None
+
+    def attach(self, store: "KeyValueStore") -> None:
+        """Work for another store from now on, and keep the compiled scripts."""
+        self._store, store.interpreter = store, self
+
+    def _spend(self, element_count: int) -> None:
+        self._store.spend(element_count)
 
     def extra_cost(self, _script: Any, /) -> int:
         """Return what compiling a script costs beyond the size of its source."""

@@ -65,6 +65,10 @@ class Snapshot:
         if file_id in self._claims and file_id not in self._confirmed:
             raise MissingRowError(file_id)
 
+    def is_stored(self, name: bytes) -> bool:
+        """Return whether a row belongs to a collection of the snapshot, and not to one that a command has made."""
+        return name[: 1 + rows.ID_BYTES] in self._claims
+
     def around(self, name: bytes) -> list[bytes]:
         """Return a missing row, and as many siblings after it as are fetched before it, in both directions."""
         place, found = self._places.get(name), [name]

@@ -8,14 +8,11 @@ from quorate.store import range_calls
 
 
 class RangeCollections(PagedCollections):
-    """Uses database 0. Ranges have no COPY."""
+    """Uses database 0."""
 
     async def connect(self, address: Address) -> Connection:
         """Return a connection to the keyspace."""
         return await Connection.open(self.env.streams, address)
-
-    def _filled(self, shape: str) -> list[bytes]:
-        return super()._filled("RENAME l m" if shape.startswith("COPY") else shape)
 
 
 async def has_garbage(shop: RangeKeyspace) -> bool:

@@ -80,8 +80,8 @@ class Engine(Host):
 
     def __init__(self, store: "KeyValueStore") -> None:
         super().__init__(store)
-        self._functions |= library_functions(store.spend, self._plain_table)
-        self._runtime = runtime = Runtime(lambda step_count: store.spend(step_count // STEPS_PER_ELEMENT))
+        self._functions |= library_functions(self._spend, self._plain_table)
+        self._runtime = runtime = Runtime(lambda step_count: self._store.spend(step_count // STEPS_PER_ELEMENT))
         self._basics = Basics(runtime)
         libraries: dict[bytes, dict[bytes, Any]] = {
             b"string": Strings(runtime).functions(),
