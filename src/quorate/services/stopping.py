@@ -23,7 +23,7 @@ T = TypeVar("T")
 INTERRUPT: Final = "the worker stops"
 """The message of the cancellation at the end of the grace time. Work in a thread ignores it, and its result counts."""
 LEAVE_S_MAX: Final = 2.0
-"""Time for interrupted work to clean up, and for a worker to report that it leaves."""
+"""Time for interrupted work to clean up or make progress, and for a worker to report that it leaves."""
 
 
 class Threads:
@@ -75,6 +75,7 @@ class Stoppable(ABC):
         self.threads = Threads()
         self.db = db
         self._ending: asyncio.Task[None] | None = None
+        self._has_progressed = False
         db.workers[self._finish] = None
         stop_on_sigterm(db, asyncio.get_running_loop())
 
@@ -85,6 +86,10 @@ class Stoppable(ABC):
     @abstractmethod
     def _interrupt(self) -> None:
         """Cancel the running work."""
+
+    def _note_progress(self) -> None:
+        """Give interrupted work more time, because the cluster has answered one of its last requests."""
+        self._has_progressed = True
 
     async def stop(self, grace: Span = 30) -> None:
         """Start nothing new, and wait for the running work. After `grace`, cancel it and leave it to other workers.
@@ -110,8 +115,9 @@ class Stoppable(ABC):
         try:
             while True:
                 await self.threads.join()
+                self._has_progressed = False
                 await asyncio.wait(tasks, timeout=LEAVE_S_MAX)
-                if not self.threads:  # cancelled work may start one while it cleans up
+                if not (self._has_progressed or self.threads):  # cancelled work may start a thread while it cleans up
                     break
         finally:
             for task in tasks:

@@ -44,7 +44,7 @@ BUGS = {
     "a stop uses an attempt": (Activation, "_outcome", count_a_stop_as_a_crash, "undone|Interrupted"),
     "a stop repeats a step that has succeeded": (Activation, "_store", forget_the_outcome_at_a_stop, "has happened"),
     "a conflict uses an attempt": (Contender, "may_repeat", lambda *_: False, "Conflict"),
-    "a typo fails the run": (Interpreter, "_report_new", lambda *_: None, "NameError|have not ended"),
+    "a typo fails the run": (Interpreter, "_report_new", lambda *_: None, "NameError|was undone|have not ended"),
     "old runs take the new path": (Interpreter, "patched", lambda *_: True, "Mismatch|have not ended"),
     "a plain worker clears the limits": (Dispatch, "step", clear_undeclared_limits, "limits allow"),
     "a group does not count its jobs": (Groups, "start", lambda *_: None, "limits allow"),

@@ -1,14 +1,16 @@
 """Deployments and dying workers do not fail healthy work."""
 
 import asyncio
+import contextlib
 import random
 from collections import Counter
 
 import pytest
 
+from quorate.kernel import seconds
 from quorate.lab.campaigns import Fleet
 from quorate.services.workflows import Failed, current_step, parallel, step, workflow
-from quorate.sim import World
+from quorate.sim import LinkPolicy, World
 from tests.searches import search
 
 pytestmark = pytest.mark.slow
@@ -91,6 +93,84 @@ def test_the_end_of_the_grace_time_uses_no_attempt(fleet, long_step):
 
     fleet.run(main, timeout_s=200)
     assert LOG == ["long"] * 5
+
+
+def stop_amid_steps(fleet, function, count, latency_s):
+    """Interrupt parallel steps that have one attempt each; return their results and how long the stop took."""
+    once = step(attempts=1)(function)
+
+    @workflow
+    async def fan_out() -> list[int]:
+        return await parallel(once, range(count), concurrency=count)
+
+    async def main(db):
+        run, worker, now = await db.start(fan_out), db.workflow_worker(fan_out), asyncio.get_running_loop().time
+        await until(lambda: len(LOG) == count)
+        links, began = fleet.world.links, now()
+        usual, links.policy = links.policy, LinkPolicy(latency=seconds(latency_s))
+        await worker.stop(grace=0)
+        links.policy, took_s = usual, now() - began
+        db.workflow_worker(fan_out)
+        return await run, took_s
+
+    return fleet.run(main, timeout_s=200)
+
+
+def test_a_stop_hands_on_hundreds_of_steps_with_their_progress_at_once(fleet):
+    async def convert(number: int) -> int:
+        if (done := current_step().progress(int)) is None:
+            current_step().heartbeat(-number)
+            LOG.append(number)
+            await asyncio.sleep(60)
+        return done
+
+    results, took_s = stop_amid_steps(fleet, convert, 300, 0.01)
+    assert results == [-number for number in range(300)]
+    assert took_s < 1
+
+
+@pytest.mark.parametrize("has_conflicts", [False, True])
+def test_a_stop_goes_on_while_a_slow_cluster_records_steps(fleet, has_conflicts):
+    async def count(number: int) -> int:
+        tx, is_first = current_step().tx, number not in LOG
+        if has_conflicts:
+            await tx.get("count")
+        LOG.append(number)
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(60 * is_first)
+        tx.execute("INCR", "count")
+        return number
+
+    results, took_s = stop_amid_steps(fleet, count, 20, 0.05)
+    assert results == list(range(20))
+    assert took_s > 3
+    assert fleet.run(lambda db: db.get("count")) == b"20"
+
+
+def test_a_step_that_ignores_its_cancellation_does_not_hold_up_a_stop(fleet):
+    @step
+    async def stubborn() -> None:
+        LOG.append("began")
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(60)
+        for number in range(600):
+            with contextlib.suppress(Exception):
+                current_step().heartbeat(number)
+            await asyncio.sleep(0.1)
+
+    @workflow
+    async def report() -> None:
+        await stubborn()
+
+    async def main(db):
+        await db.start(report)
+        worker = db.workflow_worker(report)
+        await until(lambda: LOG)
+        began = asyncio.get_running_loop().time()
+        await worker.stop(grace=0)
+        return asyncio.get_running_loop().time() - began
+
+    assert 2 <= fleet.run(main) < 3
 
 
 def test_jobs_that_arrive_while_a_worker_stops_are_not_started(fleet):

@@ -14,6 +14,7 @@ import contextlib
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import islice
 from operator import methodcaller
 from typing import Any, Final
 
@@ -82,6 +83,8 @@ class Activation:
         self._job = job
         # Called when the run has ended or paused.
         self.on_status: Callable[[RunInfo], None] = lambda _info: None
+        # Called when the cluster has answered a request about events. A run that is interrupted makes finitely many.
+        self.on_answer: Callable[[], None] = lambda: None
         self._run = run
         self._interpreter = run.interpreter
         self._is_stopping: Callable[[], bool] = lambda: is_stopping() or self._is_halted
@@ -227,7 +230,7 @@ class Activation:
             self._timer = asyncio.get_running_loop().call_at(self._tick_at, self._ended.put_nowait, None)
         if (call := await self._ended.get()) is None:
             await self._tick()
-        else:
+        elif call in self._attempts:  # otherwise `_hand_on` has recorded it
             await self._on_ended(call, self._attempts[call])
 
     def _stop_timer(self) -> None:
@@ -270,12 +273,16 @@ class Activation:
     async def _on_ended(self, call: Call[Any], running: _Running) -> None:
         """Record how an attempt has ended. Its own writes can be refused, so commit them before the code continues."""
         event, is_stopping, is_stored = self._outcome(call, running), self._is_stopping(), False
+        if event.error == STOPPED:
+            await self._hand_on(call)
+            return
         if event.type == "succeeded" and not running.tx.is_empty:
             command_count = len(running.tx._commands)
             try:
                 await self._store(running.tx, event, is_deferred=is_stopping)
                 is_stored = True
             except (DefiniteError, UsageError) as error:  # if this worker has lost the run, the failure is refused too
+                self.on_answer()
                 if isinstance(error, TooLarge) and not is_stopping and not await self._has_room_for(event):
                     self._overflow = error
                     del running.tx._commands[command_count:]
@@ -292,9 +299,7 @@ class Activation:
                 else:
                     self._launch(call, running)
                     return
-        del self._attempts[call]
-        running.tx.leave()
-        running.contender.leave()
+        self._forget(call)
         if is_stopping and not is_stored:
             await self._store(self._with_progress(call, running, event), event, is_deferred=True)
         elif not is_stopping:
@@ -305,9 +310,33 @@ class Activation:
                 await self._store(self._with_progress(call, running, event), event, is_deferred=True)
         self._admitted.pop(call, lambda: None)()
 
-    def _with_progress(self, call: Call[Any], running: _Running, event: Event) -> Transaction:
-        """Return a transaction that leaves the progress of an attempt for the next one, or removes it."""
+    def _forget(self, call: Call[Any]) -> None:
+        running = self._attempts.pop(call)
+        running.tx.leave()
+        running.contender.leave()
+
+    async def _hand_on(self, first: Call[Any]) -> None:
+        """Record an attempt that the stop has interrupted, and others like it. One by one, many would take too long."""
+        ended = (
+            (call, running, self._outcome(call, running))
+            for call, running in ({first: self._attempts[first]} | self._attempts).items()
+            if running.task.done()
+        )
         tx = self._transaction()
+        for call, running, event in islice((one for one in ended if one[2].error == STOPPED), _PROGRESS_COUNT_MAX):
+            self._forget(call)
+            self._defer(self._with_progress(call, running, event, tx), event)
+        self._touch(tx)
+        await self._commit(tx)
+
+    def _defer(self, tx: Transaction, event: Event) -> None:
+        tx.execute("RPUSH", self._inbox, self._records.to_row(tx, self._info.address.id, event))
+
+    def _with_progress(
+        self, call: Call[Any], running: _Running, event: Event, tx: Transaction | None = None
+    ) -> Transaction:
+        """Return a transaction that leaves the progress of an attempt for the next one, or removes it."""
+        tx = self._transaction() if tx is None else tx
         if event.type == "delayed" and running.pulse.progress:
             tx.execute("HSET", self._progress, call.path, running.pulse.progress)
         elif event.type != "delayed" and (running.saved_progress or running.pulse.inherited):
@@ -328,7 +357,7 @@ class Activation:
     async def _store(self, tx: Transaction, event: Event, *, is_deferred: bool) -> None:
         """Commit the outcome of a step. A deferred one waits in the inbox, so that it starts no further steps here."""
         if is_deferred:
-            tx.execute("RPUSH", self._inbox, self._records.to_row(tx, self._info.address.id, event))
+            self._defer(tx, event)
             self._touch(tx)
             await self._commit(tx)
         else:
@@ -367,6 +396,7 @@ class Activation:
             except Refused:  # it has an older format, or the user may not use the command
                 self._records.refused_until_ns = executor.env.clock.now() + _REFUSED_FOR
             else:
+                self.on_answer()
                 return True
         return False
 
@@ -404,6 +434,7 @@ class Activation:
         while True:
             with contextlib.suppress(*OUTAGES):
                 *_, [self._run.version], self._inbox_head = await tx.commit()
+                self.on_answer()
                 return
             await asyncio.sleep(RETRY_S)
 

@@ -125,7 +125,7 @@ class _Runner:
             activation = Activation(records, job, info, run, is_stopping=lambda: not self.worker.concurrency)
             if new is not None:
                 activation.on_status = new.on_status
-            job._interrupt = activation.interrupt
+            job._interrupt, activation.on_answer = activation.interrupt, self.worker._note_progress
             if (delay_s := await activation.run()) is not None:
                 records.queue.put_in(job.tx, Wake(run_id), delay=delay_s, turn=run_id)
             is_kept = activation.is_waiting
