@@ -26,6 +26,7 @@ import lmdb
 
 from quorate.kernel import marks
 from quorate.kernel.errors import Corrupt, DiskError, DiskFull, ForeignData, QuorateError, SyncFailed
+from quorate.storage import readahead
 from quorate.storage.base import REMEDY, Usage
 from quorate.storage.lmdbrows import Tables, open_tables
 
@@ -114,7 +115,11 @@ class LMDBFile:
             self._open(_map_bytes_for(data.stat().st_size) if data.exists() else MAP_BYTES_MIN)
 
     def _open(self, map_bytes: int) -> None:
-        self.environment = lmdb.open(str(self._path), map_size=map_bytes, max_dbs=4, max_readers=1024)
+        data = self._path / "data.mdb"
+        self._reads_ahead = readahead.pays(self._path, data.stat().st_size if data.exists() else 0)
+        self.environment = lmdb.open(
+            str(self._path), map_size=map_bytes, max_dbs=4, max_readers=1024, readahead=self._reads_ahead
+        )
         self._map_bytes = map_bytes
         self._views: set[lmdb.Transaction[bytes]] = set()
         try:
@@ -131,11 +136,12 @@ class LMDBFile:
                 self.tables = {name: open_tables(self.environment, transaction, name) for name in (b"a", b"b")}
             self._begin_read()
         except BaseException:
-            self.environment.close()
+            self.close()
             raise
 
     def close(self) -> None:
         """Close the environment; the worker thread must be idle."""
+        readahead.forget(self._path)
         self.environment.close()
 
     @contextlib.contextmanager
@@ -199,9 +205,14 @@ class LMDBFile:
     # -- in the worker thread, while no write transaction is open --------
 
     def begin_write(self) -> "lmdb.Transaction[bytes]":
-        """Begin a write transaction, after enlarging a map that is more than half full if no view is open."""
+        """Begin a write transaction, after enlarging a half-full map or ending readahead if no view is open."""
         if 2 * self._file_bytes() > self._map_bytes:
             self._maybe_remap()
+        if not readahead.pays(self._path, self._file_bytes()) and self._reads_ahead:
+            with self.guard:
+                if not self._views:
+                    self.environment.close()
+                    self._open(self._map_bytes)
         return self.environment.begin(write=True)
 
     def write(self, change: Callable[["lmdb.Transaction[bytes]"], object]) -> None:
