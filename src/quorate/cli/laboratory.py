@@ -75,7 +75,8 @@ def league(
 def bench(
     context: typer.Context,
     systems: Annotated[
-        str, typer.Option(help="quorate, etcd, redis or a design; the first is compared with all others.")
+        str,
+        typer.Option(help="quorate, etcd, redis or a protocol, such as chain; the first is compared with the rest."),
     ] = "quorate,etcd,redis",
     clients: Annotated[str, typer.Option(help="Numbers of clients, with commas.")] = "1,16,64,256",
     kinds: Annotated[str, typer.Option(help="write, read.")] = "write,read",

@@ -8,7 +8,7 @@ import msgspec
 
 from quorate.env import Env
 from quorate.kernel.errors import TooLarge
-from quorate.store import ARGUMENT_BYTES_MAX
+from quorate.store import ARGUMENT_BYTES_MAX, Limits
 
 Consistency = Literal["linearizable", "local"]
 """linearizable: as if there were one copy. local: the answering node's applied state; fast, possibly stale."""
@@ -28,7 +28,8 @@ def check_lengths(args: list[bytes]) -> int:
     """Return the length of the longest argument. Raise TooLarge if no node would accept it."""
     longest = max(map(len, args))
     if longest > ARGUMENT_BYTES_MAX:
-        raise TooLarge(f"a value or argument has {longest} bytes; the limit is {ARGUMENT_BYTES_MAX}")
+        limits = f"{ARGUMENT_BYTES_MAX}, and {Limits().value_bytes_max} for a stored value"
+        raise TooLarge(f"a value or argument has {longest} bytes; the limit is {limits}")
     return longest
 
 

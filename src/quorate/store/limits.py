@@ -44,6 +44,8 @@ def remedy_for(args: list[bytes], cluster_format: int) -> str:
         return "copy large values with `quorate export` and `quorate import`"
     if name in (b"XRANGE", b"XREVRANGE", b"XREAD", b"XREADGROUP"):
         return "read fewer entries at once, with COUNT"
+    if name and len(args) > WIDE_ARG_COUNT:
+        return "split it into commands with fewer arguments"
     return "use SCAN, SSCAN, HSCAN, ZSCAN or ranges, or split the command"
 
 

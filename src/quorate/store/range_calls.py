@@ -195,8 +195,10 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: 
         if range_scripts.is_script(command) and cluster_format < range_scripts.FORMAT:
             return needs_format(f"a script in keyspace {keyspace}, which is in ranges,", range_scripts.FORMAT)
         keys += keys_of(spec, command)
-    if len(keys) > KEY_COUNT_MAX or any(len(key) > KEY_BYTES_MAX for key in keys):
-        return ReplyError("TOOLARGE", f"a request may have {KEY_COUNT_MAX:,} keys of at most {KEY_BYTES_MAX} bytes")
+    if len(keys) > KEY_COUNT_MAX:
+        return ReplyError("TOOLARGE", f"a request may have {KEY_COUNT_MAX:,} keys, not {len(keys):,}; split it")
+    if any(len(key) > KEY_BYTES_MAX for key in keys):
+        return ReplyError("TOOLARGE", f"a key may have at most {KEY_BYTES_MAX} bytes")
     if any(key.startswith(RESERVED, len(prefix)) for key in keys):
         return ReplyError("UNSUPPORTED", f"keys that begin with {len(RESERVED)} bytes 0xff are reserved for indexes")
     return Call(commands, [key[len(prefix) :] for key in keys], watches, body is not None and body.is_atomic)

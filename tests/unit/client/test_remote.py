@@ -337,7 +337,7 @@ def test_waiting_for_other_writes_counts_towards_the_timeout(world: World) -> No
 def test_an_argument_that_is_too_long_is_not_sent(world: World) -> None:
     """Regression: it ended the connection, and with it the requests of others."""
     town = Town(world, lambda _request: b":1\r\n")
-    with pytest.raises(TooLarge, match="30000000 bytes; the limit is 22020096"):
+    with pytest.raises(TooLarge, match="30000000 bytes; the limit is 22020096, and 20971520 for a stored value"):
         town.run(town.db.put("k", bytes(30_000_000)))
     assert town.heard == []
 

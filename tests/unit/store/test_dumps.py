@@ -97,6 +97,7 @@ def test_an_expensive_command_is_told_a_remedy_that_fits(drive):
         driven.do("XADD x * f v")
     assert "quorate export" in driven.do("DUMP x").text
     assert "with COUNT" in driven.do("XRANGE x - +").text
+    assert "fewer arguments" in driven.do("SADD s " + " ".join(map(str, range(2_000)))).text
 
 
 def test_an_upgraded_store_keeps_one_kind_of_hyperloglog(drive):
