@@ -62,8 +62,10 @@ async def _pair(work: str, peer: str, ours: Round, theirs: Round, round_count: i
     return Paired(work, peer, statistics.median(a / b for a, b in rates), (our_rate, their_rate), (our_p99, their_p99))
 
 
-async def compare_sync_calls(round_count: int = 9, span_s: float = 0.4) -> list[Paired | str]:
+async def compare_sync_calls(round_count: int = 9) -> list[Paired | str]:
     """Compare `get` and `put` with redis-py on the same node. Without redis-py, return a line that says so."""
+    # The speed of the disk changes within a second, so the two clients take many short turns.
+    span_s, round_count = 0.025, 32 * round_count
     try:
         redis = importlib.import_module("redis")
     except ImportError:

@@ -164,6 +164,15 @@ def test_idle_strangers_cannot_keep_users_out(secured, limit):
         assert sum(peer.connection.is_open for peer in strangers) in (3, 4)
 
 
+def test_writes_in_a_session_count_towards_the_rate(secured):
+    @secured()
+    async def _(site):
+        greedy, now = await site.user("~* &* +@all maxrate=50"), asyncio.get_running_loop().time
+        began = now()
+        await asyncio.gather(*(greedy(f"QUORATE.ONCE 7 {number} INCR k") for number in range(200)))
+        assert now() - began > 2.9
+
+
 def test_a_user_is_held_to_its_connections_and_its_rate(secured):
     @secured()
     async def _(site):

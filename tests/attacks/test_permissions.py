@@ -258,6 +258,17 @@ def test_a_stored_reply_belongs_to_its_user(secured):
         assert await eve("QUORATE.ONCE 7 1 GETDEL a:1") != b"secret"
 
 
+def test_a_user_with_all_keys_but_few_commands_has_its_own_sessions(secured):
+    @secured()
+    async def _(site):
+        ann, eve = await site.user("+@all ~* &*", "ann"), await site.user("~* &* +incr +exists +quorate.once")
+        for line in ("SET x secret", "QUORATE.ONCE 7 0 EXISTS x"):
+            await ann(line)
+        assert await ann("QUORATE.ONCE 7 1 GETDEL x") == b"secret"
+        await eve("QUORATE.ONCE 7 0 EXISTS n")
+        assert await eve("QUORATE.ONCE 7 1 INCR n") == 1
+
+
 def test_administration_and_data_are_separate(secured):
     @secured()
     async def _(site):

@@ -189,7 +189,7 @@ class RemoteExecutor:
             slots.release()
 
     async def _write(self, args: list[bytes], deadline: Instant) -> Any:
-        key = await self._session_key(args)
+        key = None if self._group_count == 1 else await self._session_key(args)
         if self._leaderless and self._is_leaderless(args):
             return await self.send(args, is_write=True)
         idle = self._sessions.setdefault(self._place_of(key), [])
@@ -220,9 +220,9 @@ class RemoteExecutor:
                     raise
                 session.client = 0  # refused at its first attempt, so nothing was applied: open a new session
 
-    async def _send_once(self, session: _Session, args: list[bytes], deadline: Instant) -> Any:
-        key = [str(session.client).encode(), str(session.sequence).encode()]
-        return await self._attempt([b"QUORATE.ONCE", *key, *args], deadline=deadline)
+    def _send_once(self, session: _Session, args: list[bytes], deadline: Instant) -> Awaitable[Any]:
+        request = [b"QUORATE.ONCE", b"%d" % session.client, b"%d" % session.sequence, *args]
+        return self._attempt(request, deadline=deadline)
 
     def _deadline(self) -> Instant:
         return Instant(self.env.clock.now() + self.timeout)

@@ -4,7 +4,7 @@ import asyncio
 import ssl
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, cast
+from typing import Any, Final, cast
 
 import hiredis
 
@@ -15,12 +15,15 @@ from quorate.kernel.errors import ConnectionLost, QuorateError, Refused, TimedOu
 
 NO_REPLY = object()
 """Returned by the parser while a reply is incomplete."""
+_pack: Final[Callable[[Any], bytes]] = hiredis.pack_command
 
 
 def encode_request(args: Sequence[bytes]) -> bytes:
     """Return a request encoded as RESP: an array of bulk strings."""
-    bulks = b"".join([b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in args])
-    return b"*%d\r\n%b" % (len(args), bulks)
+    try:
+        return _pack(tuple(args))
+    except TypeError:  # hiredis takes no bytearray
+        return _pack(tuple(map(memoryview, args)))
 
 
 def to_error(text: str) -> QuorateError:

@@ -308,6 +308,42 @@ class TestExtensions:
         assert desk.ask(client, "QUORATE.ONCE x 1 INCR n").startswith(b"-ERR client and sequence must be")
         assert desk.ask(client, "QUORATE.ONCE 7 3 PING").startswith(b"-UNSUPPORTED 'ping' does not access the store")
 
+    @pytest.mark.parametrize(
+        "rest",
+        [
+            "7 1 {} n",
+            "7 1 {}",
+            "7 1 {} n n",
+            "8 2 {} n",
+            "007 01 {} n",
+            "-7 1 {} n",
+            "7 +1 {} n",
+            "7 1_0 {} n",
+            f"7 {2**63 - 1} {{}} n",
+            f"7 {2**63} {{}} n",
+            f"{2**63 - 1} 0 {{}} n",
+            f"{2**63} 0 {{}} n",
+            f"7 {'1' * 5000} {{}} n",
+        ],
+        ids=lambda rest: rest[:40],
+    )
+    def test_the_fast_path_of_once_answers_as_the_full_checks_do(self, make_desk, rest):
+        def replies(name):
+            desk = make_desk()
+            request = "QUORATE.ONCE " + rest.format(name)
+            return desk.ask(desk.connect(), "QUORATE.ONCE 7 0 EXISTS n", request, request, "GET n")
+
+        assert replies("INCR") == replies("incr") == replies("Incr")  # only the last one is not in the fast table
+
+    def test_once_waits_during_a_pause_and_is_refused_in_a_transaction(self, desk):
+        client, other = desk.connect(), desk.connect_admin()
+        assert desk.ask(client, "QUORATE.ONCE 7 0 EXISTS n", "MULTI", "QUORATE.ONCE 7 1 INCR n", "DISCARD") == (
+            b"+OK\r\n+OK\r\n-ERR Command 'quorate.once' is not allowed inside a transaction\r\n+OK\r\n"
+        )
+        assert desk.ask(other, "CLIENT PAUSE 10000 WRITE") == b"+OK\r\n"
+        assert desk.ask(client, "QUORATE.ONCE 7 1 INCR n") == b""
+        assert desk.ask(other, "GET n") == b"$-1\r\n"
+
     def test_a_local_read_does_not_write(self, desk):
         client = desk.connect()
         assert desk.ask(client, "SET k 1", "QUORATE.READ local GET k") == b"+OK\r\n$1\r\n1\r\n"

@@ -287,6 +287,19 @@ def test_the_least_recently_used_session_is_evicted_first(drive) -> None:
     assert driven.do("INCR n", key=RequestKey(1, 2)) == 3
 
 
+def test_a_number_as_reply_renews_its_session_and_frees_a_long_reply() -> None:
+    sessions = Sessions(count_max=3, long_bytes_max=10_000)
+    for client in range(3):
+        sessions.open(client)
+    sessions.apply_once(RequestKey(2, 1), lambda: b"x" * 4_000, 3)
+    sessions.apply_once(RequestKey(1, 1), lambda: b"y" * 4_000, 3)
+    sessions.apply_once(RequestKey(0, 1), lambda: 5, 3)
+    sessions.apply_once(RequestKey(1, 2), lambda: 6, 3)
+    assert [client for client, _, _ in sessions.dump()] == [2, 0, 1]
+    sessions.apply_once(RequestKey(0, 2), lambda: b"z" * 4_000, 3)
+    assert sessions.dump() == [(2, 1, b"x" * 4_000), (1, 2, 6), (0, 2, b"z" * 4_000)]
+
+
 def test_sessions_forget_long_replies_first(driven) -> None:
     """Regression: 800 clients that read a value of 1.4 MB once kept 1 GB in every node."""
     sessions = Sessions(count_max=10, long_bytes_max=10_000)

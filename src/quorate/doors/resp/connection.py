@@ -18,6 +18,7 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
+from quorate.doors.resp import once
 from quorate.doors.resp.output import SHORT_BYTES, Output
 from quorate.doors.resp.parser import Request, RequestParser
 from quorate.doors.resp.pipeline import Hook, Pipeline
@@ -242,6 +243,8 @@ class Connection(asyncio.Protocol):
             self.output.append(_OK_BYTES)
         elif type(reply) is bytes and len(reply) < SHORT_BYTES:
             self.output.append(BULK_HEADERS[len(reply)] + reply + b"\r\n")
+        elif type(reply) is int:
+            self.output.append(b":%d\r\n" % reply)
         elif type(reply) is Command:
             self._complete_in_order(reply)
         else:
@@ -275,7 +278,12 @@ class Connection(asyncio.Protocol):
         """Start a request; return False if it must wait for earlier ones."""
         spec = self.commands.get(request[0])
         if spec is None or not self._is_plain:
-            return self.server.dispatch(self, request, spec)
+            may_be_fast = request[0] == once.ONCE and self._is_plain and not self.account.confines_scripts
+            if not may_be_fast or (command := once.plain_command(request, self.commands, self.db)) is None:
+                return self.server.dispatch(self, request, spec)
+            if is_started := self.pipeline.begin(is_write=True):
+                self._backend.write(command, self)
+            return is_started
         if not spec.arity_min <= len(request) <= spec.arity_max:
             self.reply(spec.arity_error())
             return True

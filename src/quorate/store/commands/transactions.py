@@ -257,6 +257,10 @@ def _check_version(space: Space, key: bytes, version: int | None) -> None:
     classes="string",
 )
 def _put(space: Space, args: list[bytes]) -> Reply:
+    if len(args) == 3:
+        check_put(space, args[1], args[2])
+        space.put(args[1], args[2])
+        return space.store.revision + 1
     version, expires_ms = None, 0
     if len(args) % 2 == 0:
         raise syntax_error()

@@ -90,6 +90,10 @@ class Sessions:
         self._store(key.client, key.sequence, reply)
 
     def _store(self, client: int, sequence: int, reply: Reply) -> None:
+        if type(reply) is int and client in self._last and client not in self._long:  # no limit is concerned
+            self._last[client] = (sequence, reply)
+            self._last.move_to_end(client)
+            return
         self._forget_long(client)
         self._last.pop(client, None)
         self._last[client] = (sequence, reply)

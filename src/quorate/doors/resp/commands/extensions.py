@@ -2,18 +2,15 @@
 
 from functools import partial
 from hashlib import blake2b
-from typing import Final
 
 import msgspec
 
-from quorate.doors.resp import access, batons
+from quorate.doors.resp import access, batons, once
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, DoorCommand, InMulti, NoReply, door_command, find_command
 from quorate.doors.resp.wire import DoorReply
 from quorate.kernel import RequestKey
 from quorate.store import OK, Command, CommandSpec, ReplyError, unknown_command
-
-_CLIENT_MAX: Final = (1 << 63) - 1
 
 
 def _inner(call: list[bytes]) -> CommandSpec | ReplyError:
@@ -31,7 +28,7 @@ def _inner(call: list[bytes]) -> CommandSpec | ReplyError:
 
 def _number(text: bytes, minimum: int) -> int | None:
     value = int(text) if text.isdigit() and len(text) < 20 else -1
-    return value if minimum <= value <= _CLIENT_MAX else None
+    return value if minimum <= value <= once.NUMBER_MAX else None
 
 
 @door_command(
@@ -53,7 +50,7 @@ def _once(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     if connection.server.is_paused(is_write=True) or not connection.pipeline.begin(is_write=True):
         return NOT_YET
     if not (user := connection.account.user).is_unrestricted:  # it must not get the stored reply of another user
-        client = int.from_bytes(blake2b(f"{client} {user.name}".encode(), digest_size=8).digest()) & _CLIENT_MAX
+        client = int.from_bytes(blake2b(f"{client} {user.name}".encode(), digest_size=8).digest()) & once.NUMBER_MAX
     connection.server.backend.write(Command(connection.db, call, RequestKey(client, sequence)), connection)
     return NO_REPLY
 
