@@ -36,10 +36,12 @@ KEYSPACES = {
     "carts": Keyspace(replication=Replication("leaderless")),
 }
 NUMBERS = [b"%d" % number for number in range(45)]
+SCORED = [(one, int(one) % 7 - 3.0) for one in NUMBERS]
 DATA = {
     **{Name(place, key): ("string", [key]) for place in (0, 3, "named", "carts") for key in (b"a", b"b\xff")},
     **{Name(0, prefix + b"list"): ("list", NUMBERS) for prefix in (b"", b"s:")},
     **{Name(0, prefix + b"hash"): ("hash", [(one, one) for one in NUMBERS]) for prefix in (b"", b"s:")},
+    **{Name(0, prefix + b"zset"): ("zset", SCORED) for prefix in (b"", b"s:")},
     Name(0, b"c:a"): ("string", [b"1"]),
     Name("carts", b"set"): ("set", NUMBERS),
 }
@@ -94,17 +96,18 @@ def test_a_repeated_import_doubles_nothing_and_shows_no_half_key(seed):
             source = open_file(io.BytesIO(file.getvalue()), "file", {})
             return asyncio.create_task(Importer(cluster, report, Options()).import_file(source))
 
-        for key in (b"list", b"s:list"):
+        for key in (b"list", b"s:list", b"zset", b"s:zset"):
+            await db.delete(key)
             running, staging = start(), Name(0, key)
             while not await db.execute("EXISTS", loader._staging_key(cluster, staging)):
                 assert not running.done()
             (host := rng.choice(nodes.hosts)).power_cut()
             host.restart()
-            await asyncio.sleep(rng.random() * 0.002)
+            await asyncio.sleep(rng.random() * rng.choice([0.002, 0.05]))
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
             await asyncio.sleep(3)
-            assert await db.execute("LLEN", key) in (0, len(NUMBERS))
+            assert await db.execute("LLEN" if b"list" in key else "ZCARD", key) in (0, len(NUMBERS))
         running = start()
         await asyncio.sleep(rng.random() * 0.01)
         nodes.hosts[nodes.leader() - 1].power_cut()

@@ -3,42 +3,58 @@
 import asyncio
 import random
 from contextlib import ExitStack
+from math import inf
 
 import pytest
 
 from quorate.api.transfer import write_order
+from quorate.api.transfer.keyspaces import load_command
 from quorate.api.transfer.pieces import Name, Piece, pieces_of
 from quorate.api.transfer.scratch import Sorter
-from quorate.store import rdb
+from quorate.kernel import LogIndex
+from quorate.store import Command, KeyValueStore, MemoryBase, rdb
 from quorate.store.pages.names import key_of
 
-COUNT, PAGE_COUNT = 20_000, 10
 
-
-def ordered(kind, elements):
+def steps(kind, elements):
     async def main():
         pieces = list(pieces_of(Name(0, b"k"), kind, 0, elements))
         with ExitStack() as stack:
-            return [piece.elements for piece in await write_order.members_in_order(pieces[0], iter(pieces), stack)]
+            found = await write_order.steps_in_order(pieces[0], iter(pieces), stack)
+            return [(mode, piece.elements) for mode, piece in found]
 
     return asyncio.run(main())
 
 
-def changed_page_count(pieces, key):
-    """Return how many pages the pieces change in a tree with this order, if each piece is counted alone."""
-    pages = {one: place // PAGE_COUNT for place, one in enumerate(sorted(sum(pieces, []), key=key))}  # noqa: RUF017
-    return sum(len({pages[one] for one in piece}) for piece in pieces)
+def changed_row_count(count):
+    """Return how many rows the pieces of a sorted set change, if each piece is counted alone."""
+    rng, store, total = random.Random(1), KeyValueStore(MemoryBase()), 0
+    members = [(b"%d" % number, rng.expovariate(1)) for number in range(count)]
+    members += [(b"low", -inf), (b"high", inf), (b"zero", -0.0), (b"", 0.0), (b"negative", -1.5)]
+    for index, (mode, elements) in enumerate(steps("zset", members), 1):
+        changed = set()
+        store.pages.on_write = changed.add
+        command = Command(0, load_command(b"k", mode, Piece(Name(0, b"k"), "zset", 0, elements), 0))
+        assert store.apply(LogIndex(index), 1, [command]) == [1]
+        total += len(changed)
+    assert store.query(Command(0, b"ZRANGE k 0 -1".split()), 1) == [
+        one for _, one in sorted((b, a) for a, b in members)
+    ]
+    return total
 
 
 @pytest.mark.slow
-def test_the_pieces_of_a_sorted_set_change_few_pages_of_both_trees():
-    rng = random.Random(1)
-    members = [(b"%d" % number, rng.expovariate(1)) for number in range(COUNT)]
-    members += [(b"low", float("-inf")), (b"high", float("inf")), (b"zero", -0.0)]
-    pieces = ordered("zset", members)
-    assert sorted(map(repr, (one for piece in pieces for one in piece))) == sorted(map(repr, members))
-    for key in (lambda one: key_of(one[0]), lambda one: one[1]):
-        assert changed_page_count(pieces, key) < 0.55 * COUNT  # in a random order: 0.8
+def test_the_pages_that_a_sorted_set_changes_grow_as_the_set_does():
+    assert changed_row_count(50_000) < 11 * changed_row_count(5_000)
+
+
+@pytest.mark.parametrize("kind", ["set", "hash", "list"])
+def test_other_collections_replace_a_key_and_then_append_in_the_order_of_their_tree(kind):
+    names = [b"%d" % number for number in range(2_500)]
+    found = steps(kind, [(name, b"v") for name in names] if kind == "hash" else names)
+    assert [mode for mode, _ in found] == [b"REPLACE", b"APPEND", b"APPEND"]
+    written = [one[0] if kind == "hash" else one for _, elements in found for one in elements]
+    assert written == (names if kind == "list" else sorted(names, key=key_of))
 
 
 def test_small_keys_come_back_unchanged_and_in_order():

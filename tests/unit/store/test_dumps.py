@@ -1,11 +1,12 @@
 """DUMP, RESTORE, the commands for pieces, and the two formats of HyperLogLogs."""
 
+import asyncio
 from math import nan
 
 import msgspec
 import pytest
 
-from quorate.store import OK, RAISE_FORMAT, Command, Limits, rdb
+from quorate.store import NEEDS_LOG, OK, RAISE_FORMAT, Command, Limits, rdb
 from quorate.store.limits import PageLimits
 from tests.fuzz.rdb_samples import REFUSED, STREAM, VALUES
 
@@ -25,8 +26,8 @@ def load(driven, mode, kind, elements):
 
 
 def elements(driven, position=0):
-    kind, *_, data = driven.ask(f"QUORATE.PIECES {position} k")[1]
-    return rdb.decode_elements(kind.decode(), data)
+    ((kind, *_, found),) = msgspec.msgpack.decode(driven.ask(f"QUORATE.PIECES {position} k")[1])
+    return rdb.decode_elements(kind, msgspec.msgpack.encode(found))
 
 
 @pytest.mark.parametrize("whole_count_max", [0, 512])
@@ -89,6 +90,20 @@ def test_a_refused_piece_of_a_sorted_set_changes_nothing(drive, whole_count_max,
     assert [elements(driven), driven.do("ZSCORE k b")] == [first, None]
     assert load(driven, b"APPEND", b"zset", [(b"b", 2.0)]) == 1
     assert elements(driven) == [*first, (b"b", 2.0)]
+
+
+def test_reading_all_keys_in_pieces_leaves_the_cache_alone_and_sees_expiries(driven):
+    for line in ("SET k v", "SET hot v", "SET short v PX 10", "SET gone v"):
+        driven.do(line)
+    asyncio.run(driven.store.checkpoint())
+    driven.restart()
+    assert [driven.ask("GET hot"), driven.do("DEL gone")] == [b"v", 1]
+    found = msgspec.msgpack.decode(driven.ask("QUORATE.PIECES 0 k hot short gone never")[1])
+    assert [one and (one[2], one[4]) for one in found] == [(0, [b"v"]), (0, [b"v"]), (1_000_010, [b"v"]), None, None]
+    assert set(driven.store.spaces[0].table) == {b"hot", b"gone"}
+    assert driven.ask("QUORATE.PIECES 0 short", wall_ms=1_000_010) is NEEDS_LOG
+    driven.now_ms += 10
+    assert msgspec.msgpack.decode(driven.do("QUORATE.PIECES 0 short")[1]) == [None]
 
 
 def test_an_expensive_command_is_told_a_remedy_that_fits(drive):

@@ -1,13 +1,18 @@
 """Compares the keys of a source with those of a cluster."""
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from typing import Final, NamedTuple
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from typing import Final
+
+import msgspec
 
 from quorate.api.transfer.cluster import Cluster
+from quorate.api.transfer.in_flight import InFlight
 from quorate.api.transfer.keyspaces import Found
 from quorate.api.transfer.pieces import Digest, Name, Piece, Place
 from quorate.api.transfer.report import Report
-from quorate.api.transfer.scratch import Names
+from quorate.api.transfer.scratch import Names, Sorter
+from quorate.store import rdb
 
 _BATCH_COUNT: Final = 500
 # An expiry that a server reports as a remaining time is less exact than a date.
@@ -15,9 +20,15 @@ _EXPIRY_TOLERANCE_MS: Final = 1_000
 DIFFERENT: Final = "the target has other data under this key and keeps it; --replace overwrites it"
 
 
-class _Expected(NamedTuple):
-    digest: Digest
+class _Expected(msgspec.Struct, array_like=True, gc=False):
+    name: Name
+    kind: rdb.Kind
     expires_ms: int
+    summary: bytes
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(_Expected).decode
 
 
 class Comparison:
@@ -32,27 +43,45 @@ class Comparison:
 
     def __init__(self, cluster: Cluster, report: Report, seen: Names | None, different: str = DIFFERENT) -> None:
         self._cluster, self._report, self._seen, self._different = cluster, report, seen, different
-        self.equal_count = self.expired_count = 0
+        self.noted_count = self.equal_count = self.expired_count = 0
+        self._sorter, self._rows = Sorter(), list[tuple[bytes, bytes]]()
+        # Of a key with further pieces.
+        self._digest: Digest | None = None
 
-    async def compare(self, pieces: Iterator[Piece], on_progress: Callable[[], None]) -> None:
-        """Compare all keys."""
-        batch: dict[Name, _Expected] = {}
-        digest = None
-        for piece in pieces:
-            digest = digest or Digest(piece.kind)
-            digest.add(piece.elements)
-            if not piece.is_last:
-                continue
-            if len(batch) == _BATCH_COUNT or piece.name in batch:
-                await self._compare(batch)
-                batch = {}
-                on_progress()
-            if refusal := piece.refusal or self._cluster.refusal(piece.name):
-                self._fail(piece.name, refusal)
-            else:
-                batch[piece.name] = _Expected(digest, piece.expires_ms)
-            digest = None
-        await self._compare(batch)
+    def close(self) -> None:
+        """Remove the temporary file."""
+        self._sorter.close()
+
+    def note(self, piece: Piece) -> None:
+        """Add the next piece of the source. The pieces of a key follow each other."""
+        digest, self._digest = self._digest or Digest(piece.kind), None
+        digest.add(piece.elements)
+        if not piece.is_last:
+            self._digest = digest
+        elif refusal := piece.refusal or self._cluster.refusal(piece.name):
+            self._fail(piece.name, refusal)
+        else:
+            expected = _Expected(piece.name, piece.kind, piece.expires_ms, digest.summary())
+            self._rows.append((piece.name.key, _encode(expected)))
+            self.noted_count += 1
+            if len(self._rows) == _BATCH_COUNT:
+                self._sorter.extend(self._rows)
+                self._rows.clear()
+
+    async def compare(self) -> None:
+        """Compare all noted keys, in the order in which the cluster stores them."""
+        self._sorter.extend(self._rows)
+        rows = map(_decode, await asyncio.to_thread(self._sorter.sorted))
+        async with InFlight() as reads:
+            batch: dict[Name, _Expected] = {}
+            for number, expected in enumerate(rows):
+                if len(batch) == _BATCH_COUNT or expected.name in batch:
+                    reads.start(self._compare(batch))
+                    await reads.make_room()
+                    batch = {}
+                    self._report.progress("comparing", self.equal_count, number / self.noted_count)
+                batch[expected.name] = expected
+            reads.start(self._compare(batch))
 
     def _fail(self, name: Name, reason: str) -> None:
         self._report.fail(name, reason)
@@ -79,13 +108,13 @@ class Comparison:
 
     async def _is_equal(self, found: Found, expected: _Expected) -> bool:
         first = found.piece
-        if first.kind != expected.digest.kind or abs(first.expires_ms - expected.expires_ms) > _EXPIRY_TOLERANCE_MS:
+        if first.kind != expected.kind or abs(first.expires_ms - expected.expires_ms) > _EXPIRY_TOLERANCE_MS:
             return False
         digest, is_complete = Digest(first.kind), False
         async for piece in self._cluster.pieces(found):
             digest.add(piece.elements)
             is_complete = piece.is_last
-        return is_complete and digest == expected.digest
+        return is_complete and digest.summary() == expected.summary
 
     async def others(self, places: Iterable[Place]) -> AsyncIterator[list[Name]]:
         """Yield, in pages, the keys in some places that the source does not have."""

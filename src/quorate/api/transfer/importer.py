@@ -5,7 +5,7 @@ import contextlib
 import tempfile
 import threading
 from collections.abc import Callable
-from typing import BinaryIO
+from typing import BinaryIO, Final
 
 from quorate.api.transfer.cluster import Cluster
 from quorate.api.transfer.comparison import DIFFERENT, Comparison
@@ -18,6 +18,8 @@ from quorate.api.transfer.redis_source import Changes, Link, Login, receive_snap
 from quorate.api.transfer.report import Report
 from quorate.api.transfer.scratch import Names
 from quorate.kernel.errors import Refused
+
+_READ_COUNT: Final = 500
 
 
 def open_file(file: BinaryIO, title: str, databases: dict[int, int]) -> RdbFile | JsonFile:
@@ -35,23 +37,31 @@ class Importer:
 
     async def import_file(self, file: RdbFile | JsonFile, others: Names | None = None) -> None:
         """Copy and compare all keys but those of etcd. `others` gets the keys that only the target has."""
-        report, loader = self._report, Loader(self._cluster, self._report, replaces=self._options.replaces)
-        await loader.load(file.pieces(), lambda: file.share)
-        report.say(f"wrote {loader.written_count:,} keys")
         different = "the target has changed it since" if self._options.replaces else DIFFERENT
-        await self._compare(file, others, different, prunes=self._options.prunes)
+        await self._compare(file, others, different, copies=True)
 
     def _places(self) -> list[Place]:
         return [*self._options.databases.values()] or [one for one in self._cluster.keyspaces if isinstance(one, int)]
 
-    async def _compare(self, file: RdbFile | JsonFile, others: Names | None, different: str, *, prunes: bool) -> None:
-        report = self._report
-        with Names() as seen:
-            lists = others is not None or prunes
-            comparison = Comparison(self._cluster, report, seen if lists else None, different)
-            await comparison.compare(
-                file.pieces(), lambda: report.progress("comparing", comparison.equal_count, file.share)
-            )
+    async def _copy(self, file: RdbFile | JsonFile, comparison: Comparison) -> None:
+        loader = Loader(self._cluster, self._report, replaces=self._options.replaces, on_piece=comparison.note)
+        await loader.load(file.pieces(), lambda: file.share)
+        self._report.say(f"wrote {loader.written_count:,} keys")
+
+    async def _read(self, file: RdbFile | JsonFile, comparison: Comparison) -> None:
+        for number, piece in enumerate(file.pieces()):
+            comparison.note(piece)
+            if number % _READ_COUNT == 0 or not piece.is_last:
+                self._report.progress("reading", comparison.noted_count, file.share)
+                await asyncio.sleep(0)
+
+    async def _compare(self, file: RdbFile | JsonFile, others: Names | None, different: str, *, copies: bool) -> None:
+        report, prunes = self._report, copies and self._options.prunes
+        with contextlib.ExitStack() as stack:
+            seen = stack.enter_context(Names()) if others is not None or prunes else None
+            comparison = stack.enter_context(contextlib.closing(Comparison(self._cluster, report, seen, different)))
+            await (self._copy if copies else self._read)(file, comparison)
+            await comparison.compare()
             if isinstance(file, RdbFile):
                 file.report_rest(report)
             expired = f"; {comparison.expired_count:,} have expired" if comparison.expired_count else ""
@@ -116,7 +126,7 @@ class Importer:
             report.begin_again()
             with tempfile.TemporaryFile() as file, Names() as others:
                 different = "source and target differ; was one of them changed after the end?"
-                await self._compare(await self._snapshot(login, file), others, different, prunes=False)
+                await self._compare(await self._snapshot(login, file), others, different, copies=False)
                 for name in others:
                     if name not in kept:
                         report.fail(name, "only the target has it; was one of them changed after the end?")

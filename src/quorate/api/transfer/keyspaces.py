@@ -17,6 +17,7 @@ from quorate.store import Command, rdb, transaction
 T = TypeVar("T")
 
 _CONCURRENT_COUNT: Final = 32
+_decode_pieces: Final = msgspec.msgpack.Decoder(list[tuple[rdb.Kind, int, int, int, msgspec.Raw] | None]).decode
 KEY_ERRORS: Final = (Refused, SiblingsFound, TooLarge, WrongType)
 """The errors that concern some keys and not the whole transfer, except for `Denied`, which is one of them."""
 
@@ -80,16 +81,16 @@ class Ordered(Keyspace):
     async def read(self, keys: list[bytes], position: int = 0) -> list[Found | None]:
         """Return a piece for each of the first keys."""
         try:
-            self.read_ms, *rows = await self.executor.read([b"QUORATE.PIECES", b"%d" % position, *keys], "linearizable")
+            self.read_ms, data = await self.executor.read([b"QUORATE.PIECES", b"%d" % position, *keys], "linearizable")
         except TooLarge:
             if len(keys) == 1:
                 raise
             return await self.read(keys[: len(keys) // 2], position)
-        return [row and self._found(key, *row) for key, row in zip(keys, rows, strict=False)]
+        return [row and self._found(key, *row) for key, row in zip(keys, _decode_pieces(data), strict=False)]
 
-    def _found(self, key: bytes, kind: Any, version: int, expires_ms: int, following: int, data: bytes) -> Found:
-        elements = rdb.decode_elements(kind.decode(), data)
-        piece = Piece(Name(self.place, key), kind.decode(), expires_ms, elements, is_last=not following)
+    def _found(self, key: bytes, kind: rdb.Kind, version: int, expires_ms: int, following: int, data: Any) -> Found:
+        elements = rdb.decode_elements(kind, data)
+        piece = Piece(Name(self.place, key), kind, expires_ms, elements, is_last=not following)
         return Found(piece, version, following)
 
     async def run(self, commands: list[list[bytes]]) -> list[Any]:

@@ -99,6 +99,10 @@ class Digest(msgspec.Struct):
         self.total += sum(map(xxh3_128_intdigest, map(_encode, compared)))
         self.count += len(elements)
 
+    def summary(self) -> bytes:
+        """Return the count and the sum as bytes."""
+        return self.count.to_bytes(8) + self.total.to_bytes(24)
+
 
 def _lasting_part(record: Any) -> Any:
     """Leave out what Redis does not pass on to its replicas exactly: times and statistics of groups."""

@@ -64,7 +64,7 @@ class Sorter(_Scratch):
     def __init__(self) -> None:
         super().__init__("rows (rank, data)")
 
-    def extend(self, rows: Iterable[tuple[bytes | float, bytes]]) -> None:
+    def extend(self, rows: Iterable[tuple[bytes | int, bytes]]) -> None:
         """Add byte strings, each after its rank."""
         self._db.executemany("INSERT INTO rows VALUES (?, ?)", rows)
 

@@ -5,22 +5,38 @@ be read and written again for each of its elements.
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from itertools import islice
-from typing import Any, Final
+from itertools import chain, repeat
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 from xxhash import xxh3_64_digest
 
-from quorate.api.transfer.pieces import PIECE_COUNT_MAX, Name, Piece, pieces_of
+from quorate.api.transfer.pieces import Name, Piece, pieces_of
 from quorate.api.transfer.scratch import Sorter
 from quorate.store import rdb
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_key: Final = msgspec.msgpack.Decoder(tuple[Name, rdb.Kind, int, msgspec.Raw]).decode
-# Each byte with a zero bit before each of its bits.
-_SPREAD: Final = [int(f"{byte:b}", 4) for byte in range(256)]
+
+Step: TypeAlias = tuple[bytes, Piece]
+"""A mode of QUORATE.LOAD, and its piece."""
+
+
+class _Order(NamedTuple):
+    """How one tree is filled."""
+
+    key: Callable[[Any], bytes]
+    first_mode: bytes = b"REPLACE"
+    mode: bytes = b"APPEND"
+
+
+_ORDERS: Final = {
+    "set": [_Order(xxh3_64_digest)],
+    "hash": [_Order(lambda pair: xxh3_64_digest(pair[0]))],
+    "zset": [_Order(rdb.member_key, b"BEGIN", b"MEMBERS"), _Order(rdb.rank_key, b"RANKS", b"RANKS")],
+}
 
 
 def add_small_key(sorter: Sorter, piece: Piece) -> None:
@@ -34,37 +50,22 @@ async def small_keys_in_order(sorter: Sorter) -> Iterator[Piece]:
     return (Piece(name, kind, ms, rdb.decode_elements(kind, bytes(data))) for name, kind, ms, data in rows)
 
 
-async def members_in_order(first: Piece, pieces: Iterator[Piece], stack: ExitStack) -> Iterator[Piece]:
-    """Sort the members of a large set, hash or sorted set. The pages of the first two are ordered by a checksum."""
-    decode, count = msgspec.msgpack.Decoder(rdb.ELEMENT_TYPES[first.kind]).decode, 0
-    sorter = stack.enter_context(Sorter())
+async def steps_in_order(first: Piece, pieces: Iterator[Piece], stack: ExitStack) -> Iterator[Step]:
+    """Return the steps that build a large value. They fill each of its trees from the first page to the last."""
+    orders = _ORDERS.get(first.kind)
+    if orders is None:
+        return zip(chain([b"REPLACE"], repeat(b"APPEND")), pieces, strict=False)
+    sorters = [stack.enter_context(Sorter()) for _ in orders]
     for piece in pieces:
         if piece.refusal:
-            return iter([piece])
-        sorter.extend((_rank(first.kind, one), _encode(one)) for one in piece.elements)
-        count += len(piece.elements)
+            return iter([(b"REPLACE", piece)])
+        encoded = list(map(_encode, piece.elements))
+        for sorter, order in zip(sorters, orders, strict=True):
+            sorter.extend(zip(map(order.key, piece.elements), encoded, strict=True))
         await asyncio.sleep(0)
-    rows = await asyncio.to_thread(sorter.sorted)
-    if first.kind == "zset":
-        rows = await _in_z_order(rows, count, stack.enter_context(Sorter()))
-    return pieces_of(first.name, first.kind, first.expires_ms, map(decode, rows))
-
-
-def _rank(kind: rdb.Kind, element: Any) -> bytes | float:
-    return element[1] if kind == "zset" else xxh3_64_digest(element if kind == "set" else element[0])
-
-
-async def _in_z_order(by_score: Iterator[bytes], count: int, sorter: Sorter) -> Iterator[bytes]:
-    """Interleave the bits of each member's positions in the two trees of a sorted set: by score, and by checksum.
-
-    No order suits both trees. In this one, any m of n members that follow each other lie within about √(m n) members
-    of each tree.
-    """
-    decode, rows = msgspec.msgpack.Decoder(tuple[bytes, float]).decode, enumerate(by_score)
-    while some := list(islice(rows, PIECE_COUNT_MAX)):
-        sorter.extend(
-            (_SPREAD[256 * position // count] << 1 | _SPREAD[xxh3_64_digest(decode(data)[0])[0]], data)
-            for position, data in some
-        )
-        await asyncio.sleep(0)
-    return await asyncio.to_thread(sorter.sorted)
+    decode, passes = msgspec.msgpack.Decoder(rdb.ELEMENT_TYPES[first.kind]).decode, list[Iterator[Step]]()
+    for sorter, order in zip(sorters, orders, strict=True):
+        elements = map(decode, await asyncio.to_thread(sorter.sorted))
+        modes = chain([order.first_mode], repeat(order.mode))
+        passes.append(zip(modes, pieces_of(first.name, first.kind, first.expires_ms, elements), strict=False))
+    return chain.from_iterable(passes)

@@ -4,7 +4,6 @@ A piece is a run of elements that is small enough for one request. A position co
 """
 
 from collections.abc import Iterable, Iterator
-from contextlib import nullcontext
 from itertools import groupby, islice
 from math import isnan
 from typing import Any, Final, cast
@@ -13,7 +12,7 @@ import msgspec
 
 from quorate.store import rdb
 from quorate.store.command import Where, family
-from quorate.store.commands.arguments import ONE, check_elements, check_growth, check_key, check_size
+from quorate.store.commands.arguments import ONE, bytes_of, check_elements, check_growth, check_key, check_size
 from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.commands.stream_arguments import SEARCHED, check_room
 from quorate.store.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED
@@ -21,6 +20,7 @@ from quorate.store.pages.head import Head
 from quorate.store.pages.names import PagedHash, PagedSet
 from quorate.store.pages.sorted_sets import PagedSortedSet
 from quorate.store.pages.streams import PagedGroup, PagedStream
+from quorate.store.pages.unranked import UnrankedSet
 from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
 from quorate.store.state.streams import ID_MIN, Delivery, EntryId, Group, Stream, decode_fields, encode_fields
@@ -31,7 +31,8 @@ command = family("keyspace", Where.ORDERED)
 
 # A reply of QUORATE.PIECES ends with the element that exceeds one of them.
 _READ_COUNT_MAX, _READ_BYTES_MAX = 4_000, 2 << 20
-_TWICE: Final = "has a field or member twice"
+_MODES: Final = (b"NEW", b"REPLACE", b"APPEND")
+_RANKED_MODES: Final = (b"BEGIN", b"MEMBERS", b"RANKS")
 _COLLECTIONS: Final[dict[str, Any]] = {"list": List, "set": Set, "hash": Hash, "zset": SortedSet, "stream": Stream}
 
 
@@ -109,13 +110,13 @@ def cost_of(element: Any) -> int:
     since=3,
 )
 def _pieces(space: Space, args: list[bytes]) -> Reply:
-    """Return null for a missing key, else type, version, expiry, the next position or 0, and the elements."""
+    """The pieces are a MessagePack list of: type, version, expiry, the next position or 0, elements; or of null."""
     store, first = space.store, integer(args[1], "position must not be negative", minimum=0)
     left_count, left_bytes = _READ_COUNT_MAX, _READ_BYTES_MAX
-    found: list[Reply] = [store.log_time.to_date(store.horizon_ms)]
+    found: list[tuple[rdb.Kind, int, int, int, list[Any]] | None] = []
     for key in args[2:]:
         store.spend(LOOKED_UP)
-        if (entry := space.find(key)) is None:
+        if (entry := space.find_in_passing(key)) is None:
             found.append(None)
             continue
         count, elements = element_count(entry.value), []
@@ -127,19 +128,22 @@ def _pieces(space: Space, args: list[bytes]) -> Reply:
             if (left_bytes := left_bytes - 64 * cost - rdb.element_bytes(element)) <= 0:
                 break
         following = first + len(elements) if first + len(elements) < count else 0
-        if following and len(found) > 1:  # it may fit into the next reply as a whole
+        if following and found:  # it may fit into the next reply as a whole
             break
         expires_ms = entry.expires_ms and store.log_time.to_date(entry.expires_ms)
-        kind = kind_of(entry.value).encode()
-        found.append([kind, entry.version, expires_ms, following, msgspec.msgpack.encode(elements)])
+        found.append((kind_of(entry.value), entry.version, expires_ms, following, elements))
         if (left_count := left_count - len(elements)) <= 0 or left_bytes <= 0:
             break
-    return found
+    return [store.log_time.to_date(store.horizon_ms), msgspec.msgpack.encode(found)]
 
 
 def _require(is_valid: object, problem: str) -> None:
     if not is_valid:
         raise rdb.BadFormat(problem)
+
+
+def _check_scores(scores: Iterable[float]) -> None:
+    _require(not any(map(isnan, scores)), "has a score that is not a number")
 
 
 def _add_entries(space: Space, stream: Stream | PagedStream, records: Iterable[rdb.EntryRecord]) -> None:
@@ -181,7 +185,7 @@ def _add_record(space: Space, stream: Any, record: Any) -> None:
 
 
 def _extend(space: Space, value: Any, elements: list[Any]) -> None:
-    """Add elements to a collection. If it raises, it may have some of them, unless it is a paged sorted set."""
+    """Add elements to a collection. If it raises, it may have some of them."""
     kind, count = kind_of(value), len(value) + len(elements)
     if kind == "stream":
         for record_type, records in groupby(elements, type):
@@ -204,13 +208,12 @@ def _extend(space: Space, value: Any, elements: list[Any]) -> None:
             value.add(member)
     else:
         scores = dict(elements)
-        _require(not any(map(isnan, scores.values())), "has a score that is not a number")
+        _check_scores(scores.values())
         if isinstance(value, PagedSortedSet):
-            _require(len(scores) == len(elements) and not any(map(value.__contains__, scores)), _TWICE)
             value.update(scores, dict.fromkeys(scores))
         else:
             value.extend((score, member) for member, score in scores.items())
-    _require(len(value) == count, _TWICE)
+    _require(len(value) == count, "has a field or member twice")
 
 
 def _pay_for(space: Space, elements: list[Any]) -> None:
@@ -239,8 +242,7 @@ def put_built(space: Space, key: bytes, value: Any, expires_ms: int) -> None:
 def _append(space: Space, key: bytes, kind: str, elements: list[Any], expires_ms: int) -> None:
     _require(kind != "string", "is a string, to which nothing can be added")
     _pay_for(space, elements)
-    # An undo log copies each leaf that changes, and the members of a sorted set are scattered over all of them.
-    with nullcontext() if kind == "zset" else Undo(space.store):
+    with Undo(space.store):
         value = space.mutable(key, _COLLECTIONS[kind])
         check_growth(space, key, sum(map(rdb.element_bytes, elements)))
         if isinstance(value, Head):
@@ -253,8 +255,30 @@ def _append(space: Space, key: bytes, kind: str, elements: list[Any], expires_ms
             put_built(space, key, copy, expires_ms)
 
 
+def _build_ranked(space: Space, key: bytes, mode: bytes, elements: list[tuple[bytes, float]], expires_ms: int) -> None:
+    """Do one step of building a sorted set; see `pages/unranked.py`."""
+    store, members = space.store, [member for member, _ in elements]
+    _require(elements, "has the wrong number of elements")
+    _require(store.is_paging, "needs pages, which this store does not have")
+    store.spend(ORDERED * len(elements) + (size_bytes := bytes_of(members)) // BYTES_PER_ELEMENT)
+    _check_scores(score for _, score in elements)
+    with Undo(store):
+        if mode == b"BEGIN":
+            space.put(key, UnrankedSet(store.pages.new_file()).bind(store.pages.for_heads))
+        value = space.mutable(key, UnrankedSet)
+        if mode != b"RANKS":
+            check_elements(space, members, len(value) + len(members))
+            check_growth(space, key, size_bytes)
+            value.add_members(elements)
+        elif (finished := value.add_ranks(elements)) is not None:
+            space.put(key, finished, expires_ms)
+            return
+        space.save(key, cast("Any", value))
+        space.set_expiry(key, expires_ms)
+
+
 @command(
-    "QUORATE.LOAD key NEW | REPLACE | APPEND type expiry-ms elements: returns 1 if it has written a piece",
+    "QUORATE.LOAD key NEW | REPLACE | APPEND | BEGIN | MEMBERS | RANKS type expiry-ms elements: 1 if it has written",
     6,
     "write denyoom",
     ONE,
@@ -262,21 +286,31 @@ def _append(space: Space, key: bytes, kind: str, elements: list[Any], expires_ms
     classes="keyspace dangerous",
 )
 def _load(space: Space, args: list[bytes]) -> Reply:
-    """Write nothing if the expiry has passed, for NEW if the key exists, and for APPEND if it does not."""
+    """Write a piece. A large sorted set begins with BEGIN, which replaces the key, and goes on with MEMBERS and RANKS.
+
+    Nothing is written if the expiry has passed, for NEW if the key exists, and for a later piece if it does not.
+    """
     store, key, mode, kind = space.store, args[1], args[2].upper(), args[3].decode("latin-1")
-    if mode not in (b"NEW", b"REPLACE", b"APPEND"):
+    if mode not in _MODES and (mode not in _RANKED_MODES or kind != "zset"):
         raise syntax_error()
     date_ms = integer(args[4], "invalid expire time in 'quorate.load' command", minimum=0)
     expires_ms = date_ms and store.log_time.to_expiry(date_ms, store.time_ms)
     exists = space.find(key) is not None
-    if 0 < expires_ms <= store.horizon_ms or mode == (b"NEW" if exists else b"APPEND"):
+    if 0 < expires_ms <= store.horizon_ms or mode in ((b"NEW",) if exists else (b"APPEND", b"MEMBERS", b"RANKS")):
         return 0
     if args[5][:1] == b"\xdd":  # an array of more than 65,535 elements is refused before it is decoded
         store.spend(ORDERED * int.from_bytes(args[5][1:5]))
     try:
         elements = rdb.decode_elements(kind, args[5])
-        if mode == b"APPEND":
+        if mode in _RANKED_MODES:
+            _build_ranked(space, key, mode, elements, expires_ms)
+        elif mode == b"APPEND":
             _append(space, key, kind, elements, expires_ms)
+        elif kind == "string":
+            value = build(space, kind, elements)
+            check_key(space, key)
+            space.note_absent(key)  # unless `find` has found it; the base is then searched only once
+            space.put(key, value, expires_ms)
         else:
             put_built(space, key, build(space, kind, elements), expires_ms)
     except rdb.BadFormat as cause:

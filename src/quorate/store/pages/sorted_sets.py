@@ -13,21 +13,21 @@ from quorate.store.pages.tree import Tree
 _Pair: TypeAlias = tuple[float, bytes]
 _DOUBLE: Final = struct.Struct(">d")
 _INVERTED: Final = bytes(range(255, -1, -1))
-_SCORE_BYTES: Final = 1 + _DOUBLE.size
+SCORE_BYTES: Final = 1 + _DOUBLE.size
 
 
-def _packed(score: float) -> bytes:
+def packed_score(score: float) -> bytes:
     """Return bytes that are ordered as the scores are. A negative zero becomes positive."""
     return b"\1" + _DOUBLE.pack(score + 0.0) if score >= 0 else b"\0" + _DOUBLE.pack(score).translate(_INVERTED)
 
 
 def _score(data: bytes) -> float:
-    score: float = _DOUBLE.unpack_from(data if data[0] else data[:_SCORE_BYTES].translate(_INVERTED), 1)[0]
+    score: float = _DOUBLE.unpack_from(data if data[0] else data[:SCORE_BYTES].translate(_INVERTED), 1)[0]
     return score
 
 
 def _pair(key: bytes) -> _Pair:
-    return _score(key), key[_SCORE_BYTES:]
+    return _score(key), key[SCORE_BYTES:]
 
 
 class Order:
@@ -51,7 +51,7 @@ class Order:
 
     def bisect_left(self, cell: tuple[float] | _Pair) -> int:
         """Return the number of pairs before a cell."""
-        return self._tree.rank(_packed(cell[0]) + b"".join(cell[1:]))
+        return self._tree.rank(packed_score(cell[0]) + b"".join(cell[1:]))
 
     def bisect_right(self, pair: _Pair) -> int:
         """Return the number of pairs up to and including this one."""
@@ -92,7 +92,7 @@ class PagedSortedSet(Names):
     @property
     def size_bytes(self) -> int:
         """The total length of the members."""
-        return self.ranks.size_bytes - _SCORE_BYTES * self.ranks.count
+        return self.ranks.size_bytes - SCORE_BYTES * self.ranks.count
 
     @property
     def order(self) -> Order:
@@ -105,15 +105,15 @@ class PagedSortedSet(Names):
         return Scores(self.names)
 
     def __iter__(self) -> Iterator[bytes]:
-        return (key[_SCORE_BYTES:] for key in self.ranks.keys(0, len(self)))
+        return (key[SCORE_BYTES:] for key in self.ranks.keys(0, len(self)))
 
     def update(self, scores: Mapping[bytes, float], old_scores: Mapping[bytes, float | None]) -> None:
         """Set scores, with one change of each page. `old_scores` has those members too, with None for new ones."""
         names, ranks = [], dict[bytes, bytes | None]()
         for member, score in scores.items():
             if (old := old_scores[member]) is not None:
-                ranks[_packed(old) + member] = None
-            new = _packed(score)
+                ranks[packed_score(old) + member] = None
+            new = packed_score(score)
             ranks[new + member] = b""
             names.append((key_of(member), new))
         self.names.write(sorted(names, key=itemgetter(0)))
@@ -127,7 +127,7 @@ class PagedSortedSet(Names):
 
     def extend(self, pairs: Iterable[_Pair]) -> None:
         """Add new members, which are given in the order of their ranks."""
-        packed = [(_packed(score), member) for score, member in pairs]
+        packed = [(packed_score(score), member) for score, member in pairs]
         self.names.write(sorted(((key_of(member), score) for score, member in packed), key=itemgetter(0)))
         self.ranks.write([(score + member, b"") for score, member in packed])
 

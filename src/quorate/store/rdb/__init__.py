@@ -19,6 +19,7 @@ from quorate.store.rdb.elements import (
     element_bytes,
 )
 from quorate.store.rdb.file_reader import FileReader, StoredKey
+from quorate.store.rdb.orders import member_key, rank_key
 from quorate.store.rdb.writer import END, HEADER, TYPES, Encoder, encode_key, encode_length, encode_string
 
 __all__ = [
@@ -44,4 +45,6 @@ __all__ = [
     "encode_length",
     "encode_string",
     "hyperloglog",
+    "member_key",
+    "rank_key",
 ]

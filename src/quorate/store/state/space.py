@@ -161,6 +161,16 @@ class Space:
             return None
         return entry
 
+    def find_in_passing(self, key: bytes) -> Entry[Value] | None:
+        """Like `find`, for reading all keys once: a query does not let stored strings displace the cached values."""
+        if key in self.table or not self.store.is_querying:
+            return self.find(key)
+        entry = self._load(key, keeps_string=False)
+        if entry is not None and 0 < entry.expires_ms <= self.store.horizon_ms:
+            self._handle_expired(key, entry)
+            return None
+        return entry
+
     def peek(self, key: bytes) -> Entry[Value] | None:
         """Return the entry of a key, even if it has expired."""
         return self.table[key] if key in self.table else self._load(key)
@@ -172,7 +182,7 @@ class Space:
     def find_as(self, key: bytes, kind: type[V]) -> Entry[V] | None:
         """Return the entry of a key, or None; raise WrongTypeError if the value has another type."""
         entry = self.find(key)
-        if entry is not None and type(entry.value) is not kind and type(entry.value) is not PAGED.get(kind):
+        if entry is not None and type(entry.value) is not kind and not isinstance(entry.value, PAGED.get(kind, ())):
             raise WrongTypeError
         return entry  # type: ignore[return-value]  # `cast` is a call, and this is a hot path
 
@@ -184,7 +194,7 @@ class Space:
         entry = self.find(key)
         if entry is None:
             return kind()  # type: ignore[call-arg]  # `kind` is never a head or a page
-        if type(entry.value) is not kind and type(entry.value) is not PAGED.get(kind):
+        if type(entry.value) is not kind and not isinstance(entry.value, PAGED.get(kind, ())):
             raise WrongTypeError
         return entry.value  # type: ignore[return-value]  # as in `find_as`
 
@@ -488,7 +498,7 @@ class Space:
         data = self.encoded[key] = encode_entry(entry)
         return len(data)
 
-    def _load(self, key: bytes) -> Entry[Value] | None:
+    def _load(self, key: bytes, *, keeps_string: bool = True) -> Entry[Value] | None:
         if (self.flushed or self.flushing) and self.hidden.covers(key):
             return None
         data = self.store.base.get(self.prefix + key)
@@ -498,8 +508,9 @@ class Space:
         if type(entry.value) is not bytes and isinstance(entry.value, Head):
             entry.value.bind(self.store.pages.for_heads)
         self.store.element_count += len(data) // LOADED_BYTES_PER_ELEMENT
-        self.table[key] = entry
-        self.store.cache.note_clean(self.db, key, decoded_bytes(entry.value, len(data)))
+        if keeps_string or type(entry.value) is not bytes:
+            self.table[key] = entry
+            self.store.cache.note_clean(self.db, key, decoded_bytes(entry.value, len(data)))
         return entry
 
     def _handle_expired(self, key: bytes, entry: Entry[Value]) -> None:

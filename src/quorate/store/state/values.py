@@ -25,6 +25,7 @@ from quorate.store.pages.names import PagedHash, PagedSet
 from quorate.store.pages.page import PackedLeaf, Page, PageFile
 from quorate.store.pages.sorted_sets import PagedSortedSet
 from quorate.store.pages.streams import PagedStream
+from quorate.store.pages.unranked import UnrankedSet
 from quorate.store.state.streams import Stream
 from quorate.store.untracked import untrack
 
@@ -236,6 +237,7 @@ KINDS: Final[dict[type[object], Kind]] = {
     PagedSortedSet: _as_struct("zset", PagedSortedSet),
     PagedStream: _as_struct("stream", PagedStream),
     Page: _as_struct("page", Page),
+    UnrankedSet: _as_struct("hash", UnrankedSet),
 }
 """All types. The position in this table is stored with each value, so new types come last."""
 
@@ -249,7 +251,7 @@ PAGED: Final[dict[type[object], type[Head]]] = {
 """The type that stands in for a large collection."""
 
 _NUMBERS: Final = {kind: number for number, kind in enumerate(KINDS)}
-_HEAD_NUMBERS: Final = [_NUMBERS[kind] for kind in PAGED.values()]
+_HEAD_NUMBERS: Final = [number for kind, number in _NUMBERS.items() if issubclass(kind, Head)]
 _BY_NUMBER: Final = list(KINDS.values())
 
 
