@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from quorate.api.transfer import follower, loader, pieces
+from quorate.api.transfer import comparison, follower, loader, pieces
 from quorate.api.transfer.cluster import Cluster
 from quorate.api.transfer.exporter import Exporter
 from quorate.api.transfer.importer import Importer, open_file
@@ -81,6 +81,27 @@ async def exported(cluster, report, kind):
     writer.finish()
     exporter.check(open_file(io.BytesIO(file.getvalue()), "file", {}))
     return content(file)
+
+
+def test_every_key_is_compared_and_pruning_spares_those_that_were_not_written(monkeypatch):
+    monkeypatch.setattr(comparison, "_BATCH_COUNT", 3)
+    writer = JsonWriter(file := io.BytesIO())
+    for name, (kind, elements) in DATA.items():
+        for piece in pieces_of(name, kind, 0, elements):
+            writer.add(piece)
+    writer.finish()
+    changed = [b"a", b"zset", b"s:zset"]
+
+    async def main(_nodes, db, cluster, report):
+        for key in (*changed, b"other"):
+            await db.put(key, "mine")
+        await Importer(cluster, report, Options(prunes=True)).import_file(open_file(file, "file", {}))
+        assert set(report.failed) == {Name(0, key) for key in changed}
+        assert [await db.get(key) for key in (*changed, b"other")] == [b"mine", b"mine", b"mine", None]
+
+    said = simulate(1, main)
+    assert f"compared: {len(DATA) - len(changed)} keys are equal in source and target" in said
+    assert "deleted 1 keys that the source does not have" in said
 
 
 @pytest.mark.parametrize("seed", search(range(20), quick_count=1))
