@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from quorate.api.transfer import comparison, follower, loader, pieces
+from quorate.api.transfer import comparison, follower, pieces, staging
 from quorate.api.transfer.cluster import Cluster
 from quorate.api.transfer.exporter import Exporter
 from quorate.api.transfer.importer import Importer, open_file
@@ -26,6 +26,7 @@ from quorate.server import Keyspace, Placement, Replication
 from quorate.sim import World, make_env
 from quorate.store.commands import pieces as commands
 from tests.searches import search
+from tests.sim.test_eviction import admin_of
 
 pytestmark = pytest.mark.slow
 
@@ -83,6 +84,65 @@ async def exported(cluster, report, kind):
     return content(file)
 
 
+async def copies(db, key):
+    return {item.key async for item in db.scan(staging.staging_prefix(key))}
+
+
+def source(*keys):
+    writer = JsonWriter(file := io.BytesIO())
+    for name, kind, expires_ms, elements in keys:
+        for piece in pieces_of(name, kind, expires_ms, elements):
+            writer.add(piece)
+    writer.finish()
+    return open_file(file, "file", {})
+
+
+@pytest.mark.parametrize("seed", search(range(20), quick_count=3))
+@pytest.mark.parametrize("key", [b"[k]*", b"s:k"])
+def test_two_imports_at_once_never_mix_their_pieces(seed, key):
+    values = [[b"%d-%d" % (side, number) for number in range(95)] for side in range(2)]
+
+    async def main(_nodes, db, cluster, report):
+        async def run(elements, delay_s):
+            await asyncio.sleep(delay_s)
+            await Importer(cluster, report, Options()).import_file(source((Name(0, key), "list", 0, elements)))
+
+        await db.execute("DEL", key)
+        await asyncio.gather(run(values[0], 0), run(values[1], random.Random(seed).random() ** 2 * 0.1))
+        assert await db.execute("LRANGE", key, 0, -1) in values
+        assert not await copies(db, key)
+
+    (problem,) = [line for line in simulate(seed, main, group_count=2) if line.startswith("not copied")]
+    assert "another import" in problem or "other data" in problem
+
+
+@pytest.mark.parametrize("policy", ["volatile-ttl", "volatile-random", "volatile-lru"])
+def test_an_unfinished_copy_is_not_evicted_before_its_key_would_be(policy):
+    async def main(nodes, db, cluster, report):
+        for number in range(40):
+            await db.put(f"cached-{number}", bytes(2_000), ttl=7 * 86_400)
+        await (await admin_of(nodes, nodes.leader()))(f"CONFIG SET maxmemory 100000 maxmemory-policy {policy}")
+        await asyncio.sleep(2)
+        elements = [b"%0200d" % number for number in range(300)]
+        await Importer(cluster, report, Options()).import_file(source((Name(0, b"k"), "list", 0, elements)))
+        assert (report.problem_count, await db.execute("LLEN", "k"), await db.execute("TTL", "k")) == (0, 300, -1)
+        assert len([item async for item in db.scan("cached-")]) < 30
+
+    simulate(1, main, {})
+
+
+def test_a_key_that_the_source_has_twice_is_named_only_if_its_values_differ():
+    values = [(0, b"same", b"1"), (0, b"k", b"1"), (3, b"k", b"3"), (0, b"k", b"2"), (0, b"same", b"1")]
+
+    async def main(_nodes, db, cluster, report):
+        file = source(*((Name(place, key), "string", 0, [value]) for place, key, value in values))
+        await Importer(cluster, report, Options(prunes=True)).import_file(file)
+        assert (list(report.failed), await db.get("k")) == ([Name(0, b"k")], b"1")
+
+    said = "\n".join(simulate(1, main))
+    assert "the source has it twice" in said and "compared: 2 keys are equal" in said
+
+
 def test_every_key_is_compared_and_pruning_spares_those_that_were_not_written(monkeypatch):
     monkeypatch.setattr(comparison, "_BATCH_COUNT", 3)
     writer = JsonWriter(file := io.BytesIO())
@@ -119,8 +179,8 @@ def test_a_repeated_import_doubles_nothing_and_shows_no_half_key(seed):
 
         for key in (b"list", b"s:list", b"zset", b"s:zset"):
             await db.delete(key)
-            running, staging = start(), Name(0, key)
-            while not await db.execute("EXISTS", loader._staging_key(cluster, staging)):
+            running, others = start(), await copies(db, key)
+            while not await copies(db, key) - others:
                 assert not running.done()
             (host := rng.choice(nodes.hosts)).power_cut()
             host.restart()
@@ -133,7 +193,7 @@ def test_a_repeated_import_doubles_nothing_and_shows_no_half_key(seed):
         await asyncio.sleep(rng.random() * 0.01)
         nodes.hosts[nodes.leader() - 1].power_cut()
         await running
-        assert not [name async for page in cluster.names(0) for name in page if loader.STAGING_MARK in name.key]
+        assert not [name async for page in cluster.names(0) for name in page if staging.STAGING_MARK in name.key]
         assert await exported(cluster, report, JsonWriter) == content(file)
         assert report.problem_count == 0
 

@@ -1,7 +1,9 @@
 """Compares the keys of a source with those of a cluster."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Iterator
+from itertools import groupby
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -74,14 +76,25 @@ class Comparison:
         rows = map(_decode, await asyncio.to_thread(self._sorter.sorted))
         async with InFlight() as reads:
             batch: dict[Name, _Expected] = {}
-            for number, expected in enumerate(rows):
-                if len(batch) == _BATCH_COUNT or expected.name in batch:
+            for number, expected in enumerate(self._distinct(rows)):
+                if len(batch) == _BATCH_COUNT:
                     reads.start(self._compare(batch))
                     await reads.make_room()
                     batch = {}
                     self._report.progress("comparing", self.equal_count, number / self.noted_count)
                 batch[expected.name] = expected
             reads.start(self._compare(batch))
+
+    def _distinct(self, rows: Iterator[_Expected]) -> Iterator[_Expected]:
+        """Yield each of the sorted keys once. A file may have a key twice, and so may a scan of a server."""
+        for _key, group in groupby(rows, attrgetter("name.key")):
+            found: dict[Name, _Expected | None] = {}
+            for one in group:
+                first = found.setdefault(one.name, one)
+                if first is not None and (first.kind, first.summary) != (one.kind, one.summary):
+                    found[one.name] = None
+                    self._fail(one.name, "the source has it twice with different values; at most one was copied")
+            yield from filter(None, found.values())
 
     def _fail(self, name: Name, reason: str) -> None:
         self._report.fail(name, reason)

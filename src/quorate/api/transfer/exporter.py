@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from quorate.api.transfer.cluster import SERVICE_PREFIX, SQL_PREFIX, Cluster
 from quorate.api.transfer.json_lines import JsonFile, JsonWriter
 from quorate.api.transfer.keyspaces import Found
-from quorate.api.transfer.loader import STAGING_MARK
 from quorate.api.transfer.pieces import Digest, Name, Piece
 from quorate.api.transfer.rdb_files import RdbFile, RdbWriter
 from quorate.api.transfer.report import Report
 from quorate.api.transfer.scratch import Names
+from quorate.api.transfer.staging import STAGING_MARK
 from quorate.kernel.errors import Corrupt
 from quorate.store import rdb
 

@@ -203,7 +203,7 @@ class JsonFile:
                     raise ValueError(f"expected the rest of {continued.name}")
             except (ValueError, OverflowError, RecursionError) as cause:
                 hint = "" if line_count else "; expected an RDB file, or JSON lines as `quorate export` writes them"
-                raise UsageError(f"{self._title}, line {number}: {cause}{hint}") from cause
+                raise UsageError(f"{self._title}, line {number}: {cause}{hint}; nothing was written") from cause
             needs_end, line_count = line.type == "export" or (needs_end and line.type != "end"), line_count + 1
             continued = item if isinstance(item, Piece) and not item.is_last else None
             if item is not None:

@@ -1,39 +1,26 @@
 """Writes pieces to a cluster, so that each key appears whole or not at all.
 
-Small keys are sorted and written in batches. A key with several pieces is built under another name and then renamed.
-That name is the same in every run, so a repeated import overwrites what an interrupted one has left; otherwise it
-expires.
+Small keys are sorted and written in batches. For a key with several pieces, see `staging.py`.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from itertools import chain, count
-from typing import Final
+from itertools import chain
 
-from xxhash import xxh3_64_hexdigest
-
-from quorate.api.transfer.cluster import KEY_BYTES_MAX, Cluster, Route
+from quorate.api.transfer.cluster import Cluster, Route
 from quorate.api.transfer.in_flight import InFlight
-from quorate.api.transfer.keyspaces import Ordered, load_command
-from quorate.api.transfer.pieces import PIECE_BYTES_MAX, Name, Piece
+from quorate.api.transfer.keyspaces import Ordered
+from quorate.api.transfer.pieces import PIECE_BYTES_MAX, Piece
 from quorate.api.transfer.report import Report
 from quorate.api.transfer.scratch import Sorter
-from quorate.api.transfer.write_order import Step, add_small_key, small_keys_in_order, steps_in_order
+from quorate.api.transfer.staging import Staging
+from quorate.api.transfer.write_order import add_small_key, small_keys_in_order, steps_in_order
 from quorate.kernel.errors import QuorateError
 from quorate.store import rdb
 
-STAGING_MARK: Final = b"\0quorate-import:"
-_STAGING_MS: Final = 24 * 3_600_000
 _BATCH_KEY_COUNT, _BATCH_ELEMENT_COUNT = 500, 2_000
-
-
-def _staging_key(cluster: Cluster, name: Name) -> bytes:
-    """Return the key under which a large value is built. It has the same beginning and the same group."""
-    start = name.key[: KEY_BYTES_MAX - 48] + STAGING_MARK + xxh3_64_hexdigest(name.key).encode()
-    keys, group = (b"%b%x" % (start, number) for number in count()), cluster.route(name).group
-    return next(key for key in keys if cluster.route(Name(name.place, key)).group == group)
 
 
 class Loader:
@@ -59,9 +46,9 @@ class Loader:
         """Write all keys, and show progress if `share_read` is given. After an error no write is in progress."""
         read_count = small_count = 0
 
-        def on_progress() -> None:
+        def on_progress(piece_count: int) -> None:
             if share_read is not None:
-                self._report.progress("reading", read_count, share_read())
+                self._report.progress("copying", piece_count, unit=f"pieces of {piece.name}")
 
         async with self._writes:
             with Sorter() as sorter:
@@ -77,7 +64,8 @@ class Loader:
                         small_count += 1
                     if (read_count := read_count + 1) % _BATCH_KEY_COUNT == 0:
                         await asyncio.sleep(0)
-                    on_progress()
+                    if share_read is not None:
+                        self._report.progress("reading", read_count, share_read())
                 for number, piece in zip(range(small_count), await small_keys_in_order(sorter), strict=True):
                     self._on_piece(piece)
                     await self._add(piece)
@@ -121,7 +109,7 @@ class Loader:
             else:
                 self.written_count += result
 
-    async def _load_large(self, first: Piece, pieces: Iterator[Piece], on_progress: Callable[[], None]) -> None:
+    async def _load_large(self, first: Piece, pieces: Iterator[Piece], on_progress: Callable[[int], None]) -> None:
         self._send()
         await self._writes.make_room(0)  # sorting may take longer than their timeout
         name = first.name
@@ -135,28 +123,12 @@ class Loader:
         if not self._replaces and await keyspace.executor.read([b"EXISTS", name.key], "linearizable"):
             return
         with ExitStack() as stack:
-            steps, staging = await steps_in_order(first, pieces, stack), _staging_key(self._cluster, name)
-            if refusal := await self._build(keyspace, staging, steps, on_progress):
+            steps, staging = await steps_in_order(first, pieces, stack), Staging(self._cluster, keyspace, first)
+            if refusal := await staging.build(steps, on_progress):
                 self._report.fail(name, refusal)
-            await keyspace.delete([staging])
-
-    async def _build(
-        self, keyspace: Ordered, staging: bytes, steps: Iterator[Step], on_progress: Callable[[], None]
-    ) -> str:
-        """Write the pieces of a key and rename it; return why that failed, or an empty string."""
-        for mode, piece in steps:
-            if piece.refusal:
-                return piece.refusal
-            expires_ms = keyspace.executor.env.clock.wall_ns() // 1_000_000 + _STAGING_MS
-            (reply,) = await keyspace.run([load_command(staging, mode, piece, expires_ms)])
-            if reply != 1:
-                return str(reply or "its unfinished copy was deleted, evicted or has expired")
-            on_progress()
-        expiry = [b"PEXPIREAT", staging, b"%d" % piece.expires_ms] if piece.expires_ms else [b"PERSIST", staging]
-        # If the key has expired meanwhile, there is nothing to rename. The comparison finds every other failure.
-        _, reply = await keyspace.run([expiry, [b"RENAME" if self._replaces else b"RENAMENX", staging, piece.name.key]])
-        self.written_count += reply in (1, b"OK")
-        return ""
+            else:
+                self.written_count += await staging.publish(replaces=self._replaces)
+            await staging.delete()
 
 
 def _joined(first: Piece, pieces: Iterator[Piece], keyspace: str) -> Piece:
