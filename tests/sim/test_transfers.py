@@ -131,6 +131,16 @@ def test_an_unfinished_copy_is_not_evicted_before_its_key_would_be(policy):
     simulate(1, main, {})
 
 
+def test_a_key_that_was_not_written_but_is_equal_is_no_problem():
+    async def main(_nodes, _db, cluster, report):
+        for key in (b"k", b"other"):
+            report.fail(Name(0, key), "another import has deleted its copy")
+        await Importer(cluster, report, Options()).import_file(source((Name(0, b"k"), "string", 0, [b"v"])))
+        assert list(report.failed) == [Name(0, b"other")]
+
+    assert "note: database 0, key 'k' is equal in source and target after all" in simulate(1, main)
+
+
 def test_a_key_that_the_source_has_twice_is_named_only_if_its_values_differ():
     values = [(0, b"same", b"1"), (0, b"k", b"1"), (3, b"k", b"3"), (0, b"k", b"2"), (0, b"same", b"1")]
 

@@ -106,6 +106,7 @@ class Comparison:
             expected = batch[name]
             if found is not None and await self._is_equal(found, expected):
                 self.equal_count += 1
+                self._report.take_back(name)
                 if self._seen is not None:
                     self._seen.add(name)
             elif 0 < expected.expires_ms <= self._now_ms(name) + (_EXPIRY_TOLERANCE_MS if found is None else 0):

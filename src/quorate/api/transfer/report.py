@@ -36,6 +36,13 @@ class Report:
             return
         self.say(f"not copied: {what}: {reason}")
 
+    def take_back(self, name: Name) -> None:
+        """Record that the target has a key as the source does, even if this transfer could not write it."""
+        if name in self.failed:
+            self.failed.discard(name)
+            self._named.discard(name)
+            self.say(f"note: {name} is equal in source and target after all")
+
     def begin_again(self) -> None:
         """Forget the problems so far, because a new comparison finds those that remain."""
         self.failed.clear()

@@ -20,6 +20,7 @@ from quorate.store import prefix_end
 
 STAGING_MARK: Final = b"\0quorate-import:"
 _KEPT_MS: Final = 24 * 3_600_000
+_LOST: Final = "its unfinished copy is gone: either it does not fit within maxmemory, or another import has deleted it"
 _OTHER_COUNT_MAX: Final = b"100"
 _EVICTS_VOLATILE: Final = re.compile(rb"^maxmemory:[1-9].*^maxmemory_policy:volatile", re.DOTALL | re.MULTILINE)
 
@@ -61,7 +62,7 @@ class Staging:
                 expires_ms = self._expires_ms and max(expires_ms, self._expires_ms)
             (reply,) = await keyspace.run([load_command(self._name, mode, piece, expires_ms)])
             if reply != 1:
-                return str(reply or "its unfinished copy was evicted or deleted; is another import running?")
+                return str(reply or _LOST)
             on_progress(number)
         return ""
 
