@@ -7,6 +7,7 @@ import random
 import pytest
 
 from quorate.client import Connection
+from quorate.doors.http import render_metrics
 from quorate.doors.http.health import probe
 from quorate.kernel import SECOND, seconds
 from quorate.kernel.errors import OperationError, Unreachable
@@ -128,6 +129,7 @@ def test_after_a_true_step_ahead_only_older_keys_and_jobs_are_due(node_count):
         await asyncio.sleep(12)
         assert (await bed.ask("TTL old"), await bed.ask("TTL new")) == (-2, 88)
         assert abs(await bed.ask("EXPIRETIME new") - bed.date(8 * 3_600 + 88)) <= 1
+        assert "new" in [job.payload for job in (await queue.jobs("delayed")).jobs]
         done = []
 
         @queue.worker()
@@ -138,6 +140,27 @@ def test_after_a_true_step_ahead_only_older_keys_and_jobs_are_due(node_count):
         assert done == ["old"]
 
     simulate(main, node_count)
+
+
+@pytest.mark.parametrize("error_s", [0, YEAR_S, -YEAR_S])
+def test_a_job_without_workers_is_shown_as_ready_when_it_is_due(error_s):
+    async def main(bed):
+        queue, follower = bed.db.queue("q"), bed.hosts[bed.cluster.leader() % 3]
+        bed.jump(error_s, follower)
+        for delay in (3, 100):
+            await queue.put(delay, delay=delay)
+        for ready in ([], [3]):
+            await asyncio.sleep(2)
+            for host in bed.hosts:  # first, because the reads below add an entry to the log
+                metrics = render_metrics(bed.cluster.servers[host.node].overview(True)).decode()
+                assert f'queue="q",state="ready"}} {len(ready)}\n' in metrics
+            assert (await bed.ask("QUORATE.QCOUNTS quorate:queues:{q}", follower))[b"ready"] == len(ready)
+            assert [job.payload for job in (await queue.jobs("ready")).jobs] == ready
+        index = bed.node(follower).first.state.applied_index
+        assert [(await queue.counts())[:2] for _ in range(20)] == [(1, 1)] * 20
+        assert bed.node(follower).first.state.applied_index == index
+
+    simulate(main)
 
 
 def test_a_cluster_that_has_trusted_wrong_clocks_recovers_without_writes():

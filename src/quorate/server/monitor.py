@@ -92,7 +92,7 @@ def report_of(overview: Overview, config: Config, history: History) -> bytes:
 
 def _queues(replica: Replica, node: Node) -> Iterator[tuple[str, dict[str, int]]]:
     """Yield the counts of the queues of a group; those of a workflow include its runs, as `runs_STATUS`."""
-    for name, counts in queue_counts(replica.state.spaces[0]):
+    for name, counts in queue_counts(replica.state.spaces[0], node.time.clock.wall_ns() // 1_000_000):
         if name.startswith(_WORKFLOW):
             from quorate.services import count_runs, run_counts_key  # slow to import
 

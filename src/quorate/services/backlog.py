@@ -17,7 +17,6 @@ from quorate.services.queues.schedules import Schedule, _read_plan
 from quorate.services.queues.worker import Worker
 from quorate.services.streams.consumer import Consumer
 from quorate.services.streams.stream import Stream
-from quorate.store import queue_messages as messages
 
 # One consumer takes all partitions, so its concurrency does not say when another one is needed.
 _EVENTS_PER_PROCESS: Final = 100
@@ -87,20 +86,11 @@ async def _read(db: Database, source: WorkSource, now_s: float) -> Backlog:
             return Backlog(0)
         return Backlog(0, due_in_s=0 if plan.is_new else plan.next_tick().timestamp() - now_s)
     counts = await queue.counts()
-    # Without a worker that has a free place, jobs stay delayed after they have become due.
-    dues_s = await _first_dues_s(queue, 1, now_s) if counts.delayed else []
-    if counts.delayed > 1 and dues_s and dues_s[0] <= 0:
-        # Enough to double the processes. Each new one makes the due jobs ready.
-        count_max = min(counts.running + source.concurrency, messages.BATCH_COUNT_MAX)
-        dues_s = await _first_dues_s(queue, count_max, now_s)
-    ready_count = counts.ready + sum(due_s <= 0 for due_s in dues_s)
-    if source.kind == "limited queue":
-        # Jobs that wait for a limit count as ready, but more processes would not start them. One free place is enough.
-        ready_count = min(ready_count, 1)
-    return Backlog(counts.running + ready_count, source.concurrency, min(dues_s, default=math.inf))
-
-
-async def _first_dues_s(queue: Queue, count_max: int, now_s: float) -> list[float]:
-    """Return the times until the first delayed jobs are due."""
-    jobs, _ = await stored_jobs(queue, "delayed", count_max, None)
-    return [job.due_ms / 1000 - now_s for job in jobs if job.due_ms is not None]
+    due_in_s = math.inf
+    if counts.delayed:
+        jobs, _ = await stored_jobs(queue, "delayed", 1, None)
+        due_in_s = min((job.due_ms / 1000 - now_s for job in jobs if job.due_ms is not None), default=math.inf)
+        counts = await queue.counts()  # a job may have become due between the two reads
+    # Jobs that wait for a limit count as ready, but more processes would not start them. One free place is enough.
+    ready_count = min(counts.ready, 1) if source.kind == "limited queue" else counts.ready
+    return Backlog(counts.running + ready_count, source.concurrency, due_in_s)

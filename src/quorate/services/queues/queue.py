@@ -64,9 +64,9 @@ def _to_limit(limit: Limit | None, what: str) -> messages.Limit | None:
 class Counts(NamedTuple):
     """The numbers of jobs by state, and of workers."""
 
-    # Including those that wait for a limit.
+    # Including those that wait for a limit, and due ones that no worker has seen yet.
     ready: int
-    # Not due yet, or waiting for a retry. While no worker runs, due jobs may still be counted here.
+    # Not due yet, or waiting for a retry.
     delayed: int
     # Behind another job of their turn.
     blocked: int

@@ -11,10 +11,12 @@ from quorate.store.bodies import BodyCodec
 from quorate.store.command import family
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.numbers import integer, syntax_error
+from quorate.store.limits import LOOKED_UP
 from quorate.store.queues.bundles import may_bundle
 from quorate.store.queues.dispatch import Dispatch
+from quorate.store.queues.index import COUNTED_PAGE_COUNT_MAX
 from quorate.store.queues.jobs import DELETING, JOB_COST, Jobs, check_queue, unpack
-from quorate.store.queues.listing import list_jobs, look_up
+from quorate.store.queues.listing import check_log_time, count_jobs, list_jobs, look_up
 from quorate.store.queues.messages import (
     BATCH_BYTES_MAX,
     BATCH_COUNT_MAX,
@@ -191,20 +193,24 @@ def _jobs(space: Space, args: list[bytes]) -> Reply:
 
 @command("QUORATE.QCOUNTS queue: returns the numbers of jobs by state, and of workers", 2, "readonly", ONE)
 def _counts(space: Space, args: list[bytes]) -> Reply:
-    return {name.encode(): count for name, count in _counts_of(Jobs(space, args[1])).items()}
+    queue, store = Jobs(space, args[1]), space.store
+    if store.format >= 3:
+        store.spend(LOOKED_UP * min(queue.header.counts["delayed"], COUNTED_PAGE_COUNT_MAX))
+    check_log_time(queue)
+    return {name.encode(): count for name, count in count_jobs(queue, store.time_ms).items()}
 
 
-def _counts_of(queue: Jobs) -> dict[str, int]:
-    counts = {str(state): count for state, count in queue.header.counts.items()}
-    counts["ready"] += counts.pop("suspect")
-    return {**counts, "done": queue.header.done_count, "workers": len(queue.header.seats)}
+def queue_counts(space: Space, wall_ms: int = 0) -> Iterator[tuple[str, dict[str, int]]]:
+    """Yield the names and counts of the first queues of a database, and of its first workflows, for metrics.
 
-
-def queue_counts(space: Space) -> Iterator[tuple[str, dict[str, int]]]:
-    """Yield the names and counts of the first queues of a database, and of its first workflows, for metrics."""
+    Args:
+        space: The database.
+        wall_ms: The time at which jobs must be due to count as ready, in ms since 1970; 0: that of the last entry.
+    """
+    time_ms = max(space.store.time_ms, wall_ms and wall_ms + space.store.log_time.offset_ms)
     # Workflows have a share of their own, so that other queues cannot hide their paused runs.
     prefixes = (HEADER_PREFIX, HEADER_PREFIX + b"{workflow.")
     shares = (islice(keys_in_order(space, prefix, prefix_end(prefix)), _REPORTED_COUNT_MAX) for prefix in prefixes)
     for key in dict.fromkeys(key for share in shares for key in share):
         with contextlib.suppress(CommandError):  # clients can write anything to such a key
-            yield name_of(key), _counts_of(Jobs(space, key))
+            yield name_of(key), count_jobs(Jobs(space, key), time_ms)

@@ -10,6 +10,7 @@ from quorate.store.state.space import Space, WrongTypeError
 from quorate.store.state.values import Hash, List
 
 PAGE_ITEM_COUNT_MAX: Final = 256
+COUNTED_PAGE_COUNT_MAX: Final = 256
 V = TypeVar("V", Hash, List)
 
 
@@ -112,6 +113,19 @@ class Index:
         bounds = self._lists.read(self._root)
         for later in range(number, len(bounds)):
             yield from self._lists.read(self._locate(bounds[later])[1])
+
+    def count_below(self, end: bytes, total_count: int) -> int:
+        """Return how many of all items are lower than `end`. With very many pages on both sides it is an estimate."""
+        number, name = self._locate(end)
+        page, bounds = self._lists.read(name), [b"", *self._lists.read(self._root)]
+        lower, higher, inside_count = bounds[:number], bounds[number + 1 :], bisect_left(page, end)
+        if len(lower) <= len(higher):
+            return min(total_count, self._count(lower) + inside_count)
+        return max(0, total_count - self._count(higher) - len(page) + inside_count)
+
+    def _count(self, bounds: list[bytes]) -> int:
+        sample = bounds[:: len(bounds) // COUNTED_PAGE_COUNT_MAX + 1]
+        return sum(len(self._lists.read(self._locate(one)[1])) for one in sample) * len(bounds) // max(1, len(sample))
 
     def first(self, prefix: bytes = b"") -> bytes | None:
         """Return the lowest item with a prefix, or None."""

@@ -150,6 +150,11 @@ def unpack(space: Space, codec: BodyCodec[T], data: bytes, what: str) -> T:
         raise CommandError("ERR", f"{what} is missing or invalid") from cause
 
 
+def due_end(now_ms: int) -> bytes:
+    """Return the item below which delayed and failed jobs are due, at a time of the queue's clock."""
+    return _PAIR.pack(now_ms + 1, 0)
+
+
 def check_queue(key: bytes) -> None:
     """Raise CommandError unless a key names a queue."""
     if not key.startswith(HEADER_PREFIX + b"{") or not key.endswith(b"}") or len(key) > _QUEUE_BYTES_MAX:
@@ -227,8 +232,7 @@ class Jobs:
     def _due(self, state: State, count_max: int) -> list[bytes]:
         if not self.header.counts[state]:
             return []
-        end = _PAIR.pack(self.header.now_ms + 1, 0)
-        return list(islice(takewhile(end.__gt__, self.indexes[state].items()), count_max))
+        return list(islice(takewhile(due_end(self.header.now_ms).__gt__, self.indexes[state].items()), count_max))
 
     def next_due_ms(self) -> int | None:
         """Return when the first delayed job is due, or None."""
