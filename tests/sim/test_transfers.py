@@ -21,9 +21,11 @@ from quorate.api.transfer.report import Report
 from quorate.api.transfer.scratch import Names
 from quorate.client import encode_request
 from quorate.kernel import seconds
+from quorate.kernel.errors import TooLarge
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.server import Keyspace, Placement, Replication
 from quorate.sim import World, make_env
+from quorate.store import Limits
 from quorate.store.commands import pieces as commands
 from tests.searches import search
 from tests.sim.test_eviction import admin_of
@@ -139,6 +141,25 @@ def test_a_key_that_was_not_written_but_is_equal_is_no_problem():
         assert list(report.failed) == [Name(0, b"other")]
 
     assert "note: database 0, key 'k' is equal in source and target after all" in simulate(1, main)
+
+
+@pytest.mark.parametrize("has_long_value", [False, True])
+@pytest.mark.parametrize("prefix", [b"", b"s:"])
+def test_each_key_of_a_batch_gets_its_own_result(prefix, has_long_value):
+    kinds = ["string", "list", "string", "string", "list", "string"]
+    batch = [pieces.Piece(Name(0, prefix + b"%d" % at), kind, 0, [b"v"]) for at, kind in enumerate(kinds)]
+    batch[5].elements = [bytes(Limits().value_bytes_max + 1 if has_long_value else 0)]
+
+    async def main(_nodes, db, cluster, _report):
+        for at in (2, 4):
+            await db.put(batch[at].name.key, "mine")
+        *results, last = await cluster.route(batch[0].name).keyspace.write(batch, replaces=False)
+        assert results == [True, True, False, True, False]
+        assert isinstance(last, TooLarge) if has_long_value else last is True
+        found = [await db.get(batch[at].name.key) for at in (0, 2, 5)]
+        assert found == [b"v", b"mine", None if has_long_value else b""]
+
+    simulate(1, main)
 
 
 def test_a_key_that_the_source_has_twice_is_named_only_if_its_values_differ():

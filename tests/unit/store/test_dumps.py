@@ -92,6 +92,40 @@ def test_a_refused_piece_of_a_sorted_set_changes_nothing(drive, whole_count_max,
     assert elements(driven) == [*first, (b"b", 2.0)]
 
 
+@pytest.mark.parametrize("mode", [b"NEW", b"REPLACE"])
+def test_strings_in_one_command_are_written_as_they_are_one_by_one(drive, mode):
+    together, singly = drive(Limits()), drive(Limits())
+    for driven in (together, singly):
+        for line in ("SET stored old", "RPUSH list old", "SET expired old PX 5", "SET kept old"):
+            driven.do(line)
+        asyncio.run(driven.store.checkpoint())
+        driven.restart()
+        driven.do("SET changed old PX 900")
+        driven.now_ms += 10
+    dates = [(key, 0) for key in (b"stored", b"list", b"expired", b"changed", b"twice", b"twice", b"")]
+    dates += [(b"short", together.now_ms + 1), (b"past", together.now_ms), (b"kept", 1)]
+    rows = [(key, b"%d" % date_ms, b"%d" % at) for at, (key, date_ms) in enumerate(dates)]
+    written = together.send(Command(0, [b"QUORATE.LOADSTRINGS", mode, *(part for row in rows for part in row)]))
+    calls = [[b"QUORATE.LOAD", key, mode, b"string", date, msgspec.msgpack.encode([one])] for key, date, one in rows]
+    assert list(written) == [singly.send(Command(0, args)) for args in calls]
+    assert list(written) == ([0, 0, 1, 0, 1, 0, 1, 1, 0, 0] if mode == b"NEW" else [1] * 8 + [0, 0])
+    for driven in (together, singly):
+        asyncio.run(driven.store.checkpoint())
+        driven.restart()
+    for args in ([b"DBSIZE"], *([name, key] for key, _ in dates for name in (b"MGET", b"TYPE", b"PEXPIRETIME"))):
+        assert together.send(Command(0, args)) == singly.send(Command(0, args))
+
+
+@pytest.mark.parametrize(
+    ("last", "words"),
+    [("k" * 21 + " 0 v", "key is longer"), ("k 0 " + "v" * 21, "larger"), ("k -1 v", "expire time"), ("k 0", "syntax")],
+)
+def test_one_refused_string_keeps_the_others_from_being_written(drive, last, words):
+    driven = drive(Limits(key_bytes_max=20, value_bytes_max=20))
+    assert words in driven.send(Command(0, f"QUORATE.LOADSTRINGS NEW first 0 v {last}".encode().split())).text
+    assert driven.do("DBSIZE") == 0
+
+
 def test_reading_all_keys_in_pieces_leaves_the_cache_alone_and_sees_expiries(driven):
     for line in ("SET k v", "SET hot v", "SET short v PX 10", "SET gone v"):
         driven.do(line)

@@ -109,8 +109,20 @@ class Ordered(Keyspace):
     async def write(self, pieces: list[Piece], *, replaces: bool) -> list[bool | QuorateError]:
         """Write whole values."""
         mode = b"REPLACE" if replaces else b"NEW"
-        replies = await self.run([load_command(one.name.key, mode, one, one.expires_ms) for one in pieces])
-        return [reply if isinstance(reply, QuorateError) else bool(reply) for reply in replies]
+        strings = {at: one for at, one in enumerate(pieces) if one.kind == "string"}
+        replies: dict[int, Any] = {}
+        if strings:
+            args = [b"QUORATE.LOADSTRINGS", mode]
+            for one in strings.values():
+                args += one.name.key, b"%d" % one.expires_ms, one.elements[0]
+            (written,) = await self.run([args])
+            if isinstance(written, bytes):  # otherwise single commands find out which ones are refused
+                replies.update(zip(strings, written, strict=True))
+        if rest := {at: one for at, one in enumerate(pieces) if at not in replies}:
+            commands = [load_command(one.name.key, mode, one, one.expires_ms) for one in rest.values()]
+            replies.update(zip(rest, await self.run(commands), strict=True))
+        in_order = (replies[at] for at in range(len(pieces)))
+        return [reply if isinstance(reply, QuorateError) else bool(reply) for reply in in_order]
 
     async def delete(self, keys: list[bytes]) -> None:
         """Delete keys."""

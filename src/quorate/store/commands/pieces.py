@@ -277,6 +277,10 @@ def _build_ranked(space: Space, key: bytes, mode: bytes, elements: list[tuple[by
         space.set_expiry(key, expires_ms)
 
 
+def _date_ms(text: bytes) -> int:
+    return integer(text, "invalid expire time in 'quorate.load' command", minimum=0)
+
+
 @command(
     "QUORATE.LOAD key NEW | REPLACE | APPEND | BEGIN | MEMBERS | RANKS type expiry-ms elements: 1 if it has written",
     6,
@@ -293,7 +297,7 @@ def _load(space: Space, args: list[bytes]) -> Reply:
     store, key, mode, kind = space.store, args[1], args[2].upper(), args[3].decode("latin-1")
     if mode not in _MODES and (mode not in _RANKED_MODES or kind != "zset"):
         raise syntax_error()
-    date_ms = integer(args[4], "invalid expire time in 'quorate.load' command", minimum=0)
+    date_ms = _date_ms(args[4])
     expires_ms = date_ms and store.log_time.to_expiry(date_ms, store.time_ms)
     exists = space.find(key) is not None
     if 0 < expires_ms <= store.horizon_ms or mode in ((b"NEW",) if exists else (b"APPEND", b"MEMBERS", b"RANKS")):
@@ -306,13 +310,36 @@ def _load(space: Space, args: list[bytes]) -> Reply:
             _build_ranked(space, key, mode, elements, expires_ms)
         elif mode == b"APPEND":
             _append(space, key, kind, elements, expires_ms)
-        elif kind == "string":
-            value = build(space, kind, elements)
-            check_key(space, key)
-            space.note_absent(key)  # unless `find` has found it; the base is then searched only once
-            space.put(key, value, expires_ms)
         else:
             put_built(space, key, build(space, kind, elements), expires_ms)
     except rdb.BadFormat as cause:
         raise CommandError("ERR", f"the value {cause}") from cause
     return 1
+
+
+@command(
+    "QUORATE.LOADSTRINGS NEW | REPLACE key expiry-ms value …: returns a byte for each key, 1 if it has written it",
+    -5,
+    "write denyoom",
+    (2, -1, 3),
+    since=3,
+    classes="keyspace dangerous",
+)
+def _load_strings(space: Space, args: list[bytes]) -> Reply:
+    """Do what QUORATE.LOAD does for each string, at half of the cost. After an error, none is written."""
+    store, mode, keys, values = space.store, args[1].upper(), args[2::3], args[4::3]
+    if mode not in (b"NEW", b"REPLACE") or len(keys) != len(values):
+        raise syntax_error()
+    dates_ms = [0 if text == b"0" else _date_ms(text) for text in args[3::3]]
+    check_key(space, max(keys, key=len))
+    check_elements(space, values, 0)
+    store.spend(LOOKED_UP * len(keys) + bytes_of(values) // BYTES_PER_ELEMENT)
+    written = bytearray()
+    for key, date_ms, value in zip(keys, dates_ms, values, strict=True):
+        expires_ms = date_ms and store.log_time.to_expiry(date_ms, store.time_ms)
+        is_written = (space.find(key) is None or mode == b"REPLACE") and not 0 < expires_ms <= store.horizon_ms
+        if is_written:
+            space.note_absent(key)  # unless `find` has found it; the base is then searched only once
+            space.put(key, value, expires_ms)
+        written.append(is_written)
+    return bytes(written)
