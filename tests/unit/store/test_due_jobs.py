@@ -62,6 +62,22 @@ def test_the_clock_of_a_reading_node_only_asks_for_an_entry(args):
     assert cluster.run(*args) == cluster.store.query(Command(0, args), due_ms) != before
 
 
+@pytest.mark.parametrize("how", ["run now", "retry"])
+def test_a_job_that_is_made_due_does_not_overtake_due_jobs_of_its_turn(how):
+    cluster = Cluster()
+    first = Worker(cluster)
+    cluster.put(turn=b"t", delay_ms=9_000 if how == "run now" else 0)
+    if how == "retry":
+        first.end(*first.take(), verdict="dropped", count=0)
+    for delay_ms in (10, 20):
+        cluster.put(turn=b"t", delay_ms=delay_ms)
+    cluster.wall_ms += 30
+    assert cluster.run(b"QUORATE.QRUNNOW", QUEUE, b"3") == 0
+    assert (cluster.run(b"QUORATE.QRUNNOW", QUEUE, b"1") if how == "run now" else cluster.change(b"RETRY", 1)) == 1
+    assert cluster.counts() == {"ready": 3}
+    assert [first.take(), first.end(2), first.end(3)] == [[2], [3], [1]]
+
+
 def test_metrics_follow_the_given_time():
     cluster = Cluster()
     cluster.put(3, delay_ms=500)

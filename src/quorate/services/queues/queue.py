@@ -105,7 +105,8 @@ class Queue:
         db: The cluster.
         name: The name of the queue.
         attempts: After this many failures a job becomes a dead letter; None for no limit.
-        backoff: The wait after the first failure, and the limit up to which it doubles.
+        backoff: The wait after the first failure, and the limit up to which it doubles. Each is shortened at random by
+            up to half, so that jobs that failed together do not retry together.
         keep_failed: How long dead letters are kept.
         keep_keys: How long the `key` of a finished job still prevents another put.
         capacity: A put raises QueueFull if the queue would have more unfinished jobs. This is the only setting that
@@ -264,12 +265,15 @@ class Queue:
         return None if found is None else int.from_bytes(found)
 
     async def jobs(self, state: messages.JobState, *, limit: int = 100, cursor: str | None = None) -> JobPage:
-        """Return a page of the jobs in a state other than "done". Pass its `cursor` to get the next one."""
+        """Return a page of the jobs in a state other than "done". Pass its `cursor` to get the next one.
+
+        The order is not that in which they will run.
+        """
         return await list_jobs(self, state, check_integer(limit, "limit", 1, messages.BATCH_COUNT_MAX), cursor)
 
     async def run_now(self, job_id: int) -> bool:
         """End the delay of a job, or its wait for a retry. Return whether it was delayed."""
-        return bool(await self.db.execute("QUORATE.QRUNNOW", self.key, job_id))
+        return bool(await self.db.execute("QUORATE.QRUNNOW", self.key, check_integer(job_id, "the id of a job", 1)))
 
     async def cancel(self, job: int | str, *, running: bool = False) -> bool:
         """Remove a waiting job by its id or key, and free its key. Return whether a job was cancelled.

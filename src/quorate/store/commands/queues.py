@@ -122,7 +122,7 @@ def _change(space: Space, args: list[bytes], *, action: str) -> Reply:
     queue.detach(job)
     if action == "retry":
         job.failure_count = job.loss_count = 0
-        queue.admit(job)
+        queue.make_due(job)
     else:
         queue.remove(job)
     queue.save()
@@ -136,9 +136,9 @@ def _run_now(space: Space, args: list[bytes]) -> Reply:
         return 0
     queue.advance(0)
     job = queue.at(job_id.to_bytes(8))  # only now, because `advance` may change when it is due
-    is_delayed = job.state == "delayed"
+    is_delayed = job.state == "delayed" and job.due_ms > queue.header.now_ms
     if is_delayed:
-        queue.admit(queue.detach(job))
+        queue.make_due(queue.detach(job))
     queue.save()
     return int(is_delayed)
 

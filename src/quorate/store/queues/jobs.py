@@ -347,6 +347,14 @@ class Jobs:
                 self.turns.add(job.turn_prefix + _PAIR.pack(job.rank, job.id))
         self.attach(job, state)
 
+    def make_due(self, job: Record) -> None:
+        """Like `admit`, but the job does not overtake one of its turn that is due and not admitted yet."""
+        if job.given.turn and not job.rank and self.space.store.format >= 3 and self._due("delayed", 1):
+            job.due_ms = self.header.now_ms
+            self.attach(job, "delayed")
+        else:
+            self.admit(job)
+
     def postpone(self, job: Record, delay_ms: int) -> None:
         """Delay a detached job by a random time between half and all of `delay_ms`. It keeps its turn."""
         job.due_ms = self.header.now_ms + delay_ms - self.space.store.stream().below(delay_ms // 2 + 1)
