@@ -313,6 +313,23 @@ def test_a_user_who_may_not_replicate_imports_over_tls(quorate, cluster, tmp_pat
     assert all(found[key][0] == value and abs(found[key][1] - ms) < 1_000 for key, (value, ms) in wanted.items())
 
 
+def test_a_user_of_one_prefix_imports_but_cannot_prune(source, run_main, tmp_path):
+    rules = "on >words +@read +@write +@connection +@transaction ~app:* ~shop:*"
+    (directory := tmp_path / "target").mkdir()
+    cluster = RealCluster(directory, 1, extra=KEYSPACES + f'[access.users]\nada = "{rules}"\n')
+    command = ["import", f"redis://127.0.0.1:{source}", "--at", cluster.at, "--user", "ada", "--password", "words"]
+    count = sum(len(fill(source, prefix=prefix)) for prefix in ("app:", "shop:"))
+    try:
+        cluster.start()
+        done = run_main(*command, "--prune")
+        assert done.returncode and "--prune needs a user who may list all keys; nothing was written" in done.stderr
+        done = run_main(*command)
+        assert done.returncode == 0, done.stdout + done.stderr
+        assert f"wrote {count} keys" in done.stdout and "may not list all keys" in done.stdout
+    finally:
+        cluster.stop()
+
+
 def read_until(process, text):
     said = ""
     while text not in said:

@@ -1,6 +1,6 @@
 """A cluster as the target of an import or the source of an export."""
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from typing import Any, Final, NamedTuple, Self
 
 import msgspec
@@ -108,7 +108,7 @@ class Cluster:
             routes.setdefault(self.route(name), []).append(name.key)
         return routes
 
-    async def names(self, place: Place) -> AsyncIterator[list[Name]]:
+    async def names(self, place: Place) -> AsyncGenerator[list[Name], None]:
         """Yield the keys of a place in pages."""
         for keyspace in self.keyspaces.get(place, ()):
             if keyspace.is_ordered and keyspace.prefix:

@@ -17,7 +17,7 @@ from quorate.api.transfer.rdb_files import RdbFile
 from quorate.api.transfer.redis_source import Changes, Link, Login, receive_snapshot, scan_into
 from quorate.api.transfer.report import Report
 from quorate.api.transfer.scratch import Names
-from quorate.kernel.errors import Refused
+from quorate.kernel.errors import Denied, Refused
 
 _READ_COUNT: Final = 500
 
@@ -37,6 +37,8 @@ class Importer:
 
     async def import_file(self, file: RdbFile | JsonFile, others: Names | None = None) -> None:
         """Copy and compare all keys but those of etcd. `others` gets the keys that only the target has."""
+        if self._options.prunes:
+            await self._check_pruning()
         different = "the target has changed it since" if self._options.replaces else DIFFERENT
         await self._compare(file, others, different, copies=True)
 
@@ -73,9 +75,23 @@ class Importer:
                     deleted_count += len(names)
                 report.say(f"deleted {deleted_count:,} keys that the source does not have")
             elif others is not None:
-                async for names in comparison.others(self._places()):
-                    for name in names:
-                        others.add(name)
+                await self._list_others(comparison, others)
+
+    async def _list_others(self, comparison: Comparison, others: Names) -> None:
+        try:
+            async for names in comparison.others(self._places()):
+                for name in names:
+                    others.add(name)
+        except Denied:
+            self._report.say("note: this user may not list all keys, so those that only the target has are not found")
+
+    async def _check_pruning(self) -> None:
+        for place in self._places():
+            try:
+                async with contextlib.aclosing(self._cluster.names(place)) as pages:
+                    await anext(pages, None)
+            except Denied as cause:
+                raise Denied(f"--prune needs a user who may list all keys; nothing was written ({cause})") from cause
 
     async def _snapshot(self, login: Login, file: BinaryIO) -> RdbFile:
         with contextlib.closing(await Link.open(login)) as link:
