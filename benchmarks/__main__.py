@@ -60,7 +60,7 @@ def audit(rounds: int = 5, seconds: float = 1.0) -> None:
 @app.command()
 def builds(
     trees: list[Path],
-    clients: int = 64,
+    clients: Annotated[list[int] | None, typer.Option(help="Repeat it for several numbers. Default: 64.")] = None,
     rounds: int = 7,
     seconds: float = 1.0,
     *,
@@ -82,7 +82,7 @@ def builds(
     if calls:
         run(print_calls())
         return
-    options = BenchOptions(client_counts=(clients,), round_count=rounds, measure_s=seconds)
+    options = BenchOptions(client_counts=tuple(clients or [64]), round_count=rounds, measure_s=seconds)
     typer.echo("\n".join(run(compare_builds(trees, options)) or []))
 
 
