@@ -6,6 +6,7 @@ integration installs everything, so there it fails.
 
 import gc
 import os
+import signal
 import sys
 from collections.abc import Callable, Generator
 from functools import partial
@@ -49,6 +50,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Append the programs of this environment to the PATH, which the processes that tests start inherit."""
     gc.set_threshold(20_000, 10, 50)  # with the default, the collector keeps scanning the large heap of the test suite
+    # A shell starts background jobs with SIGINT ignored, and the programs that tests interrupt would inherit that.
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
     forks.install()
     searches.is_soaking = "soak" in (config.getoption("-m") or "")
     hypothesis.settings.load_profile("ci")  # the same examples in every run, and no limits on real time
