@@ -1,8 +1,10 @@
 """Synchronous calls in the caller's thread on real sockets: signals, fork, TLS, logins and traces."""
 
 import asyncio
+import contextlib
 import os
 import signal
+import socket
 import threading
 import time
 
@@ -85,10 +87,45 @@ def test_close_wakes_a_thread_that_waits_for_a_reply(db, monkeypatch):
     expect_in_time(time.monotonic() - began < 15, "the end of the call")
 
 
+def other_connection(route):
+    """Return a TLS connection such as another library of the program has."""
+    other = route.tls.wrap_socket(socket.create_connection(route.address, 20), server_hostname=route.address.host)
+    other.sendall(b"AUTH sesame\r\n")
+    assert other.recv(100) == b"+OK\r\n"  # the handshake is over, with its session tickets
+    return other
+
+
+@pytest.mark.parametrize("connect", ["tls"], indirect=True)
+def test_a_broken_tls_connection_of_another_library_does_not_disturb_the_calls_of_its_thread(db):
+    route = db._loop.sockets.executor.route
+    with other_connection(route) as other, contextlib.suppress(OSError):
+        socket.socket.shutdown(other, socket.SHUT_RDWR)
+        other.sendall(b"PING\r\n")
+    db.put("large", value := os.urandom(900_000))
+    assert db.get("large") == value
+    assert route.connection.is_open
+    assert is_direct(db)
+
+
+@pytest.mark.parametrize("connect", ["tls"], indirect=True)
+def test_a_broken_socket_does_not_disturb_other_tls_connections_of_its_thread(db):
+    route = db._loop.sockets.executor.route
+    with other_connection(route) as other:
+        for one in list(db._loop.sockets._all):
+            one.interrupt()
+        db.put("after", "the break")
+        assert not route.connection.is_open
+        other.settimeout(0.05)
+        with pytest.raises(TimeoutError):
+            other.recv(1)
+    assert db.get("after") == b"the break"
+
+
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_a_child_has_sockets_and_sessions_of_its_own(db):
     db.put("forks", 0)
     inherited = set(db._loop.sockets._all)
+    assert inherited
     if not (child := os.fork()):
         status = 1
         try:

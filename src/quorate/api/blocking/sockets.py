@@ -33,6 +33,23 @@ _SLACK_S: Final = 0.005
 _READ_BYTES: Final = 65_536
 
 
+class _TLSErrors:
+    """The errors that OpenSSL keeps for each thread.
+
+    CPython leaves the error of a broken connection there, and raises it again on any TLS connection of that thread that
+    has to wait (python/cpython#148594). The threads belong to the program, so the error can come from another library,
+    or harm one. `ssl` has no function that clears the errors, but each step of a handshake does.
+    """
+
+    def __init__(self, context: ssl.SSLContext, host: str) -> None:
+        self._unanswered = context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname=host)
+
+    def clear(self) -> None:
+        """Clear those of the calling thread."""
+        with contextlib.suppress(ssl.SSLWantReadError):
+            self._unanswered.do_handshake()
+
+
 class Socket:
     """A connection for one thread at a time."""
 
@@ -42,6 +59,7 @@ class Socket:
         self.answered_at = -math.inf
         self._reader = new_reader()
         self._timeout_s = timeout_s
+        self._tls_errors = None if route.tls is None else _TLSErrors(route.tls, route.address.host)
         self._socket = socket.create_connection(route.address, timeout_s)
         try:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -56,10 +74,14 @@ class Socket:
         """Send a request and return its reply. Raise an error reply, TimedOut or ConnectionLost."""
         self.answered_at, deadline = -math.inf, time.monotonic() + timeout_s
         try:
+            if self._tls_errors is not None:
+                self._tls_errors.clear()
             self._limit(timeout_s)
             self._socket.sendall(encode_request(args))
             reply = self._receive(deadline)
         except OSError as cause:
+            if self._tls_errors is not None:
+                self._tls_errors.clear()
             if cause.errno is not None or isinstance(cause, ssl.SSLError):
                 raise ConnectionLost("the connection broke; the request may have happened") from cause
             if time.monotonic() < deadline - 2 * _SLACK_S:
