@@ -8,7 +8,7 @@ resources:
   - backup.yaml
   # - workers.yaml
 images:
-  - {name: quorate, newName: example.invalid/quorate, newTag: 0.2.0}  # where you pushed the image
+  - {name: quorate, newName: example.invalid/quorate, newTag: 0.3.0}  # where you pushed the image
 generatorOptions: {disableNameSuffixHash: true}  # nodes reload certificates without a restart
 configMapGenerator:
   - name: quorate-client

@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     )
     from quorate.sim import simulate
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "App",

@@ -78,7 +78,7 @@ def test_status_members_and_leadership_from_the_command_line(shared_cluster: Any
     shown = quorate_command("status", "--at", cluster.at)
     assert (shown.returncode, shown.stderr) == (0, "")
     lines = shown.stdout.splitlines()
-    assert lines.pop() == f"version {quorate.__version__} (node 1 2 3); format 3"
+    assert lines.pop() == f"version {quorate.__version__} (node 1 2 3); format {quorate.kernel.FORMAT}"
     assert len(lines) == 4
     assert sum(" leader " in line for line in lines[1:]) == 1
     assert sum(" follower " in line for line in lines) == 2
