@@ -220,7 +220,8 @@ async def _wait_until_founded(member: Member) -> None:
         if time.monotonic() > deadline:
             raise Unreachable("the restored nodes did not form a cluster on loopback; nothing was restored")
         await asyncio.sleep(0.05)
-    await member.executor.read([b"KEYS", b"quorate:"], "linearizable")  # asks every shared group
+    # Every shared group answers this, and the span has at most one key.
+    await member.executor.read([b"QUORATE.SCAN", b"quorate:", b"quorate:\0", b"1"], "linearizable")
 
 
 async def _wait_until_served(members: list[Member]) -> None:
