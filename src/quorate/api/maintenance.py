@@ -10,7 +10,6 @@ from multiprocessing import active_children, get_context
 from pathlib import Path
 
 from rich.console import Console
-from rich.markup import escape
 
 from quorate.api.migration import converted_meta, is_unconverted, read_settings
 from quorate.kernel import FORMAT, GroupId, NodeId
@@ -108,7 +107,7 @@ def examine(directory: Path, console: Console) -> bool:
                     _print_records(console, group, [RECORDS.decode(record) for _ordinal, record in records])
         except StorageError as cause:
             is_sound = False
-            console.print(f"[red]log: {cause}[/]", soft_wrap=True)
+            console.print(f"log: {cause}", style="red", markup=False, soft_wrap=True)
         for group, path in groups_of(directory):
             try:
                 _require_sound(path)
@@ -119,12 +118,12 @@ def examine(directory: Path, console: Console) -> bool:
                 console.print(f"group {group}: checkpoint at index {state.applied_index}, {counts:,} keys")
                 for problem in problems:
                     is_sound = False
-                    console.print(f"[red]group {group}: {escape(problem)}[/]", soft_wrap=True)
+                    console.print(f"group {group}: {problem}", style="red", markup=False, soft_wrap=True)
                 records = logged.get(group, [])
                 replayable(group, records, written_by(records), mark_of(state), state.applied_index)
             except QuorateError as cause:
                 is_sound = False
-                console.print(f"[red]group {group}: {cause}[/]", soft_wrap=True)
+                console.print(f"group {group}: {cause}", style="red", markup=False, soft_wrap=True)
         for path in sorted((directory / "state").glob("keyspace-*")):
             records = logged.get(GroupId(int(path.name.removeprefix("keyspace-"))), [])
             is_sound = _examine_keyspace(path, records, console) and is_sound
@@ -136,10 +135,10 @@ def examine(directory: Path, console: Console) -> bool:
                     console.print(f"{path.name}: pages span nodes, so `doctor --keyspace` checks them in the cluster")
             except QuorateError as cause:
                 is_sound = False
-                console.print(f"[red]{path.name}: {cause}[/]", soft_wrap=True)
+                console.print(f"{path.name}: {cause}", style="red", markup=False, soft_wrap=True)
         if is_sound:
             console.print(_describe_format(directory, int(str(identity["format"]))), soft_wrap=True)
-    console.print("[green]sound[/]" if is_sound else "[red]not sound[/]")
+    console.print("sound" if is_sound else "not sound", style="green" if is_sound else "red")
     return is_sound
 
 
@@ -188,7 +187,7 @@ def _examine_keyspace(path: Path, logged: Iterable[tuple[int, bytes]], console: 
     if lines:
         console.print(f"keyspace {number} {lines}", soft_wrap=True)
     if problem:
-        console.print(f"[red]keyspace {number}: {escape(problem)}[/]", soft_wrap=True)
+        console.print(f"keyspace {number}: {problem}", style="red", markup=False, soft_wrap=True)
     return not problem
 
 

@@ -237,7 +237,7 @@ def _watch_nodes(processes: list[subprocess.Popen[bytes]], paths: list[Path], co
             if process.poll() is not None:
                 del left[path]
                 log = path.with_suffix(".log")
-                console.print(f"[red]a node ended with status {process.returncode}; see {log}", soft_wrap=True)
+                console.print(f"a node ended with status {process.returncode}; see {log}", style="red", soft_wrap=True)
                 console.print(f"  to start it again: quorate serve --config {path}", highlight=False, soft_wrap=True)
         time.sleep(0.3)
     return 1
@@ -291,7 +291,7 @@ def _print_addresses(configs: list[Config], directory: Path, console: "Console")
     port = addresses[0].rpartition(":")[2]
     url = "quorate://" + ",".join(addresses)
     nodes = "1 node is" if len(configs) == 1 else f"{len(configs)} nodes are"
-    console.print(f"[bold green]{nodes} up[/]; data, configuration and logs in {directory}/")
+    console.print(f"{nodes} up; data, configuration and logs in {directory}/", style="bold green")
     console.print(f"  redis-cli -p {port}", highlight=False)
     console.print(f"  python: async with quorate.connect({url!r}) as db: …", highlight=False, soft_wrap=True)
     console.print(f"  health: {_url(configs[0])}/health", highlight=False)

@@ -11,6 +11,7 @@ import typer
 from typer.core import TyperGroup
 
 from quorate import __version__
+from quorate.cli.output import echo, escape_unencodable, visible
 from quorate.cli.verdicts import judging, statuses_of, write_last
 from quorate.deprecated import old_code
 
@@ -135,7 +136,7 @@ app = typer.Typer(name="quorate", cls=_Root, no_args_is_help=True, pretty_except
 
 def _print_version(is_wanted: bool) -> None:
     if is_wanted:
-        typer.echo(f"quorate {__version__}")
+        echo(f"quorate {__version__}")
         raise typer.Exit
 
 
@@ -150,6 +151,7 @@ def options(
 
 def main() -> None:
     """Run the command line. On an error, print one sentence and exit with status 1 (2: may have happened)."""
+    escape_unencodable()
     try:
         app()
     except OSError as cause:
@@ -163,11 +165,12 @@ def main() -> None:
 
 
 def _fail(word: str, cause: Exception, status: int) -> None:
-    from rich.console import Console
     from rich.text import Text
+
+    from quorate.cli.console import Console
 
     console = Console(stderr=True)
     with console.capture() as line:
-        console.print(Text.assemble((word, "bold red"), f": {cause}"), soft_wrap=True)
+        console.print(Text.assemble((word, "bold red"), visible(f": {cause}")), soft_wrap=True)
     write_last(sys.stderr, line.get())
     sys.exit(status)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import typer
 
 from quorate.cli.access import Access, for_clients
+from quorate.cli.output import echo
 from quorate.kernel import NodeId
 from quorate.kernel.errors import UsageError
 
@@ -36,7 +37,7 @@ def new(
     secret = os.urandom(32).hex()
     public = public_key_of(secret)
     _write_secret(file, Signing(secret).to_toml())
-    typer.echo(f'public.{node} = "{public}"')
+    echo(f'public.{node} = "{public}"')
 
 
 @keys.command()
@@ -50,7 +51,7 @@ def deal(
     directory.mkdir(parents=True, exist_ok=True)
     for node, signing in Signing.dealt([NodeId(place + 1) for place in range(nodes)], os.urandom(32)).items():
         _write_secret(directory / f"signing-{node}.toml", signing.to_toml())
-        typer.echo(f'public.{node} = "{signing.public[node]}"')
+        echo(f'public.{node} = "{signing.public[node]}"')
 
 
 def _write_secret(path: Path, text: str) -> None:
@@ -71,14 +72,14 @@ def _run(access: Access, work: "Callable[[Client], Awaitable[T]]") -> T:
 def _print(record: "AuditRecord") -> None:
     """Print JSON, which escapes control characters: another member has written the data."""
     data = record.data.decode(errors="surrogateescape")
-    typer.echo(json.dumps({"number": record.number, "author": record.author, "time_ms": record.time_ms, "data": data}))
+    echo(json.dumps({"number": record.number, "author": record.author, "time_ms": record.time_ms, "data": data}))
 
 
 @app.command()
 @for_clients
 def append(access: Access, text: Annotated[str, typer.Argument(help="The record.")]) -> None:
     """Append a record and print its number."""
-    typer.echo(_run(access, lambda db: db.audit().append(os.fsencode(text))))
+    echo(_run(access, lambda db: db.audit().append(os.fsencode(text))))
 
 
 @app.command()
@@ -97,7 +98,7 @@ def read(access: Access, first: Annotated[int, typer.Argument(help="The first re
 @for_clients
 def prove(access: Access, number: Annotated[int, typer.Argument(help="The record.", min=1)]) -> None:
     """Print the proof that the log contains a record."""
-    typer.echo(_run(access, lambda db: db.audit().prove(number)).to_json())
+    echo(_run(access, lambda db: db.audit().prove(number)).to_json())
 
 
 @app.command()

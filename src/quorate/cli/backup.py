@@ -16,6 +16,7 @@ import typer
 from quorate.cli import data
 from quorate.cli.access import Access, for_admin, for_clients
 from quorate.cli.arguments import check_paths
+from quorate.cli.output import echo
 from quorate.kernel.errors import QuorateError, UsageError
 
 if TYPE_CHECKING:
@@ -65,9 +66,7 @@ def create(**values: Any) -> None:
         return
     keep_s = None if values["keep"] is None else to_seconds(values["keep"], "--keep")
     repository, sources = _repository(values["location"]), list(map(Path, values["sources"]))
-    backup = backups.back_up_stopped(
-        sources, repository, typer.echo, is_full=values["full"], is_partial=values["partial"]
-    )
+    backup = backups.back_up_stopped(sources, repository, echo, is_full=values["full"], is_partial=values["partial"])
     if keep_s is not None:
         repository.prune(backup.cluster.time_us - round(keep_s * 1e6))
 
@@ -90,7 +89,7 @@ def follow(
 def list_(location: _Location) -> None:
     """Show the backups, the times that can be restored, and the gaps."""
     for line in _timeline(location).describe():
-        typer.echo(line)
+        echo(line)
 
 
 @app.command()
@@ -98,7 +97,7 @@ def search(location: _Location, word: Annotated[str, typer.Argument(help="Such a
     """Show the time and index of archived commands that contain a word (exit status 1: not found)."""
     line = ""
     for line in _timeline(location).search(word.encode()):
-        typer.echo(line)
+        echo(line)
     raise typer.Exit(0 if line else 1)
 
 
@@ -106,7 +105,7 @@ def search(location: _Location, word: Annotated[str, typer.Argument(help="Such a
 def verify(location: _Location) -> None:
     """Check that all backups are complete and undamaged (exit status 1: damaged)."""
     problems = list(_timeline(location).problems())
-    typer.echo("\n".join(problems) or "all backups are complete, and all checksums match")
+    echo("\n".join(problems) or "all backups are complete, and all checksums match")
     raise typer.Exit(1 if problems else 0)
 
 
@@ -116,7 +115,7 @@ def prune(location: _Location, keep: Annotated[str, typer.Option(help=_KEEP)]) -
     from quorate.services import to_seconds
 
     before_us = round((time.time() - to_seconds(keep, "--keep")) * 1e6)
-    typer.echo(f"backups removed: {_repository(location).prune(before_us)}")
+    echo(f"backups removed: {_repository(location).prune(before_us)}")
 
 
 @app.command()
@@ -150,23 +149,21 @@ def restore(
     if directory and embedded:
         if (count := point.backup.cluster.layout.group_count) != 1:
             raise UsageError(f"an embedded store has one group, but the backup has {count}; restore it as a cluster")
-        asyncio.run(
-            backups.restore(timeline, point, [backups.embedded_config(point.backup.cluster, directory)], typer.echo)
-        )
-        typer.echo(f"open {directory} with quorate.open and the same keyspaces; its backups need a new repository")
+        asyncio.run(backups.restore(timeline, point, [backups.embedded_config(point.backup.cluster, directory)], echo))
+        echo(f"open {directory} with quorate.open and the same keyspaces; its backups need a new repository")
         return
     if directory and not config:
         with backups.local_configs(point.backup.cluster, directory.resolve(), port) as nodes:
-            asyncio.run(backups.restore(timeline, point, nodes, typer.echo))
-        typer.echo("warning: these files are for loopback and set no client password; for production, use --config")
-        typer.echo(f"start the cluster: quorate up --nodes {len(nodes)} --dir {directory}")
+            asyncio.run(backups.restore(timeline, point, nodes, echo))
+        echo("warning: these files are for loopback and set no client password; for production, use --config")
+        echo(f"start the cluster: quorate up --nodes {len(nodes)} --dir {directory}")
         return
     nodes = [load_config(path) for path in config or ()]
     if directory:
         nodes = [msgspec.structs.replace(one, data=str(directory / f"node-{one.node}")) for one in nodes]
-    asyncio.run(backups.restore(timeline, point, nodes, typer.echo))
-    typer.echo("\n".join(f"the data directory of node {one.node} is {one.data}" for one in nodes))
-    typer.echo("this is a new cluster: point your backups and restore tests to a new repository")
+    asyncio.run(backups.restore(timeline, point, nodes, echo))
+    echo("\n".join(f"the data directory of node {one.node} is {one.data}" for one in nodes))
+    echo("this is a new cluster: point your backups and restore tests to a new repository")
 
 
 @app.command()
@@ -181,10 +178,10 @@ def test(
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the temporary data
     while True:
         try:
-            asyncio.run(backups.rehearse(_timeline(location), typer.echo))
-            typer.echo("the restore test passed")
+            asyncio.run(backups.rehearse(_timeline(location), echo))
+            echo("the restore test passed")
         except (QuorateError, OSError) as cause:
-            typer.echo(f"the restore test failed: {cause}", err=True)
+            echo(f"the restore test failed: {cause}", err=True)
             if next_test is None:
                 raise typer.Exit(1) from cause
         if next_test is None:
@@ -216,7 +213,7 @@ def _archive(
 
     async def go(keep_s: float | None) -> None:
         async with connect(f"quorate://{access.at}", **access.login) as db:
-            await work(backups.Archiver(cast("RemoteExecutor", db.executor), _repository(location), typer.echo, keep_s))
+            await work(backups.Archiver(cast("RemoteExecutor", db.executor), _repository(location), echo, keep_s))
 
     asyncio.run(go(None if keep is None else to_seconds(keep, "--keep")))
 
@@ -281,4 +278,4 @@ def _parse_time(text: str | None) -> int | None:
 def _report(what: str, time: int) -> None:
     from quorate.client import format_time
 
-    typer.echo(f"{what} as of {format_time(time)}")
+    echo(f"{what} as of {format_time(time)}")

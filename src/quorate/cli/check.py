@@ -7,9 +7,10 @@ from pathlib import Path
 from typing import Annotated, Literal
 
 import typer
-from rich.console import Console
 
 from quorate.cli.arguments import check_paths
+from quorate.cli.console import Console
+from quorate.cli.output import echo
 
 placement = typer.Typer(help="Ways to place keys on nodes.", add_completion=False, no_args_is_help=True)
 
@@ -83,11 +84,15 @@ def check(
     )  # fmt: skip
     with _naming(history):
         if stream:
-            status = histories.judge_stream(history, model or "kv", budget, initial=options.initial, page=page)
+            status = histories.judge_stream(
+                history, model or "kv", budget, initial=options.initial, page=page, console=Console()
+            )
         else:
-            status = histories.judge_file(history, model, budget, notation=notation, options=options, page=page)
+            status = histories.judge_file(
+                history, model, budget, notation=notation, options=options, page=page, console=Console()
+            )
     if page is not None:
-        typer.echo(f"page: {page}")
+        echo(f"page: {page}")
         if show:
             typer.launch(page.absolute().as_uri())
     raise typer.Exit(status)
@@ -124,7 +129,7 @@ def _convert(history: Path, notation: str | None, to: str, output: Path | None) 
     lines = write_history(read_history(history, notation), to)
     if output is None:
         for line in lines:
-            typer.echo(line)
+            echo(line)
         return
     with output.open("w", encoding="utf-8") as file:
         file.writelines(f"{line}\n" for line in lines)
@@ -218,6 +223,6 @@ def compare(
 
     check_paths(svg)
     rows = compare_placements(node_count=nodes, replica_count=replicas, key_count=keys, seed=seed)
-    typer.echo(placement_table(rows))
+    echo(placement_table(rows))
     if svg is not None:
         svg.write_text(placement_svg(rows), "utf-8")

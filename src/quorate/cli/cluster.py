@@ -5,10 +5,11 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from rich.console import Console
 from rich.table import Column, Table
 
 from quorate.cli.access import Access, for_admin, for_admin_with_old_login, for_clients
+from quorate.cli.console import Console
+from quorate.cli.output import echo
 from quorate.kernel.errors import IndefiniteError, Unreachable
 
 ASK_TIMEOUT_S = 10.0
@@ -137,7 +138,7 @@ def add_member(
 ) -> None:
     """Add a running node (started with join = true) as a learner; it becomes a voter when it has caught up."""
     access.ask(b"MEMBERS", b"ADD", str(node).encode(), peer.encode(), redis.encode())
-    typer.echo(f"node {node} is now a voter")
+    echo(f"node {node} is now a voter")
 
 
 @members.command("add-edge")
@@ -149,7 +150,7 @@ def add_edge(
 ) -> None:
     """Add a node (with join = true) that shares only multi-leader keyspaces. It never votes, and may be offline."""
     access.ask(b"MEMBERS", b"EDGE", str(node).encode(), peer.encode())
-    typer.echo(f"node {node} is now an edge node")
+    echo(f"node {node} is now an edge node")
 
 
 @members.command("remove")
@@ -157,11 +158,11 @@ def add_edge(
 def remove_member(node: Annotated[int, typer.Argument(help="Id of the node.")], access: Access) -> None:
     """Remove a node permanently. Its id cannot be used again."""
     access.ask(b"MEMBERS", b"REMOVE", str(node).encode())
-    typer.echo(f"node {node} is no longer a member")
+    echo(f"node {node} is no longer a member")
 
 
 @for_admin_with_old_login
 def transfer_leader(node: Annotated[int, typer.Argument(help="Id of the new leader.")], access: Access) -> None:
     """Transfer leadership to a node, for example before maintenance."""
     access.ask(b"TRANSFER", str(node).encode(), timeout=ASK_TIMEOUT_S)
-    typer.echo(f"node {node} is now the leader")
+    echo(f"node {node} is now the leader")

@@ -4,10 +4,10 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from rich.console import Console
 from typer.core import TyperGroup
 
 from quorate.cli.arguments import check_paths, parse_numbers
+from quorate.cli.console import Console
 
 
 class _Designs(TyperGroup):

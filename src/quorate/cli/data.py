@@ -5,9 +5,10 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.console import Console
 
 from quorate.cli.access import Access, for_admin_with_old_login, for_clients
+from quorate.cli.console import Console
+from quorate.cli.output import echo
 
 snapshot = typer.Typer(help="Save a stopped node's data to a file; restore a cluster from such files.")
 
@@ -32,7 +33,7 @@ def doctor(
     if directory is not None or keyspace is None:
         raise typer.BadParameter("give either a data directory or --keyspace")
     problems = asyncio.run(page_problems(keyspace))
-    typer.echo("\n".join([*problems, "not sound" if problems else "sound"]))
+    echo("\n".join([*problems, "not sound" if problems else "sound"]))
     raise typer.Exit(1 if problems else 0)
 
 
@@ -90,4 +91,4 @@ def certs(
     from quorate.runtime import make_certificates
 
     make_certificates(directory, names, hosts=hosts.replace(",", " ").split(), day_count=days, renews=renew)
-    typer.echo(f"{directory}/ca.pem and {len(names)} certificates with keys; for development only")
+    echo(f"{directory}/ca.pem and {len(names)} certificates with keys; for development only")

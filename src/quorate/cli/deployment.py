@@ -11,6 +11,8 @@ from typing import Annotated, Literal
 
 import typer
 
+from quorate.cli.output import echo
+
 
 def init(
     directory: Annotated[Path, typer.Argument(help="Where to write the files. Keep it: it holds the secrets.")],
@@ -35,7 +37,7 @@ def init(
     if for_restore:
         rewrite_for_restore(directory, ids := for_restore.split(","))
         options = " ".join(f"--config {shown}/node-{one}.toml" for one in ids)
-        typer.echo(f"The previous files end in .old. Run:\n  quorate backup restore REPOSITORY {options}")
+        echo(f"The previous files end in .old. Run:\n  quorate backup restore REPOSITORY {options}")
         return
     if add:
         node, commands = write_next_node(directory, add, replace)
@@ -44,10 +46,10 @@ def init(
         names = [host.strip() for host in hosts.split(",")] if hosts else ["127.0.0.1"] * (nodes or 3)
         write_cluster(directory, names, port)
         placed, commands = dict(enumerate(names, 1)), ["quorate status"]
-    typer.echo(f"The files are in {shown}. A node needs only its node-ID.* and ca.pem. Start:")
+    echo(f"The files are in {shown}. A node needs only its node-ID.* and ca.pem. Start:")
     for node, host in placed.items():
-        typer.echo(f"  quorate serve --config {shown}/node-{node}.toml    # on {host}")
-    typer.echo("\n  ".join(["Then run here:", f". {shown}/env", *commands]))
+        echo(f"  quorate serve --config {shown}/node-{node}.toml    # on {host}")
+    echo("\n  ".join(["Then run here:", f". {shown}/env", *commands]))
 
 
 def serve(
@@ -84,7 +86,7 @@ def health(
     while True:
         is_fine, answer = _probe(f"{url.rstrip('/')}/{check}")
         if is_fine or time.monotonic() >= deadline:
-            typer.echo(answer, err=not is_fine)
+            echo(answer, err=not is_fine)
             raise typer.Exit(0 if is_fine else 1)
         time.sleep(0.2)
 
@@ -115,4 +117,4 @@ def files(directory: Annotated[Path, typer.Argument(help="Where to copy them; mu
     shutil.copy(root / "requirements.lock", directory)
     for name in ("deploy", "monitoring"):
         shutil.copytree(root / name, directory / name, ignore=shutil.ignore_patterns("cluster"))  # it holds secrets
-    typer.echo(f"wrote deploy/, monitoring/ and requirements.lock to {directory}")
+    echo(f"wrote deploy/, monitoring/ and requirements.lock to {directory}")

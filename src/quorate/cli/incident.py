@@ -16,6 +16,7 @@ import msgspec
 import typer
 
 from quorate.cli.access import Access, for_admin
+from quorate.cli.output import echo
 from quorate.kernel import encoding_of
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 
@@ -66,7 +67,7 @@ def incident(
     file.touch(0o600)
     sections = _sections(dict(sorted(reports.items())), silent, logged, since)
     file.write_text("\n\n".join(sections) + "\n", encoding="utf-8")
-    typer.echo("\n".join([*silent, f"wrote {file} with the reports of nodes {sorted(reports)}"]))
+    echo("\n".join([*silent, f"wrote {file} with the reports of nodes {sorted(reports)}"]))
 
 
 def _read_log(path: Path) -> Iterator[Any]:

@@ -5,11 +5,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
-from rich.console import Console
-from rich.markup import escape
 from rich.table import Table
 
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin_with_old_login, for_clients
+from quorate.cli.console import Console
 from quorate.kernel.errors import QuorateError
 
 if TYPE_CHECKING:
@@ -41,7 +40,7 @@ def check_keyspaces(
     refusals = sorted(keyspace_problems(config), key=lambda problem: problem[0])
     shown: dict[tuple[str, str], None] = {}
     for name, refusal in refusals:
-        console.print(f"[bold red]refused[/] keyspaces.{name}.{refusal.key}: ", end="", soft_wrap=True)
+        console.print(f"refused keyspaces.{name}.{refusal.key}: ", style="bold red", end="", soft_wrap=True)
         console.print(refusal.sentence, highlight=False, markup=False, soft_wrap=True)
         if show and refusal.anomaly and (name, refusal.anomaly) not in shown:
             shown[name, refusal.anomaly] = None
@@ -137,9 +136,7 @@ def ranges(access: Access, keyspace: Annotated[str, typer.Argument(help="The nam
                 notes = [f"moving to node {node}" for node in one.moving_to]
                 notes += [f"cannot split at the hot key {repr(one.hot_key)[1:]}"] * (one.hot_key is not None)
                 place = (repr(one.start)[1:], " ".join(map(str, one.nodes)), str(one.leader or "?"))
-                table.add_row(
-                    *map(escape, (*place, f"{one.size_bytes:,}", f"{one.requests_per_s:,}", "; ".join(notes)))
-                )
+                table.add_row(*place, f"{one.size_bytes:,}", f"{one.requests_per_s:,}", "; ".join(notes))
 
     asyncio.run(fill())
     Console().print(table)

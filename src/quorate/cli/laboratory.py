@@ -4,7 +4,9 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.console import Console
+
+from quorate.cli.console import Console
+from quorate.cli.output import echo
 
 Seed = Annotated[int, typer.Option("--seed", help="Random seed.")]
 
@@ -54,7 +56,7 @@ def trial(
         status = run_trial(options, console=Console()).exit_status
     except Unreachable as cause:
         # Nothing was tested; status 1 would mean that the system failed.
-        Console(stderr=True).print(f"[bold yellow]unknown[/]: {cause}", highlight=False, soft_wrap=True)
+        Console(stderr=True).print(f"unknown: {cause}", style="yellow", highlight=False, soft_wrap=True)
         status = 2
     raise typer.Exit(status)
 
@@ -120,6 +122,6 @@ def show(
     from quorate.lab.show import DEMONSTRATIONS, demonstrate, source_of
 
     if name:
-        typer.echo(source_of(name) if code else demonstrate(name, *(arguments or ())))
+        echo(source_of(name) if code else demonstrate(name, *(arguments or ())))
     else:
-        typer.echo("\n".join(f"{known:16} {words}" for known, (_, words) in DEMONSTRATIONS.items()))
+        echo("\n".join(f"{known:16} {words}" for known, (_, words) in DEMONSTRATIONS.items()))

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin
+from quorate.cli.output import echo
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
@@ -39,16 +40,14 @@ def store(
     configs, count = [load_config(path) for path in config or ()], nodes or 3
     declared = read_keyspaces(keyspaces) if keyspaces else None
     asyncio.run(
-        move_store(
-            source, directory, typer.echo, node_count=count, first_port=port, keyspaces=declared, configs=configs
-        )
+        move_store(source, directory, echo, node_count=count, first_port=port, keyspaces=declared, configs=configs)
     )
     for one in configs:
-        typer.echo(f"copy {directory / f'node-{one.node}'} to {one.data} on the machine of node {one.node}")
+        echo(f"copy {directory / f'node-{one.node}'} to {one.data} on the machine of node {one.node}")
     if not configs:
-        typer.echo("warning: these files are for loopback and set no client password; for production, use --config")
-        typer.echo(f"start the cluster: quorate up --nodes {count} --dir {directory}")
-    typer.echo(f"{source} is unchanged; from now on, writes to it do not reach the cluster")
+        echo("warning: these files are for loopback and set no client password; for production, use --config")
+        echo(f"start the cluster: quorate up --nodes {count} --dir {directory}")
+    echo(f"{source} is unchanged; from now on, writes to it do not reach the cluster")
 
 
 @app.command()
@@ -69,7 +68,7 @@ def keys(
         nonlocal last_state, last_s
         if status.state != last_state or time.monotonic() > last_s + _REPORT_INTERVAL_S:
             last_state, last_s = status.state, time.monotonic()
-            typer.echo(str(status))
+            echo(str(status))
 
     async def go() -> "MoveStatus":
         async with connect(f"quorate://{access.at}", **access.login) as db:
@@ -78,13 +77,13 @@ def keys(
     access.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S)
     status = asyncio.run(go())
     for key, reason in status.problems:
-        typer.echo(f"cannot move {repr(key)[1:]}: {reason}", err=True)
+        echo(f"cannot move {repr(key)[1:]}: {reason}", err=True)
     if status.state == "done":
         if status.compared_count:
-            typer.echo(f"{status}; writers waited for at most {status.paused_ms:,} ms")
-        typer.echo(f"keyspace {keyspace} has the keys now; they were equal to their source at the switch")
+            echo(f"{status}; writers waited for at most {status.paused_ms:,} ms")
+        echo(f"keyspace {keyspace} has the keys now; they were equal to their source at the switch")
     elif status.state == "failed":
-        typer.echo("no key has moved. Remove these causes, and run the command again", err=True)
+        echo("no key has moved. Remove these causes, and run the command again", err=True)
     else:
-        typer.echo("the move is cancelled, and all keys are in the default keyspace")
+        echo("the move is cancelled, and all keys are in the default keyspace")
     raise typer.Exit(0 if status.state == ("cancelled" if cancel else "done") else 1)

@@ -4,6 +4,8 @@ from typing import Annotated
 
 import typer
 
+from quorate.cli.output import echo
+
 
 def prove(
     target: Annotated[str, typer.Argument(help="File and name, such as shop.py:book.")],
@@ -22,5 +24,5 @@ def prove(
 
     with museum.planted(museum.WITHOUT_EPOCHS if without_epochs else None):
         card = run(target, schedule=schedule, pairs=pairs)
-    typer.echo(card)
+    echo(card)
     raise typer.Exit(("held", "refuted", "unknown").index(card.verdict))

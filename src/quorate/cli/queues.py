@@ -5,10 +5,11 @@ import json
 from typing import TYPE_CHECKING, Annotated
 
 import typer
-from rich.console import Console
 from rich.table import Table
 
 from quorate.cli.access import Access, for_clients, listing
+from quorate.cli.console import Console
+from quorate.cli.output import echo
 from quorate.kernel.errors import Refused, UsageError
 
 if TYPE_CHECKING:
@@ -40,13 +41,12 @@ async def _show_counts(db: "Client") -> None:
     from quorate.services import Counts
 
     table = Table("queue", *Counts._fields, box=None)
-    table.columns[0].overflow = "fold"
     for name in await db.queue_names():
         try:
             table.add_row(name, *(f"{count:,}" for count in await db.queue(name).counts()))
         except Refused as error:  # it is damaged or being deleted
-            typer.echo(f"{name}: {error}", err=True)
-    Console(markup=False).print(table)
+            echo(f"{name}: {error}", err=True)
+    Console().print(table)
 
 
 async def _show_failed(db: "Client", name: str, retry: list[int], discard: list[int]) -> None:
@@ -58,4 +58,4 @@ async def _show_failed(db: "Client", name: str, retry: list[int], discard: list[
             if not await change(job_id):
                 raise UsageError(f"the queue {name!r} has no dead letter {job_id}")
     async for job in queue.failed():
-        typer.echo(json.dumps(job._asdict()))
+        echo(json.dumps(job._asdict()))

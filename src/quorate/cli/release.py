@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 import typer
 
 from quorate.cli.access import Access, for_clients
+from quorate.cli.output import echo
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ def start(
     plan: dict[str, Any] = {"steps": list(map(int, steps.split(","))), "every": every, "patience": patience}
     plan |= {"calls": calls, "tolerance": tolerance, "instances": instances, "retry": retry}
     state = _call(access, service, lambda release: release.start(old=old, new=new, **plan))
-    typer.echo(state)
+    echo(state)
     raise typer.Exit(int(state.status == "rolled back"))
 
 
@@ -50,7 +51,7 @@ def run(access: Access, service: Service) -> None:
 
     async def control(release: "Release") -> int:
         async for state in release.steps():
-            typer.echo(state)
+            echo(state)
         return int(state.status != "done")
 
     raise typer.Exit(_call(access, service, control))
@@ -63,10 +64,10 @@ def status(access: Access, service: Service) -> None:
 
     async def show(release: "Release") -> None:
         state = await release.state()
-        typer.echo(state or f"{service} has no release")
+        echo(state or f"{service} has no release")
         if state and state.status == "running":
             for version, tally in zip((state.old, state.new), await release.counts(), strict=True):
-                typer.echo(f"version {version} in this step: {tally.errors} of {tally.calls} calls failed")
+                echo(f"version {version} in this step: {tally.errors} of {tally.calls} calls failed")
 
     _call(access, service, show)
 
@@ -75,7 +76,7 @@ def status(access: Access, service: Service) -> None:
 @for_clients
 def rollback(access: Access, service: Service) -> None:
     """Send all calls to the old version."""
-    typer.echo(_call(access, service, lambda release: release.rollback()))
+    echo(_call(access, service, lambda release: release.rollback()))
 
 
 @app.command()

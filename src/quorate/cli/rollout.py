@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import typer
 
 from quorate.cli.access import Access, for_admin
+from quorate.cli.output import echo
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Refused, UsageError
 
@@ -27,9 +28,9 @@ def reload(access: Access) -> None:
     """Make each given node read its configuration file and its certificates again, as SIGHUP does."""
     for address in access.at.split(","):
         try:
-            typer.echo(f"{address}: {access._replace(at=address).ask(b'RELOAD', timeout=5.0).decode()}")
+            echo(f"{address}: {access._replace(at=address).ask(b'RELOAD', timeout=5.0).decode()}")
         except QuorateError:
-            typer.echo(f"{address}: failed; later nodes were not asked", err=True)
+            echo(f"{address}: failed; later nodes were not asked", err=True)
             raise
 
 
@@ -65,7 +66,7 @@ def restart(
 @for_admin
 def finalize(access: Access) -> None:
     """Enable the features of the version that all nodes run. After this, no node can be downgraded."""
-    typer.echo(f"the cluster has format {_run(access, 0, lambda rollout: rollout.finalize())}")
+    echo(f"the cluster has format {_run(access, 0, lambda rollout: rollout.finalize())}")
 
 
 def _run(access: Access, timeout_s: float, work: "Callable[[Rollout], Awaitable[T]]") -> T:
@@ -75,7 +76,7 @@ def _run(access: Access, timeout_s: float, work: "Callable[[Rollout], Awaitable[
     async def go() -> T:
         async with connect(f"quorate://{access.at}", **access.login) as db:
             assert isinstance(db.executor, RemoteExecutor), "`connect` uses the network"
-            return await work(Rollout(db.executor, typer.echo, seconds(timeout_s)))
+            return await work(Rollout(db.executor, echo, seconds(timeout_s)))
 
     return asyncio.run(go())
 

@@ -4,9 +4,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
-from rich.console import Console
 
 from quorate.cli.arguments import check_paths
+from quorate.cli.console import Console
 
 if TYPE_CHECKING:
     from quorate.lab.campaigns import CampaignOptions, Level, SimOptions

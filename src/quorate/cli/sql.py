@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import typer
 
 from quorate.cli.access import Access, for_clients
+from quorate.cli.output import echo, visible
 from quorate.kernel import BYTE_ORDER_MARK, decode_lines
 from quorate.kernel.errors import UsageError
 
@@ -90,7 +91,7 @@ def _run(
         for cursor in running.run(lines):
             show(cursor)
     except (KeyboardInterrupt, OSError, UnicodeEncodeError) as cause:
-        typer.echo(f"stopped: {str(cause) or 'interrupted'}. {running.outcome()}", err=True)
+        echo(f"stopped: {str(cause) or 'interrupted'}. {running.outcome()}", err=True)
         raise typer.Exit(130 if isinstance(cause, KeyboardInterrupt) else 1) from cause
 
 
@@ -100,12 +101,14 @@ def _printer(notation: str) -> _Show:
     # Without the mark, Excel reads the file as Windows-1252.
     start = BYTE_ORDER_MARK if notation == "spreadsheet" else ""
     encoding = sys.stdout.encoding if notation == "csv" else "utf-8"
+    is_terminal = sys.stdout.isatty()  # a pipe or file gets the exact data
 
     def show(cursor: Any) -> None:
         nonlocal start
         if cursor.description:
             for line in OUTPUT_FORMATS[notation]([column[0] for column in cursor.description], cursor):
-                sys.stdout.buffer.write((start + line).encode(encoding))
+                shown = visible(line.replace("\r\n", "\n")) if is_terminal else line
+                sys.stdout.buffer.write((start + shown).encode(encoding))
                 start = ""
             sys.stdout.buffer.flush()
 
@@ -120,13 +123,13 @@ def _converse(connection: "Connection | Shell", keyspace: str, show: _Show) -> N
             if cursor := connection.execute(statement):
                 show(cursor)
         except Error as cause:
-            typer.echo(f"error: {cause}", err=True)
+            echo(f"error: {cause}", err=True)
     if connection.in_transaction:
         raise UsageError("the input ended without COMMIT; the open transaction was rolled back")
 
 
 def _prompt(keyspace: str) -> Iterator[str]:
-    typer.echo("End each statement with a semicolon. Ctrl-D exits.")
+    echo("End each statement with a semicolon. Ctrl-D exits.")
     with suppress(EOFError):
         while True:
             yield input(f"{keyspace}> ") + "\n"

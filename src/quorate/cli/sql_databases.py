@@ -9,11 +9,12 @@ from pathlib import Path
 from typing import Any
 
 import typer
-from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn
 
 from quorate import api, sql
 from quorate.cli.access import Access
+from quorate.cli.console import Console
+from quorate.cli.output import echo
 from quorate.kernel.errors import Denied, Refused, UsageError
 
 
@@ -54,7 +55,7 @@ def refuse_file_as_input() -> None:
 def warn_if_new(database: sql.Database) -> None:
     """Report a database that does not exist yet, because its name may be mistyped."""
     if not _size_bytes(database):
-        typer.echo(f"note: there is no database {database.name!r} yet; the first write creates it", err=True)
+        echo(f"note: there is no database {database.name!r} yet; the first write creates it", err=True)
 
 
 def _size_bytes(database: sql.Database) -> int:
@@ -67,7 +68,7 @@ def copy_file(database: sql.Database, path: Path, *, imports: bool, replace: boo
     if not imports and not _size_bytes(database):
         raise UsageError(f"there is no database {database.name!r}; nothing was written")
     console, total, shown_tenths = Console(stderr=True), 0, 0
-    columns = TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TimeRemainingColumn()
+    columns = TextColumn("{task.description}", markup=False), BarColumn(), DownloadColumn(), TimeRemainingColumn()
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
         task = bar.add_task("checking" if imports else "copying", total=None)
 
@@ -77,12 +78,12 @@ def copy_file(database: sql.Database, path: Path, *, imports: bool, replace: boo
             bar.update(task, description="copying", completed=done_bytes, total=total_bytes)
             if not console.is_terminal and done_bytes < total and (tenths := 10 * done_bytes // total) > shown_tenths:
                 shown_tenths = tenths
-                typer.echo(f"copied {done_bytes:,} of {total:,} bytes", err=True)
+                echo(f"copied {done_bytes:,} of {total:,} bytes", err=True)
 
         try:
             (sql.import_file if imports else sql.export_file)(database, path, replace=replace, progress=report)
         except KeyboardInterrupt as cause:
-            typer.echo(f"interrupted: {database.name if imports else path} is either unchanged or complete", err=True)
+            echo(f"interrupted: {database.name if imports else path} is either unchanged or complete", err=True)
             raise typer.Exit(130) from cause
     places = f"from {path} into {database.name}" if imports else f"from {database.name} into {path}"
-    typer.echo(f"copied {total:,} bytes {places}")
+    echo(f"copied {total:,} bytes {places}")

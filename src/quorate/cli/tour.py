@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.console import Console
 
 from quorate.cli.arguments import check_paths
+from quorate.cli.console import Console
 
 
 def tour(
@@ -18,7 +18,7 @@ def tour(
     """Explain distributed systems with live demonstrations. In a terminal, Enter shows the next topic."""
     from quorate.lab import tour as lab
 
-    chapters, console = lab.select(name or "all"), Console(markup=False, highlight=False, emoji=False)
+    chapters, console = lab.select(name or "all"), Console(highlight=False)
     runner = lab.Runner(lambda words: context.find_root().command.main(words, "quorate", standalone_mode=False))
     if html:
         check_paths(html)

@@ -11,6 +11,7 @@ import typer
 
 from quorate.cli.access import Access, for_clients
 from quorate.cli.arguments import check_paths
+from quorate.cli.output import echo
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
@@ -27,16 +28,16 @@ _EtcdPassword = Annotated[str, typer.Option(help="Password of the user in --etcd
 def _reporting(after_interruption: str) -> Iterator["transfer.Report"]:
     from quorate.api import transfer
 
-    with contextlib.closing(transfer.new_report(typer.echo, partial(typer.echo, err=True))) as report:
+    with contextlib.closing(transfer.new_report(echo, partial(echo, err=True))) as report:
         try:
             yield report
         except KeyboardInterrupt as cause:
-            typer.echo(f"interrupted: {after_interruption}", err=True)
+            echo(f"interrupted: {after_interruption}", err=True)
             raise typer.Exit(130) from cause
         except sqlite3.OperationalError as cause:
             raise OSError(f"cannot use a temporary file: {cause}; set TMPDIR to a disk with room") from cause
         if report.problem_count:
-            typer.echo(f"incomplete: {report.problem_count:,} not copied; each is named above")
+            echo(f"incomplete: {report.problem_count:,} not copied; each is named above")
             raise typer.Exit(1)
 
 

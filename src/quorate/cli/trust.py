@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from quorate.cli.output import echo
 from quorate.kernel.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -28,17 +29,17 @@ def check(
     search, status = TrustSearch(trust, steps), 2
     try:
         if split := search.split():
-            typer.echo(f"unsafe: the quorums {_listed(*split)} do not intersect, so they can decide differently")
+            echo(f"unsafe: the quorums {_listed(*split)} do not intersect, so they can decide differently")
             raise typer.Exit(1)
-        typer.echo(f"safe: all quorums of these {len(trust.nodes)} nodes intersect")
+        echo(f"safe: all quorums of these {len(trust.nodes)} nodes intersect")
         status, down = 0, search.fewest_crashes()
         if stuck := trust.nodes - down - trust.quorum_in(trust.nodes - down):
-            typer.echo(f"crashes tolerated: {len(down) - 1}; without {_listed(down)}, {_listed(stuck)} cannot decide")
+            echo(f"crashes tolerated: {len(down) - 1}; without {_listed(down)}, {_listed(stuck)} cannot decide")
         liars = search.fewest_liars()
         if split := search.split(liars):
-            typer.echo(f"liars tolerated: {len(liars) - 1}; {_listed(liars)} can make {_listed(*split)} disagree")
+            echo(f"liars tolerated: {len(liars) - 1}; {_listed(liars)} can make {_listed(*split)} disagree")
     except SearchTooLarge as cause:
-        typer.echo(f"{'unknown' if status else 'further results are unknown'}: {cause}; raise --steps")
+        echo(f"{'unknown' if status else 'further results are unknown'}: {cause}; raise --steps")
     raise typer.Exit(status)
 
 

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin
+from quorate.cli.output import echo
 from quorate.kernel.errors import UsageError
 
 app = typer.Typer(no_args_is_help=True, help="List and change users and their permissions.")
@@ -31,9 +32,9 @@ def _read_password() -> bytes:
 def list_users(access: Access) -> None:
     """Print each user with its rules."""
     for line in access.ask(b"ACL", b"LIST"):
-        typer.echo(" ".join("#…" if word[0] == "#" else word for word in line.decode().split()[1:]))
+        echo(" ".join("#…" if word[0] == "#" else word for word in line.decode().split()[1:]))
         if line.startswith(b"user default on nopass"):
-            typer.echo("warning: clients need no password; see docs/security.md to close the user default", err=True)
+            echo("warning: clients need no password; see docs/security.md to close the user default", err=True)
 
 
 @app.command("set", context_settings={"ignore_unknown_options": True})
@@ -47,7 +48,7 @@ def set_user(
     """Create a user on all nodes, or add rules to one."""
     words = [rule.encode() for rule in rules or ()]
     access.ask(b"ACL", b"SETUSER", name.encode(), *words, *([b">" + _read_password()] if new_password else []))
-    typer.echo(f"user {name} is saved")
+    echo(f"user {name} is saved")
 
 
 @app.command()
@@ -56,7 +57,7 @@ def delete(name: str, access: Access) -> None:
     """Delete a user, and close its connections."""
     if not access.ask(b"ACL", b"DELUSER", name.encode()):
         raise UsageError(f"there is no user {name!r}; see `quorate users list`")
-    typer.echo(f"user {name} is deleted")
+    echo(f"user {name} is deleted")
 
 
 @app.command("hash")
@@ -64,7 +65,7 @@ def print_hash() -> None:
     """Read a password from standard input, and print its hash for a configuration file."""
     from quorate.doors.access import hash_password
 
-    typer.echo(hash_password(_read_password(), secrets.token_bytes(16)))
+    echo(hash_password(_read_password(), secrets.token_bytes(16)))
 
 
 @trail.command()
@@ -72,7 +73,7 @@ def print_hash() -> None:
 def head(access: Access) -> None:
     """Print the newest record of each node in --at. Keep the result on another machine."""
     for at in access.at.split(","):
-        typer.echo(f"{at} {access._replace(at=at).ask(b'TRAIL', timeout=KNOCK_TIMEOUT_S).decode()}")
+        echo(f"{at} {access._replace(at=at).ask(b'TRAIL', timeout=KNOCK_TIMEOUT_S).decode()}")
 
 
 @trail.command()
@@ -88,6 +89,6 @@ def verify(
     if not paths:
         raise UsageError(f"{directory} has no trail; give the data directory of a node with access.trail_key")
     count, newest = verify_trail(((path.name, path.read_bytes()) for path in paths), key.encode(), head)
-    typer.echo(f"{count:,} records are intact; the head is {newest}")
+    echo(f"{count:,} records are intact; the head is {newest}")
     if not head:
-        typer.echo("without --head, the removal of the newest records cannot be detected")
+        echo("without --head, the removal of the newest records cannot be detected")

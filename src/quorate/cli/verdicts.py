@@ -13,6 +13,8 @@ from typing import Final, NamedTuple, TextIO
 
 import typer
 
+from quorate.cli.output import visible
+
 TRACEBACK_VARIABLE: Final = "QUORATE_TRACEBACK"
 
 
@@ -88,7 +90,7 @@ def judging(statuses: Statuses) -> Iterator[None]:
             raise  # a signal
         details = "".join(traceback.format_exception(cause)) if os.environ.get(TRACEBACK_VARIABLE) else ""
         write_last(sys.stdout, "")
-        write_last(sys.stderr, f"{details}error: no verdict: {_describe(cause)}\n")
+        write_last(sys.stderr, visible(f"{details}error: no verdict: {_describe(cause)}\n"))
         raise typer.Exit(statuses.error) from cause
 
 

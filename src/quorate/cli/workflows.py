@@ -6,10 +6,11 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
-from rich.console import Console
 from rich.table import Table
 
 from quorate.cli.access import Access, for_clients, listing
+from quorate.cli.console import Console
+from quorate.cli.output import echo
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
@@ -77,9 +78,9 @@ def list_runs(
         for info in page.runs if page else db.workflow_runs(workflow, **chosen):
             waits = _waits(db, info.address.workflow, info.address.id) if why and info.status == "running" else ""
             error = " ".join(str(info.error or waits).split())
-            typer.echo(f"{info.address.workflow}\t{info.address.id}\t{info.status}\t{error}\t{_time(info.started_at)}")
+            echo(f"{info.address.workflow}\t{info.address.id}\t{info.status}\t{error}\t{_time(info.started_at)}")
     if page and page.next:
-        typer.echo(f"next page: --after {page.next}", err=True)
+        echo(f"next page: --after {page.next}", err=True)
 
 
 @app.command()
@@ -93,7 +94,7 @@ def counts(
     with _connect(access) as db, listing("workflow", workflow):
         for name, by_status in db.workflow_counts(workflow, reindex=reindex).items():
             for status, count in by_status.items():
-                typer.echo(f"{name}\t{status}\t{count}")
+                echo(f"{name}\t{status}\t{count}")
 
 
 @app.command()
@@ -110,11 +111,12 @@ def show(
         info, steps = run.info(), run.steps()
         signals = Counter(one.name for one in run.history() if one.type == "signalled" and one.kind != "update")
     detail = bytes(info.result).decode() if info.status == "succeeded" else info.error or info.reason
-    typer.echo(f"{info.status}: {detail}" if detail else info.status)
+    echo(f"{info.status}: {detail}" if detail else info.status)
     heads = ("started", "seconds", "attempt", "error") if times else ("status", "attempt", "result or error")
     table = Table("path", "kind", "name", *heads, box=None, pad_edge=False)
     for step in steps:
-        result = "" if step.result is None else json.dumps(step.result)[:_RESULT_LENGTH_MAX]
+        result = "" if step.result is None else json.dumps(step.result, ensure_ascii=False)
+        result = result[:_RESULT_LENGTH_MAX] + "…" * (len(result) > _RESULT_LENGTH_MAX)
         if not times:
             table.add_row(step.path, step.kind, step.name, step.status, str(step.attempt), str(step.error or result))
             continue
@@ -122,9 +124,9 @@ def show(
         for number, each in enumerate(attempts, 1):
             when = _time(each.started_at), _span(each.started_at, each.ended_at)
             table.add_row(step.path, step.kind, step.name, *when, str(number), str(each.error or ""))
-    Console(markup=False, emoji=False).print(table)
+    Console().print(table)
     if signals:  # one with a wrong name appears nowhere else
-        typer.echo("signals received: " + ", ".join(f"{name} ({count})" for name, count in signals.items()))
+        echo("signals received: " + ", ".join(f"{name} ({count})" for name, count in signals.items()))
 
 
 @app.command()
@@ -133,7 +135,7 @@ def export(workflow: Name, access: Access, status: Status = None) -> None:
     """Print the history of each run as one line of JSON, to replay it against new code."""
     with _connect(access) as db:
         for info in db.workflow_runs(workflow, status=cast("Any", status)):
-            typer.echo(db.workflow_run(workflow, info.address.id).export())
+            echo(db.workflow_run(workflow, info.address.id).export())
 
 
 @app.command()
@@ -179,7 +181,7 @@ def restart(
     """Run an ended or paused run again, from a step on."""
     with _connect(access) as db:
         path = db.workflow_run(workflow, run_id).restart(step, keep_signals=signals)
-    typer.echo(f"restarted from step {path}" if path else "restarted after its last step")
+    echo(f"restarted from step {path}" if path else "restarted after its last step")
 
 
 @app.command()

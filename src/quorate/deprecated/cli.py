@@ -10,13 +10,14 @@ from typing import Annotated, Any, Final
 import typer
 
 from quorate.cli.access import ADMIN_PASSWORD_DEFAULT, Access
+from quorate.cli.output import echo
 from quorate.kernel.errors import QuorateError, UsageError
 
 _PARTS: Final = ("anti_entropy", "clocks", "crdt", "leaderless", "sketches", "placement")
 
 
 def _warn(old: str, new: str) -> None:
-    typer.echo(f"warning: {old} is deprecated; use {new}", err=True)
+    echo(f"warning: {old} is deprecated; use {new}", err=True)
 
 
 def run_as_default_user(command: Callable[..., None], at: str, login: dict[str, Any], values: dict[str, Any]) -> bool:

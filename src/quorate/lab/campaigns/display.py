@@ -32,7 +32,7 @@ class CampaignDisplay(Live):
     def __init__(self, console: Console, options: CampaignOptions) -> None:
         super().__init__(console=console, refresh_per_second=4, transient=True)
         self._bar = Progress(
-            TextColumn("[bold]{task.description}"),
+            TextColumn("{task.description}", style="bold", markup=False),
             BarColumn(),
             MofNCompleteColumn(),
             TimeRemainingColumn(),
@@ -163,10 +163,10 @@ def _marks_table(result: CampaignResult) -> Table:
     levels = [level for level in LEVELS if level in result.run_counts]
     table = Table("sometimes", *levels, box=None, pad_edge=False)
     for mark in dict.fromkeys(mark for level in levels for mark in marks_of(level, result.design)):
-        cells = []
+        cells: list[str | Text] = []
         for level in levels:
             count = result.marks[level].get(mark, 0)
             wanted = mark in marks_of(level, result.design)
-            cells.append(f"{count:,}" if count else ("[red]never[/]" if wanted else "-"))
+            cells.append(f"{count:,}" if count else (Text("never", "red") if wanted else "-"))
         table.add_row(mark, *cells)
     return table

@@ -172,7 +172,7 @@ def card_panel(card: Card, *, is_wide: bool = True) -> Panel:
     body += [Text(f"{card.letters.text}: {reason}", style="cyan") for reason in card.letters.reasons]
     body += [Text(), *_prediction_lines(card)]
     body += _witness_lines(card)
-    title = f"[bold]{card.design}[/]  {card.letters.text}"
+    title = Text.assemble((str(card.design), "bold"), f"  {card.letters.text}")
     return Panel(Group(*body), title=title, title_align="left")
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from rich.table import Table
+from rich.text import Text
 
 from quorate.client import ISOLATIONS, Isolation, RangeKeyspace
 from quorate.kernel import Duration, milliseconds
@@ -148,5 +149,5 @@ def isolation_table(anomalies: Results, costs: Results) -> Table:
     caption = f"{_LEGEND} {_CAPTION}" if costs else _LEGEND
     table = Table("", *names, caption=caption, caption_justify="left", box=None, padding=(0, 1, 0, 0), pad_edge=False)
     for name, cells in (anomalies | costs).items():
-        table.add_row(name, *(cell.text if cell.is_predicted else f"[red]{cell.text} ![/]" for cell in cells))
+        table.add_row(name, *(cell.text if cell.is_predicted else Text(f"{cell.text} !", "red") for cell in cells))
     return table

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 import msgspec
 from rich.console import Console
 from rich.table import Table
+from rich.text import Text
 
 from quorate.lab.charts import Axis, Series, chart, colour_of, figure
 from quorate.lab.compare.fits import FITS, PUBLISHED, REPLICA_COUNT, Fit, Published, fit_named
@@ -137,10 +138,10 @@ def print_rows(console: Console, rows: Sequence[PBSRow], options: PBSOptions) ->
     )
 
 
-def _paper(value: float | None, form: str, *, is_within: bool | None) -> str:
+def _paper(value: float | None, form: str, *, is_within: bool | None) -> Text:
     if value is None:
-        return ""
-    return f"{form.format(value)} {'[green]✓[/]' if is_within else '[red]✗[/]'}"
+        return Text()
+    return Text.assemble(f"{form.format(value)} ", ("✓", "green") if is_within else ("✗", "red"))
 
 
 def pbs_svg(rows: Sequence[PBSRow]) -> str:

@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 from rich.console import Console
 from rich.table import Table
+from rich.text import Text
 
 from quorate.check import (
     BUDGET_ALL,
@@ -330,7 +331,11 @@ def _print_finding(finding: Finding, console: Console, line_of: Callable[[int], 
 def print_summary(findings: Mapping[str, Finding], console: Console) -> None:
     """Print which models are refuted, strongest first, then each reason once."""
     table = Table("model", "this history", "steps", box=None, pad_edge=False)
-    words = {"valid": "does not refute it", "invalid": "[bold red]refutes it[/]", "unknown": "[yellow]unknown[/]"}
+    words = {
+        "valid": Text("does not refute it"),
+        "invalid": Text("refutes it", "bold red"),
+        "unknown": Text("unknown", "yellow"),
+    }
     for name, finding in findings.items():
         table.add_row(name, words[finding.verdict], str(finding.budget_spent or ""))
     console.print(table)

@@ -24,7 +24,7 @@ def print_schedule(console: Console, options: TrialOptions, system: str, planned
     length_s = options.duration / SECOND
     nodes = f"{options.node_count} node{'s' if options.node_count > 1 else ''}"
     console.print(
-        f"[bold]{system}[/], {nodes}, {options.worker_count} clients, up to {options.rate_per_second:.0f} operations/s "
+        f"{system}, {nodes}, {options.worker_count} clients, up to {options.rate_per_second:.0f} operations/s "
         f"for {length_s:.0f} s, seed {options.seed}",
         highlight=False,
     )
@@ -40,7 +40,7 @@ def print_card(console: Console, result: TrialResult) -> None:
         *_strip_lines(result), Text(), _outage_table(result), Text(), _facts(result), Text(), *_verdict_lines(result)
     )
     colour = _COLOURS[result.verdict]
-    console.print(Panel(body, title=f"trial of {result.system}, seed {result.options.seed}", border_style=colour))
+    console.print(Panel(body, title=Text(f"trial of {result.system}, seed {result.options.seed}"), border_style=colour))
     console.print(f"report   {result.report}", highlight=False, soft_wrap=True)
     console.print(f"history  {result.history}", highlight=False, soft_wrap=True)
 

@@ -87,4 +87,6 @@ class Display(Live):
         line = spans_line(marks, step_ns=SECOND, width=now_ns // SECOND + 1)
         table.add_row("faults", Text(line, style="red"))
         progress = ProgressBar(total=total_s, completed=min(now_ns / SECOND, total_s))
-        return Panel(Group(table, progress), title=f"quorate trial: {self._nemesis.system_name}", border_style="cyan")
+        return Panel(
+            Group(table, progress), title=Text(f"quorate trial: {self._nemesis.system_name}"), border_style="cyan"
+        )
