@@ -19,7 +19,7 @@ from typing import BinaryIO, Final, NamedTuple, TypeAlias
 import google_crc32c
 
 from quorate.client import Moment, RangeKeyspace, RangeTransaction, format_time, to_time
-from quorate.kernel import Codec
+from quorate.kernel import Codec, describe_binary
 from quorate.kernel.errors import (
     Corrupt,
     HistoryCollected,
@@ -134,6 +134,9 @@ def _payloads(file: Path) -> Iterator[bytes]:
     """Yield the header and the blocks of rows. Raise Corrupt."""
     with file.open("rb") as source:
         if source.read(len(MAGIC)) not in (MAGIC, PAGED_MAGIC):
+            source.seek(0)
+            if (kind := describe_binary(start := source.read(512))) and not start.startswith(b"quorate"):
+                raise Corrupt(f"{file} is {kind}")
             raise Corrupt(f"{file} was not written by this version of `quorate backup export`")
         crc = 0
         while len(frame := source.read(_FRAME.size)) == _FRAME.size:

@@ -29,6 +29,7 @@ from quorate.kernel.events import (
     TimerFired,
 )
 from quorate.kernel.exports import maybe_defer_imports
+from quorate.kernel.file_kinds import describe_binary
 from quorate.kernel.hashing import HASH_COUNT, BadKey, Key, hash_array, hash_key, hash_list, is_array, mix64, mix_array
 from quorate.kernel.ids import GroupId, LogIndex, NodeId, RequestKey
 from quorate.kernel.machine import Machine
@@ -99,6 +100,7 @@ __all__ = [
     "decode_leniently",
     "decode_lines",
     "decode_text",
+    "describe_binary",
     "encoding_of",
     "errors",
     "hash_array",

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from quorate.kernel.errors import UsageError
+from quorate.kernel.file_kinds import describe_binary
 
 BYTE_ORDER_MARK: Final = "\ufeff"
 
@@ -20,6 +21,8 @@ _WIDE_STARTS: Final = {
     "utf-16-le": re.compile(rb"\xff\xfe|[^\0]\0[^\0]\0"),
     "utf-16-be": re.compile(rb"\xfe\xff|\0[^\0]\0[^\0]"),
 }
+_START_BYTES: Final = 512
+_find_control: Final = re.compile("[\0-\x08\x0e-\x19]").search
 
 
 class BadText(UsageError):
@@ -46,20 +49,23 @@ def decode_lines(chunks: Iterable[bytes], name: str, *, keeps_ends: bool = False
     Raises:
         BadText: with the line. No line of the piece with the fault has been yielded.
     """
-    line_count = 0
+    line_count, start = 0, b""
     for raw in _whole_lines(chunks):
         block = raw
+        start += raw[: _START_BYTES - len(start)]
         if not line_count:
-            if (encoding := encoding_of(block)) != "utf-8":
-                raise _not_utf8(name, 1, encoding[:6].upper())
+            # A tar archive or an SQLite database can be valid UTF-8.
+            if encoding_of(block) != "utf-8" or (b"\0" in start and describe_binary(start)):
+                raise _not_utf8(name, 1, start)
             block = _without_mark(block)
         lines: list[str] = []
         try:
             # Unlike the method of str, that of bytes splits only at CR and LF.
             for line in (block if keeps_ends else _with_lf(block)).splitlines(keepends=True):
                 lines.append(line.decode())  # noqa: PERF401  (their count gives the line of an error)
-        except UnicodeDecodeError:
-            raise _not_utf8(name, line_count + len(lines) + 1, "perhaps Windows-1252 or Latin-1") from None
+        except UnicodeDecodeError as error:
+            is_cut = error.reason == "unexpected end of data"
+            raise _not_utf8(name, line_count + len(lines) + 1, start, is_cut=is_cut) from None
         line_count += len(lines)
         yield from lines
 
@@ -90,7 +96,12 @@ def _whole_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
     yield b"".join(pending)
 
 
-def _not_utf8(name: str, line: int, encoding: str) -> BadText:
+def _not_utf8(name: str, line: int, start: bytes, *, is_cut: bool = False) -> BadText:
+    codec = encoding_of(start)
+    if (kind := describe_binary(start)) or _find_control(start.decode(codec, "replace")):
+        return BadText(f"{name}: the file is not text, but {kind or 'binary data'}", line=line)
+    encoding = "perhaps Windows-1252 or Latin-1" if codec == "utf-8" else codec[:6].upper()
+    encoding += ", or it is cut off within a character" * is_cut
     return BadText(f"{name}, line {line}: the file is not UTF-8 text, but {encoding}; save it as UTF-8", line=line)
 
 

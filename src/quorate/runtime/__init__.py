@@ -21,7 +21,7 @@ from quorate.runtime.real import new_loop, real_env, run, worker
 from quorate.runtime.shipped import shared_files
 from quorate.runtime.systemd import report_ready
 from quorate.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
-from quorate.runtime.tls import client_context, make_certificates, plain_pem, server_context
+from quorate.runtime.tls import client_context, loadable_pem, make_certificates, plain_pem, server_context
 from quorate.runtime.usage import process_usage
 from quorate.runtime.workers import STATE_WORKERS, no_thread
 
@@ -42,6 +42,7 @@ __all__ = [
     "free_address",
     "input_lines",
     "is_directory_in_use",
+    "loadable_pem",
     "lock_directory",
     "make_certificates",
     "new_loop",

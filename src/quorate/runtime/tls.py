@@ -22,7 +22,7 @@ def plain_pem(path: Path) -> bytes:
 
 
 @contextmanager
-def _loadable(file: str) -> Iterator[str]:
+def loadable_pem(file: str) -> Iterator[str]:
     """Yield the path of a PEM file, or of a plain copy if it needs one; `ssl` reads keys only from files."""
     plain = plain_pem(Path(file))
     if b"-----BEGIN " not in plain:
@@ -40,9 +40,9 @@ def _load(context: ssl.SSLContext, certificate: str, key: str, authority: str) -
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     try:
         if certificate:
-            with _loadable(certificate) as chain, _loadable(key) as secret:
+            with loadable_pem(certificate) as chain, loadable_pem(key) as secret:
                 context.load_cert_chain(chain, secret, password="")  # never prompt for the password of a key
-        with _loadable(authority) as trusted:
+        with loadable_pem(authority) as trusted:
             context.load_verify_locations(trusted)
     except (OSError, ssl.SSLError) as cause:
         raise ConfigError(

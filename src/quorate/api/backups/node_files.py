@@ -27,7 +27,7 @@ from quorate.api.backups.repository import Pair
 from quorate.api.maintenance import groups_of, owned
 from quorate.api.migration import convert_state, is_unconverted, read_settings
 from quorate.api.range_backup import created
-from quorate.kernel import Codec, GroupId, Malformed, NodeId
+from quorate.kernel import Codec, GroupId, Malformed, NodeId, describe_binary
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.protocols.ordering import Entry
 from quorate.runtime import read_formats, real_env, worker
@@ -302,6 +302,8 @@ def _read_sections(name: str, opener: Callable[[], IO[bytes]]) -> tuple[Header |
 
     header, sections = None, list[Section]()
     with opener() as file:
+        if (kind := describe_binary(start := file.read(512))) and not start.startswith(b"QRCH"):
+            raise Corrupt(f"{name} is {kind}")
         size_bytes = file.seek(0, os.SEEK_END)
         file.seek(0)
         while (offset := file.tell()) < size_bytes:

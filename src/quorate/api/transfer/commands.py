@@ -25,9 +25,11 @@ from quorate.api.transfer.rdb_files import RdbWriter
 from quorate.api.transfer.redis_source import Login
 from quorate.api.transfer.report import Report
 from quorate.api.transfer.scratch import Names
+from quorate.api.transfer.unpacking import open_unpacked
 from quorate.client import RemoteExecutor
 from quorate.env import Address
 from quorate.kernel.errors import Corrupt, UsageError
+from quorate.runtime import loadable_pem
 
 _TIMEOUT_S: Final = 60.0
 # Scheme → its usual port, and whether it has TLS.
@@ -78,9 +80,11 @@ def _login(url: str, secrets: Secrets, schemes: dict[str, tuple[int, bool]], wha
     tls = None
     if has_tls:
         try:
-            tls = ssl.create_default_context(cafile=secrets.authority or None)
-            if secrets.certificate:
-                tls.load_cert_chain(secrets.certificate, secrets.key or None)
+            with contextlib.ExitStack() as stack:
+                authority, chain, key = (file and stack.enter_context(loadable_pem(file)) for file in secrets[1:])
+                tls = ssl.create_default_context(cafile=authority or None)
+                if chain:
+                    tls.load_cert_chain(chain, key or None)
         except OSError as cause:
             raise UsageError(f"cannot use the certificates for {what}: {cause}") from cause
     return Login(
@@ -158,9 +162,9 @@ def run_import(
 
 
 def _import_file(path: Path, target: Target, options: Options, report: Report) -> None:
-    if not path.is_file():
+    if not (path.is_file() or path.is_fifo()):
         raise UsageError(f"{path} is not a file; give an RDB file, JSON lines, or a URL such as redis://host:6379")
-    with path.open("rb") as handle, contextlib.ExitStack() as stack:
+    with open_unpacked(path) as handle, contextlib.ExitStack() as stack:
         file = open_file(handle, str(path), options.databases)
         has_etcd = isinstance(file, JsonFile) and file.etcd_count and not options.databases
         port = stack.enter_context(_etcd_port(target)) if has_etcd else None

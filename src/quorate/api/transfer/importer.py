@@ -17,7 +17,7 @@ from quorate.api.transfer.rdb_files import RdbFile
 from quorate.api.transfer.redis_source import Changes, Link, Login, receive_snapshot, scan_into
 from quorate.api.transfer.report import Report
 from quorate.api.transfer.scratch import Names
-from quorate.kernel.errors import Denied, Refused
+from quorate.kernel.errors import Denied, Refused, UsageError
 
 _READ_COUNT: Final = 500
 
@@ -25,7 +25,12 @@ _READ_COUNT: Final = 500
 def open_file(file: BinaryIO, title: str, databases: dict[int, int]) -> RdbFile | JsonFile:
     """Check a file of either format. Raise UsageError."""
     file.seek(0)
-    is_rdb = file.read(6).startswith((b"REDIS", b"VALKEY"))
+    start = file.read(16)
+    if start.startswith((b"#TS:", b"file appendonly")) or (start.startswith(b"*") and b"\r\n$" in start):
+        raise UsageError(
+            f"{title} belongs to an append-only file; load it into Redis, and import from redis://host:port"
+        )
+    is_rdb = start.startswith((b"REDIS", b"VALKEY"))
     return RdbFile(file, title, databases) if is_rdb else JsonFile(file, title, databases)
 
 
