@@ -64,9 +64,9 @@ def sent_to(address: str, data: bytes, *, wait_s: float = 5.0, context: ssl.SSLC
 # -- what is wrong with a configuration or a directory --------
 
 
-def one_sentence(result: CompletedProcess[str]) -> str:
+def one_sentence(result: CompletedProcess[str], status: int = 1) -> str:
     lines = result.stderr.strip().splitlines()
-    assert result.returncode == 1, result.stderr
+    assert result.returncode == status, result.stderr
     assert "Traceback" not in result.stderr
     sentences = [line for line in lines if " INFO " not in line and " WARNING " not in line]
     assert len(sentences) == 1, result.stderr
@@ -287,7 +287,7 @@ def test_the_doctor_tells_sound_torn_and_damaged(make_cluster: Any, quorate_comm
 
     asyncio.run(fill())
     busy = quorate_command("doctor", node.data)
-    assert busy.returncode == 1
+    assert busy.returncode == 3
     assert "in use by another process" in busy.stderr
     node.end(9)
     before = {path: path.read_bytes() for path in (node.data / "log").iterdir()}
@@ -311,4 +311,4 @@ def test_the_doctor_tells_sound_torn_and_damaged(make_cluster: Any, quorate_comm
     start = quorate_command("serve", "--config", node.path)
     assert "damaged (offset " in one_sentence(start)
     nowhere = quorate_command("doctor", node.data / "nowhere")
-    assert one_sentence(nowhere) == f"usage: {node.data / 'nowhere'} is not a node's data directory"
+    assert one_sentence(nowhere, 3) == f"usage: {node.data / 'nowhere'} is not a node's data directory"

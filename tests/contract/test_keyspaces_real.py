@@ -147,7 +147,7 @@ def test_repair_says_by_its_exit_status_whether_all_copies_agree(cluster: Any, q
         cluster.wait(cluster.nodes[3].status, "node 3")
         cluster.wait_for_leader()
     refused = quorate_command("repair", "nowhere", "--at", cluster.nodes[1].redis, "--only")
-    assert refused.returncode == 1
+    assert refused.returncode == 3
     assert "there is no keyspace 'nowhere'" in refused.stderr
 
 
@@ -230,7 +230,7 @@ def join_into(living: Any, files: list[Path], quorate_command: Command) -> None:
     assert again.returncode == 0, again.stdout + again.stderr
     assert "302 of 302 cells belong to it, 0 changed" in again.stdout
     unknown = quorate_command("snapshot", "join", *files, "--at", living.at, "--keyspace", "nowhere")
-    assert unknown.returncode == 1
+    assert unknown.returncode == 3
     assert "contain no leaderless keyspace nowhere" in unknown.stderr
 
 

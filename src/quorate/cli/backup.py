@@ -17,7 +17,7 @@ from quorate.cli import data
 from quorate.cli.access import Access, for_admin, for_clients
 from quorate.cli.arguments import check_paths
 from quorate.cli.output import echo
-from quorate.kernel.errors import QuorateError, UsageError
+from quorate.kernel.errors import DiskError, DiskFull, QuorateError, UsageError
 
 if TYPE_CHECKING:
     from quorate.api import backups
@@ -181,6 +181,8 @@ def test(
             asyncio.run(backups.rehearse(_timeline(location), echo))
             echo("the restore test passed")
         except (QuorateError, OSError) as cause:
+            if next_test is None and isinstance(cause, OSError | UsageError | DiskError | DiskFull):
+                raise  # this says nothing about the backup
             echo(f"the restore test failed: {cause}", err=True)
             if next_test is None:
                 raise typer.Exit(1) from cause

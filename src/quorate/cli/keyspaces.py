@@ -9,7 +9,8 @@ from rich.table import Table
 
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin_with_old_login, for_clients
 from quorate.cli.console import Console
-from quorate.kernel.errors import QuorateError
+from quorate.kernel import BadText
+from quorate.kernel.errors import ConfigError, QuorateError, UsageError
 
 if TYPE_CHECKING:
     from quorate.server import Keyspace
@@ -31,7 +32,12 @@ def check_keyspaces(
     from quorate.api import parse_config
     from quorate.server import design_of, keyspace_problems
 
-    console, config = Console(), parse_config(file)
+    try:
+        console, config = Console(), parse_config(file)
+    except ConfigError as error:
+        if isinstance(error.__cause__, BadText) and error.__cause__.line is None:
+            raise UsageError(str(error)) from error  # nothing was checked
+        raise
     table = Table("keyspace", "chosen by", "design", "conflicts", "promises", box=None, pad_edge=False)
     for name, keyspace in sorted(config.keyspaces.items()):
         conflicts = keyspace.rule if keyspace.is_leaderless else "none: one log"
@@ -105,8 +111,9 @@ def repair(
             continue
         is_done = is_done and bool(report[b"is_done"])
         table.add_row(*_row(report))
-    if table.row_count:
-        console.print(table)
+    if not table.row_count:
+        raise typer.Exit(3)  # nothing was compared
+    console.print(table)
     console.print("all agreed" if is_done else "not all agreed")
     raise typer.Exit(0 if is_done else 1)
 

@@ -82,7 +82,7 @@ def verify(
     key: Annotated[str, typer.Option("--trail-key", envvar="QUORATE_TRAIL_KEY", help="The node's access.trail_key.")],
     head: Annotated[str, typer.Option(help="An earlier result of `quorate trail head` for this node.")] = "",
 ) -> None:
-    """Check that no record was changed or removed."""
+    """Check that no record was changed or removed (exit status 1: one was)."""
     from quorate.doors.access import verify_trail
 
     paths = sorted((directory / "trail" if (directory / "trail").is_dir() else directory).glob("[0-9]" * 12))

@@ -24,36 +24,40 @@ class Statuses(NamedTuple):
     error: int = 3
     # For a wrong command line. The usual 2 does not do where it means "unknown".
     usage: int = 2
-    # Classes in `kernel.errors` that keep their own status: mistakes of the user, and findings of the command.
-    kept: tuple[str, ...] = ("UsageError",)
+    # Classes in `kernel.errors` that keep their own status: findings of the command, and "may have happened".
+    kept: tuple[str, ...] = ()
 
 
-_CHECKER: Final = Statuses(usage=3, kept=())
-_RELEASE: Final = Statuses(kept=("UsageError", "IndefiniteError"))
+_CHECKER: Final = Statuses(usage=3)
+_CHANGE: Final = Statuses(kept=("IndefiniteError",))
 COMMANDS: Final = {
     "check": _CHECKER,
     "explore": _CHECKER,
     "prove": _CHECKER,
     "trust check": _CHECKER,
-    "trial": Statuses(),
-    "league": Statuses(),
-    "maelstrom-run": Statuses(),
+    "trial": _CHECKER,
+    "league": _CHECKER,
+    "maelstrom-run": _CHECKER,
     "sim": Statuses(error=4),  # 3: a coverage mark was missed
     "museum run": Statuses(),
     "museum measure": Statuses(),
     "health": Statuses(),
     "status": Statuses(),
-    "doctor": Statuses(kept=("UsageError", "Corrupt", "ForeignData")),
-    "keyspaces check": Statuses(),
-    "audit verify": Statuses(kept=("UsageError", "Refused")),
+    "doctor": Statuses(kept=("Corrupt", "ForeignData")),
+    "keyspaces check": Statuses(kept=("ConfigError",)),
+    "audit verify": Statuses(kept=("Refused",)),
+    "trail verify": Statuses(kept=("Corrupt",)),
     "backup search": Statuses(),
-    "backup verify": Statuses(kept=("UsageError", "Corrupt")),
+    "backup verify": Statuses(kept=("Corrupt",)),
     "backup test": Statuses(),
     "move keys": Statuses(),
     "import": Statuses(),
     "export": Statuses(),
-    "release start": _RELEASE,
-    "release run": _RELEASE,
+    "release start": _CHANGE,
+    "release run": _CHANGE,
+    "repair": _CHANGE,
+    "snapshot join": _CHANGE,
+    "backup merge": _CHANGE,
 }
 
 

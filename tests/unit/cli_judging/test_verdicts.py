@@ -35,7 +35,7 @@ FAILURES = [
     SystemExit(1),
     DiskError("broken"),
 ]
-CHECKERS = ["check", "explore", "prove", "trust check"]
+CHECKERS = ["check", "explore", "prove", "trust check", "trial", "league", "maelstrom-run"]
 
 
 @pytest.fixture
@@ -78,11 +78,10 @@ def test_every_failure_gives_the_error_status_and_one_line(name, tree, quorate, 
 
 
 def test_every_command_that_documents_a_verdict_is_guarded(tree):
-    # Comparisons exit with 3 for their verdict. For the others, 1 means that work remains, as it does after an error.
-    others = ("backup merge", "compare", "repair", "snapshot join")
+    # Comparisons exit with 3 for their verdict.
     documented = [name for name, one in tree.items() if re.search(r"(?i)exit\s+status", one.help or "")]
     assert len(documented) > 10
-    assert [name for name in documented if name not in COMMANDS and not name.startswith(others)] == []
+    assert [name for name in documented if name not in COMMANDS and not name.startswith("compare")] == []
 
 
 @pytest.mark.parametrize("name", CHECKERS)
@@ -91,20 +90,29 @@ def test_a_wrong_option_does_not_look_like_the_verdict_unknown(name, quorate):
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_a_mistake_of_the_user_keeps_its_released_status(name, tree, quorate, monkeypatch):
+def test_a_mistake_of_the_user_is_not_a_verdict(name, tree, quorate, monkeypatch):
     def fail():
         raise UsageError("wrong")
 
     monkeypatch.setattr(tree[name], "params", [])
     monkeypatch.setattr(tree[name], "callback", fail)
-    assert quorate(*name.split()) == (3 if name in CHECKERS else 1, "usage: wrong\n")
+    assert quorate(*name.split()) == (4 if name == "sim" else 3, "usage: wrong\n")
 
 
 def test_a_missing_file_is_an_error_and_a_bad_one_is_a_finding(quorate, tmp_path):
     absent, bad, members = tmp_path / "absent", tmp_path / "bad", tmp_path / "members"
     bad.write_text("node = 'one'")
     members.write_text(f'public.1 = "{"a" * 64}"')
-    for command in (["check"], ["trust", "check"]):
+    for command in (
+        ["check"],
+        ["trust", "check"],
+        ["keyspaces", "check"],
+        ["doctor"],
+        ["import"],
+        ["backup", "test"],
+        ["backup", "verify"],
+        ["trail", "verify", "--trail-key", "k"],
+    ):
         assert quorate(*command, absent)[0] == 3, command
     assert quorate("audit", "verify", bad, "--members", members)[0] == 1
     assert quorate("keyspaces", "check", bad)[0] == 1

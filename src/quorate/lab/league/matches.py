@@ -78,6 +78,8 @@ def run_league(names: Sequence[str], output: Path, *, seed: int, fault_s: float,
             if names:
                 raise
             console.print(f"{name} is left out: {missing}", highlight=False)
+    if not matches:
+        raise errors.UsageError("no system could be tested")
     console.print(f"page: {output / 'index.html'}", highlight=False, soft_wrap=True)
     return 1 if any(one.breaks_promise for one in matches) else 2 * any(one.verdict == "unknown" for one in matches)
 
