@@ -73,6 +73,13 @@ groups:
         annotations:
           summary: A disk is short of space, or will be full within a day.
           runbook: docs/runbook.md#quoratediskshort
+      - alert: QuorateBackgroundFailure
+        expr: quorate_background_failing > 0 or increase(quorate_background_failures_total[15m]) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: A timer or task of a node has failed.
+          runbook: docs/runbook.md#quoratebackgroundfailure
       - alert: QuorateClockWrong
         expr: quorate_clock_error_seconds != 0 or quorate_log_time_ahead_seconds > 2 or increase(quorate_clock_jumps_total[15m]) > 0
         for: 1m

@@ -38,6 +38,7 @@ class Member(ProcessClient):
         super().__init__(executor, LeaseKeeper(self._extend_leases), server.stop)
         self.server = server
         server.node.context.relies_on_lease = self._keeper.holds
+        server.node.failed.add_done_callback(lambda _failed: server.node.withdraw())
 
     def _extend_leases(self, locks: list[Lock]) -> None:
         """Extend leases if this node is the only one. Otherwise another leader may end them while it is blocked."""

@@ -34,10 +34,11 @@ from quorate.api.migration import is_converting, migrate, read_settings, with_fi
 from quorate.api.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.api.tracing import open_tracer
 from quorate.kernel import FORMAT, GroupId
-from quorate.kernel.errors import ConfigError, StorageError
+from quorate.kernel.errors import ConfigError, DiskError, StorageError
 from quorate.runtime import (
     STATE_WORKERS,
     Certificates,
+    RealDisk,
     client_context,
     lock_directory,
     new_loop,
@@ -85,6 +86,19 @@ def _keep_formats(node: Node, directory: Path) -> None:
     formats.save_first = save_first
 
 
+def _require_files(node: Node) -> None:
+    """Raise DiskError if a restart would not find the files to which a node writes."""
+    assert isinstance(node.env.disk, RealDisk), "the environment is real"
+    lost = node.env.disk.lost_files("log/")
+    for part in node.parts.values():
+        lost += part.base.lost_files() if isinstance(part.base, LMDBBase) else []
+    if lost:
+        raise DiskError(
+            f"{lost[0]} was deleted, moved or replaced while the node ran. Put it back and start the node again; "
+            "if it is gone, replace the node or restore a backup"
+        )
+
+
 async def serve_real(config: Config, certificates: Certificates | None = None) -> Server:
     """Start a server on this machine: real clock, sockets and files.
 
@@ -94,7 +108,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
         OSError: An address cannot be bound, or the directory cannot be written.
     """
     config = fit_process(config)
-    directory = Path(config.data)
+    directory = Path(config.data).absolute()  # noqa: ASYNC240  (an application may change its working directory)
     env = real_env(config.node_id, directory)
     lock = lock_directory(directory, node=config.node_id, cluster=config.cluster, is_joining=config.join)
     held = contextlib.ExitStack()
@@ -121,6 +135,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
         )
         node.version = __version__
         _keep_formats(node, directory)
+        node.on_look.append(partial(_require_files, node))
         server = Server(node, tls=tls.get)
         server.tls_numbers = certificates.numbers if certificates else {}
         server.on_stopped = held.close
@@ -158,7 +173,11 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
 def _on_loop_error(server: Server, context: dict[str, Any]) -> None:
     """Handle an exception in a loop callback: stop the node on a failed assertion, log everything else."""
     cause = context.get("exception")
-    if isinstance(cause, OSError):  # includes TLS errors, such as a failed handshake
+    if "work" in context:  # `Background` decides whether the node stops
+        log.error("background work %r failed", context["work"], exc_info=cause)
+    elif isinstance(cause, StorageError):
+        server.node.fail(cause)
+    elif isinstance(cause, OSError):  # includes TLS errors, such as a failed handshake
         log.warning("a connection failed: %s", cause)
     elif isinstance(cause, AssertionError):
         log.critical("an assertion failed; stopping the node", exc_info=cause)

@@ -64,7 +64,7 @@ def status(access: Access) -> None:
         console.print(table)
         console.print(_versions(infos), highlight=False, soft_wrap=True)
     for info in infos:
-        for problem in info.get("clock_problems", ()):
+        for problem in (*info.get("failures", ()), *info.get("recent_failures", ()), *info.get("clock_problems", ())):
             console.print(f"node {info['node']}: {problem}", highlight=False, soft_wrap=True)
     _show_keyspaces(console, infos)
     for line in silent:
@@ -155,9 +155,13 @@ def add_edge(
 
 @members.command("remove")
 @for_admin_with_old_login
-def remove_member(node: Annotated[int, typer.Argument(help="Id of the node.")], access: Access) -> None:
-    """Remove a node permanently. Its id cannot be used again."""
-    access.ask(b"MEMBERS", b"REMOVE", str(node).encode())
+def remove_member(
+    node: Annotated[int, typer.Argument(help="Id of the node.")],
+    access: Access,
+    force: Annotated[bool, typer.Option("--force", help="Remove it even if writes stop or keys are lost.")] = False,
+) -> None:
+    """Remove a node permanently, unless the others could not continue without it. Its id cannot be used again."""
+    access.ask(b"MEMBERS", b"REMOVE", str(node).encode(), *[b"FORCE"] * force)
     echo(f"node {node} is no longer a member")
 
 

@@ -48,7 +48,7 @@ def restart(
     node: Annotated[list[int] | None, typer.Option(help="Only this node; may be repeated.")] = None,
     timeout: Annotated[float, typer.Option(help="Seconds that each step may take.", min=1, max=86_400)] = 120,
     allow_downtime: Annotated[
-        bool, typer.Option("--allow-downtime", help="Also restart nodes without which there is no quorum.")
+        bool, typer.Option("--allow-downtime", "--force", help="Also restart nodes without which there is no quorum.")
     ] = False,
 ) -> None:
     """Restart one node at a time, while all others are healthy. Stop at the first problem."""

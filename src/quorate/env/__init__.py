@@ -1,5 +1,6 @@
 """The interfaces through which a node reaches time, disk and network, with their guarantees."""
 
+from quorate.env.background import Background, SupervisedClock
 from quorate.env.clock import Clock, Timer
 from quorate.env.disk import Disk, File
 from quorate.env.env import Env
@@ -9,6 +10,7 @@ from quorate.env.tracer import Span, Tracer, error_type
 
 __all__ = [
     "Address",
+    "Background",
     "Clock",
     "Disk",
     "Endpoint",
@@ -18,6 +20,7 @@ __all__ = [
     "Network",
     "Span",
     "Streams",
+    "SupervisedClock",
     "Timer",
     "TraceContext",
     "Tracer",

@@ -2,8 +2,9 @@
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from quorate.env.background import Background
 from quorate.env.clock import Clock
 from quorate.env.disk import Disk
 from quorate.env.network import Network, Streams
@@ -27,3 +28,5 @@ class Env:
     # True where a named fault should be injected. Always False in production; in simulation a name is active in 25 % of
     # runs, and then at 25 % of its visits.
     buggify: Callable[[str], bool]
+    # Starts the tasks and periodic timers of a node.
+    background: Background = field(default_factory=Background)

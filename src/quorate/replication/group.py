@@ -155,7 +155,8 @@ class Group:
     def attach(self, host: MachineHost) -> None:
         """Set the host of this group's machine, which is created after the group because it needs `on_output`."""
         self._host = host
-        self.env.clock.call_after(self.config.tick_interval, self._tick)
+        name = f"tick of group {self.group}"
+        self._ticks = self.env.background.every(self.env.clock, self.config.tick_interval, self._tick, name)
 
     @property
     def host(self) -> MachineHost:
@@ -172,6 +173,7 @@ class Group:
         """Fail all pending requests, with an indefinite error if they were proposed; refuse later requests."""
         self.is_stopped = True
         self.host.stop()
+        self._ticks.cancel()
         self._fail_all("STOPPED", "the node stopped while the request was in flight; it may have been executed")
         self._fail(self._callers, "UNREACHABLE", "the node stopped before the request was proposed")
         self._commands, self._callers = [], []
@@ -560,8 +562,6 @@ class Group:
     # -- time --------
 
     def _tick(self) -> None:
-        if self.is_stopped:
-            return
         now = self.env.clock.now()
         self.state.tidy()
         self._expire(now)
@@ -579,7 +579,6 @@ class Group:
             is_due = due_ms is not None and due_ms <= self.env.clock.wall_ns() // 1_000_000
             if is_due or (not self.write_refusal and self.stamps.needs_entry(self.stamps.next())):
                 self._ticker.tick()
-        self.env.clock.call_after(self.config.tick_interval, self._tick)
 
     def _on_ticked(self) -> None:
         self.serve_reads()

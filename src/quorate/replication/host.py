@@ -157,6 +157,7 @@ class Host(Shell[Any]):  # Any: the machine of one protocol
     def _fire(self, timer: str) -> None:
         self._timers.pop(timer, None)
         count = self.outbox.persist_count
-        self.take(TimerFired(timer))
+        # After an exception the machine may never set this timer again.
+        self.env.background.call(lambda: self.take(TimerFired(timer)), "timer of a protocol", is_vital=True)
         if count < self.outbox.persist_count:
             self.ask_for_turn()

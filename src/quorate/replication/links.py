@@ -17,6 +17,7 @@ import ssl
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple, cast
 
 import msgspec
@@ -166,7 +167,7 @@ class Links:
     async def start(self, listen: Address) -> Address:
         """Listen for peers; return the address in use. Raise OSError if the address cannot be bound."""
         self._listener = await self.env.streams.listen(listen, self._accept, tls=self._server_tls)
-        self._tick()
+        self._timer = self.env.background.every(self.env.clock, self.config.ping_interval, self._tick, "ping peers")
         return self._listener.address
 
     def _accept(self) -> "_Connection":
@@ -184,7 +185,7 @@ class Links:
                 self._forget(node)
                 self._addresses[node] = wanted[node]
                 if self.env.node < node and not self._is_stopped:
-                    self._dialers[node] = asyncio.get_running_loop().create_task(self._dial(node), name=f"dial {node}")
+                    self._dialers[node] = self.env.background.keep(partial(self._dial, node), f"dial {node}")
 
     def _forget(self, node: NodeId) -> None:
         self._addresses.pop(node, None)
@@ -336,7 +337,6 @@ class Links:
             if now - connection.opened_at > self.config.dial_timeout:
                 self._strangers.pop(connection)  # a failed TLS handshake is not reported
                 connection.close()
-        self._timer = self.env.clock.call_after(self.config.ping_interval, self._tick)
 
     def hello(self) -> bytes:
         """Return the greeting of this node as a frame."""

@@ -229,7 +229,7 @@ class Snapshots:
         """Stream the last checkpoint to a peer; at most one transfer per peer at a time."""
         if to not in self._sending and not self._is_stopped:
             # The epoch of the request, because this node may no longer be leader when the stream begins.
-            task = asyncio.get_running_loop().create_task(self._send(to, self._epoch()), name=f"snapshot to {to}")
+            task = self.env.background.spawn(self._send(to, self._epoch()), name=f"snapshot to {to}")
             self._sending[to] = task
 
     async def _send(self, to: NodeId, epoch: int) -> None:
@@ -375,7 +375,7 @@ class Snapshots:
         arrival.progress.add(len(piece.data))
         self._counts.received_bytes += len(piece.data)
         if arrival.draining is None:
-            arrival.draining = asyncio.get_running_loop().create_task(self._drain(arrival), name="snapshot receipts")
+            arrival.draining = self.env.background.spawn(self._drain(arrival), name="snapshot receipts")
 
     async def _drain(self, arrival: _Arrival) -> None:
         """Send receipts for the chunks when the sink has room for more."""
@@ -394,7 +394,7 @@ class Snapshots:
         if piece.chunk_count > arrival.chunk_count:
             self._answer(arrival.sender, piece, "missing", arrival.chunk_count)
         elif isinstance(piece, End) and self._finishing is None:
-            self._finishing = asyncio.get_running_loop().create_task(self._finish(arrival), name="snapshot install")
+            self._finishing = self.env.background.spawn(self._finish(arrival), name="snapshot install")
         else:
             self._answer(arrival.sender, piece, "stored", arrival.stored_count)
 

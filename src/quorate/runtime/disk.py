@@ -5,6 +5,7 @@ import concurrent.futures
 import errno
 import os
 import time
+from dataclasses import dataclass
 from pathlib import Path
 
 from quorate.kernel.errors import DiskError, DiskFull, SyncFailed, UsageError
@@ -21,6 +22,14 @@ def _translate(cause: OSError, name: str) -> Exception:
     return DiskError(f"{name}: {cause.strerror}")
 
 
+@dataclass(slots=True)
+class _Known:
+    """The identity of a file, and the size that it has at least unless another program has changed it."""
+
+    status: os.stat_result
+    size_bytes: int
+
+
 class RealFile:
     """An open file: pread, pwrite, fdatasync."""
 
@@ -28,6 +37,7 @@ class RealFile:
         self.name = name
         self._descriptor = descriptor
         self._syncer = syncer
+        self._known = _Known(status := os.fstat(descriptor), status.st_size)
 
     def size_bytes(self) -> int:
         """Return the current length."""
@@ -56,11 +66,13 @@ class RealFile:
                 written = os.pwrite(self._descriptor, view, offset)
                 view = view[written:]
                 offset += written
+                self._known.size_bytes = max(self._known.size_bytes, offset)
         except OSError as cause:
             raise _translate(cause, self.name) from cause
 
     def truncate(self, size_bytes: int) -> None:
         """Truncate the file."""
+        self._known.size_bytes = min(self._known.size_bytes, size_bytes)
         try:
             os.ftruncate(self._descriptor, size_bytes)
         except OSError as cause:
@@ -92,6 +104,8 @@ class RealDisk:
         self._syncer: concurrent.futures.Executor | None = None
         # For each directory, the time of the last change that is known to be durable.
         self._synced_changes: dict[str, int] = {}
+        # The files that were opened and not removed since.
+        self._known: dict[str, _Known] = {}
 
     def _path(self, name: str) -> Path:
         parts = name.split("/")
@@ -113,7 +127,21 @@ class RealDisk:
             raise
         except OSError as cause:
             raise _translate(cause, str(path)) from cause
-        return RealFile(str(path), descriptor, self._syncer)
+        file = RealFile(str(path), descriptor, self._syncer)
+        file._known = self._known.setdefault(name, file._known)
+        return file
+
+    def lost_files(self, prefix: str) -> list[Path]:
+        """Return the opened files with a prefix that another program has removed, replaced or shortened."""
+        return [self._path(name) for name in list(self._known) if name.startswith(prefix) and self._is_lost(name)]
+
+    def _is_lost(self, name: str) -> bool:
+        try:
+            status = (self.directory / name).stat()
+        except (FileNotFoundError, NotADirectoryError):
+            return True
+        known = self._known[name]
+        return not os.path.samestat(status, known.status) or status.st_size < known.size_bytes
 
     def names(self, prefix: str = "") -> list[str]:
         """Return the names that begin with a prefix, sorted."""
@@ -130,12 +158,16 @@ class RealDisk:
             raise
         except OSError as cause:
             raise _translate(cause, str(source)) from cause
+        self._known.pop(new, None)
+        if old in self._known:
+            self._known[new] = self._known.pop(old)
 
     def remove(self, name: str) -> None:
         """Remove a file."""
         path = self._path(name)
         try:
             path.unlink()
+            self._known.pop(name, None)
         except FileNotFoundError:
             raise
         except OSError as cause:

@@ -36,7 +36,7 @@ class Administration:
 
     def begin(self, name: bytes, args: list[bytes], caller: Caller) -> None:
         """Start a command (see `run`). The caller gets the reply later."""
-        task = asyncio.get_running_loop().create_task(self._answer(name, args, caller), name="admin")
+        task = self._members.first.context.env.background.spawn(self._answer(name, args, caller), name="admin")
         self._tasks[task] = None
         task.add_done_callback(lambda done: self._tasks.pop(done, None))
 
@@ -47,7 +47,7 @@ class Administration:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _answer(self, name: bytes, args: list[bytes], caller: Caller) -> None:
-        reply: Reply
+        reply: Reply = ReplyError("TIMEDOUT", "internal error; the command may have taken effect. See the node's log")
         try:
             reply = await self.run(name, args)
         except QuorateError as cause:
@@ -58,8 +58,9 @@ class Administration:
             reply = ReplyError("STOPPED", "the node stopped while the command was in progress")
         except OSError as cause:
             reply = ReplyError("ERR", str(cause))
-        caller.complete(reply)
-        caller.flush()
+        finally:
+            caller.complete(reply)
+            caller.flush()
 
     async def run(self, name: bytes, args: list[bytes]) -> Reply:
         """Run a command and return its reply.
@@ -76,6 +77,8 @@ class Administration:
             case b"DRAIN" | b"FINALIZE" | b"RELOAD" | b"RESTART" | b"SETTLE":
                 if name not in self.actions:
                     raise Refused(f"this kind of node does not support {name.decode()}")
+                if name == b"RESTART" and args != [b"FORCE"]:
+                    self._members.check_restart()
                 return await self.actions[name]()
             case b"REPAIR" | b"ABSORB":
                 return await self._keyspace(args[0].decode(errors="replace"), name).administer(name, args[1:])
@@ -101,7 +104,7 @@ class Administration:
             case b"EDGE":
                 await self._members.add_edge(NodeId(int(args[0])), args[1].decode())
             case b"REMOVE":
-                await self._members.remove(NodeId(int(args[0])))
+                await self._members.remove(NodeId(int(args[0])), is_forced=args[1:] == [b"FORCE"])
             case _:
                 raise Refused(_HELP)
         return OK

@@ -105,7 +105,7 @@ class Checkpoints:
     def look(self, part: Part) -> None:
         """Start a checkpoint in the background if one is due."""
         if self._is_due(part) and part not in self._tasks:
-            task = asyncio.get_running_loop().create_task(self._take(part), name="checkpoint")
+            task = part.context.env.background.spawn(self._take(part), name="checkpoint")
             self._tasks[part] = task
             task.add_done_callback(lambda _done: self._tasks.pop(part))
 

@@ -50,6 +50,8 @@ class Drills:
             log.warning("the drill %s starts, and lasts %d s", kind, duration_s)
             self._deadline = self._node.env.clock.now() + duration_s * SECOND
             self._set(kind)
+            env = self._node.env
+            self._timer = env.background.every(env.clock, _TICK_INTERVAL, self._tick, "drill")
             self._tick()
 
     def stop(self) -> None:
@@ -71,7 +73,6 @@ class Drills:
     def _tick(self) -> None:
         clock = self._node.env.clock
         self._node.links.flush(is_forced=True)
-        self._timer = clock.call_after(_TICK_INTERVAL, self._tick)
         if clock.now() >= self._deadline:
             self.stop()
 

@@ -123,7 +123,7 @@ class Exports:
         self._views: dict[int, tuple[AsyncIterator[bytes], ExitStack, Instant]] = {}
         self._recent: dict[GroupId, _Recent] = {}
         self._used_at = self._clock.now()
-        self._expire()
+        node.env.background.every(self._clock, seconds(10), self._expire, "close idle exports")
 
     async def run(self, args: list[bytes]) -> Reply:
         """Run a subcommand."""
@@ -225,14 +225,11 @@ class Exports:
             return data
 
     def _expire(self) -> None:
-        if self._node.is_stopped:
-            return
         limit = self._clock.now() - _IDLE_TIMEOUT
         for handle in [handle for handle, (_, _, used_at) in self._views.items() if used_at < limit]:
             self._views.pop(handle)[1].close()
         while self._recent and self._used_at < limit:
             self._node.replicas[self._recent.popitem()[0]].on_committed = None
-        self._clock.call_after(seconds(10), self._expire)
 
 
 def _is_number(text: bytes) -> bool:

@@ -36,10 +36,12 @@ class History:
         self._buckets: dict[tuple[str, ...], list[int]] = {}
 
     def start(self) -> None:
-        """Take a sample, and plan the next."""
+        """Take a sample, and plan the next ones."""
+        self._sample()
+        self._node.env.background.every(self._node.env.clock, _INTERVAL, self._sample, "sample the metrics")
+
+    def _sample(self) -> None:
         node = self._node
-        if node.is_stopped:
-            return
         before, self._totals = self._totals, request_totals(node)
         sample = Sample(
             time_ms=node.env.clock.wall_ns() // MILLISECOND,
@@ -51,7 +53,6 @@ class History:
             free_bytes=node.context.space.free_bytes,
         )
         self.samples.append(sample)
-        node.env.clock.call_after(_INTERVAL, self.start)
 
     def _percentile(self, kinds: tuple[str, ...]) -> int:
         """Return the bucket bound for 99 % of the work since the last call; 0 if there was no work."""

@@ -102,7 +102,7 @@ class LogSpool:
             hold = self._holds.reached_by(to)
             if hold is None or not self._blocks or hold.index >= self._blocks[-1].last_index:
                 return False
-            self._sending[to] = asyncio.get_running_loop().create_task(self._send(hold, on_end), name=f"spool to {to}")
+            self._sending[to] = self._context.env.background.spawn(self._send(hold, on_end), name=f"spool to {to}")
         return True
 
     async def _send(self, hold: Hold, on_end: Callable[[], None]) -> None:

@@ -1,20 +1,24 @@
 """Members: the nodes of the cluster, as stored in the log of the first Raft group, and changes to them."""
 
+import asyncio
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
 from quorate.env import Address, Env
-from quorate.kernel import GroupId, LogIndex, NodeId
+from quorate.kernel import GroupId, LogIndex, NodeId, seconds
 from quorate.kernel.errors import ConfigError, NotLeader, Refused, Unreachable
 from quorate.replication import Links
 from quorate.server.config import Config, parse_address
+from quorate.server.majorities import has_majority
 from quorate.server.part import Part
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import SYSTEM_DB
 from quorate.store import Answer, Command, MemberInfo, NodeInfo, PeerInfo, Reply
 
+_ANSWER_TIMEOUT: Final = seconds(2)
+"""A node that needs longer to connect or to store an entry does not count for an administrative command."""
 _KEY: Final = b"members"
 _DIRECTORIES: Final = b"directories"
 """Node → random number of its data directory."""
@@ -51,6 +55,7 @@ class Members:
         self._seen_table: dict[NodeId, tuple[str, str]] = {}
         # Nodes being removed. They still vote, but must not get data again.
         self._leaving: dict[NodeId, None] = {}
+        self._removing = asyncio.Lock()
         # Directories that the log records after the last checkpoint. After a restart they are not applied yet, but must
         # be known: otherwise this node could help to elect a peer that forgot its votes.
         self._logged_directories: dict[int, int] = {}
@@ -295,16 +300,61 @@ class Members:
         """Transfer the leadership of every part that this node leads."""
         if not self.first.configuration.is_voter(to):
             raise Refused(f"node {to} is not a voter")
+        # A leader accepts no writes while it waits for its successor.
+        if not await self._soon(lambda: to in self._reachable()):
+            raise Refused(f"node {to} is not reachable, so it cannot lead; nothing was done")
+        led = [one.group for one in self._groups.values() if one.group.is_leader]
         for part in self._parts.values():
             await part.transfer_leadership(to)
         await self.first.context.until(
-            lambda: self.first.group.leader == to, "the leadership transfer has not completed yet"
+            lambda: self.first.group.leader == to and all(group.leader == to for group in led),
+            "the leadership transfer has not completed yet",
         )
+
+    async def _soon(self, is_so: Callable[[], bool]) -> bool:
+        deadline = self._env.clock.now() + _ANSWER_TIMEOUT
+        while not is_so() and self._env.clock.now() < deadline:  # noqa: ASYNC110  (several events may change it)
+            await asyncio.sleep(0.02)
+        return is_so()
+
+    async def _working(self) -> list[NodeId]:
+        """Return the voters that store a new entry. A link proves less: its node may hang, or have a full disk."""
+        await self.run([b"EXISTS", b"-"])
+        first, index = self.first, self.first.state.applied_index
+
+        def has_stored(node: NodeId) -> bool:
+            return node == self._env.node or node in first.machine.witnesses or first.match_index_of(node) >= index
+
+        await self._soon(lambda: all(map(has_stored, self._reachable())))
+        self.require_leadership()
+        return list(filter(has_stored, self._reachable()))
+
+    async def _gather_groups(self) -> None:
+        """Raise NotLeader unless this node leads all groups, because a change of members must not reach only some.
+
+        It first gives its groups to one of the other leaders, so a client that follows the error finds such a node.
+        """
+        groups = [one.group for one in self._groups.values()]
+        await self.first.context.until(lambda: all(group.leader for group in groups), "a group has no leader")
+        for group in groups:
+            if group.leader is not None and not group.is_leader:
+                await self.transfer(group.leader)
+                raise NotLeader(f"one node must lead all groups; ask the leader at {self._leader_address()}")
+
+    def check_restart(self) -> None:
+        """Raise Refused if a group or range needs this node for its majority, because other nodes are down."""
+        me, others = self._env.node, list(filter(self._links.is_up, self.peers()))
+        for name, machine, _transfer in (seat for part in self._parts.values() for seat in part.seats()):
+            voters = machine.configuration.voters
+            away = [node for node in voters if node != me and node not in others]
+            if away and has_majority(voters, [me, *others]) and not has_majority(voters, others):
+                raise Refused(f"{name} has no majority without this node while nodes {away} are down; FORCE overrides")
 
     async def add(self, node: NodeId, peer: str, redis: str) -> None:
         """Add a running node."""
         parse_address(redis, f"node {node}")
         self._check_newcomer(node, peer)
+        await self._gather_groups()
         await self._set(node, f"{peer} {redis}")
         for part in self._parts.values():
             await part.add_member(node)
@@ -328,20 +378,24 @@ class Members:
         if self._table().get(node, ("", ""))[0] == _REMOVED:
             raise Refused(f"node id {node} belonged to a removed node and cannot be reused")
 
-    async def remove(self, node: NodeId) -> None:
-        """Remove a node permanently, after its data has moved to other nodes."""
+    async def remove(self, node: NodeId, *, is_forced: bool = False) -> None:
+        """Remove a node permanently, after its data has moved. Raise Refused if the others could not continue."""
         first, parts = self.first, tuple(self._parts.values())
         if node not in self.addresses() and node not in first.configuration.members:
             raise Refused(f"node {node} is not a member")
         if first.configuration.voters == (node,):
             raise Refused("the last voter cannot be removed")
+        for part in parts:
+            part.check_removal(node)
+        if not is_forced:
+            await self._check_risks(node)
         if node == self._env.node:
             # A removed leader can no longer write its removal to the log, so another leader must do the whole removal.
             others = [voter for voter in first.configuration.voters if voter != node]
-            await self.transfer(max(others, key=first.match_index_of))
+            able = [one for one in others if self._links.is_up(one) and one not in first.machine.witnesses]
+            await self.transfer(max(able or others, key=first.match_index_of))
             raise NotLeader(f"this node gave up leadership to be removed; ask the leader at {self._leader_address()}")
-        for part in parts:
-            part.check_removal(node)
+        await self._gather_groups()
         self._leaving[node] = None
         try:
             for part in parts:
@@ -349,9 +403,18 @@ class Members:
         finally:
             # By then a removed node no longer votes; if the removal failed, it gets data again.
             self._env.clock.call_after(self._config.request_timeout, partial(self._leaving.pop, node, None))
-        for part in parts:
-            await part.remove_member(node)
-        await self._set(node, _REMOVED)
+        async with self._removing:
+            if not is_forced:  # meanwhile, another node may have failed or been removed
+                await self._check_risks(node)
+            for part in parts:
+                await part.remove_member(node)
+            await self._set(node, _REMOVED)
+
+    async def _check_risks(self, node: NodeId) -> None:
+        working = await self._working()
+        for part in self._parts.values():
+            if risk := part.risk_of_removal(node, working):
+                raise Refused(f"node {node} stays a member. Without it, {risk}. Repair that first, or use --force")
 
     def require_changeable(self) -> None:
         """Raise Refused if the design has fixed members."""

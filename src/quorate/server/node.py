@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from quorate.env import Address, Env, Tracer
+from quorate.env import Address, Background, Env, SupervisedClock, Tracer
 from quorate.kernel import Codec, GroupId, NodeId, milliseconds
 from quorate.kernel.errors import ForeignData, QuorateError
 from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
@@ -77,7 +77,8 @@ class Node:
         replica_class: type[Replica] = Replica,
         tracer: Tracer | None = None,
     ) -> None:
-        self.env = env
+        background = Background(self.fail)
+        self.env = env = replace(env, clock=SupervisedClock(env.clock, background), background=background)
         self.config = config
         self.turn = Turn(env.clock)
         self.started_ms = env.clock.wall_ns() // 1_000_000
@@ -185,12 +186,13 @@ class Node:
         for part in self.parts.values():
             if self.audit in (None, part):  # the store trusts its peers, so it does not run beside an audit log
                 part.start()
-            self._watch(part)
+            self._repeat(partial(self._watch, part), f"maintain {part.name or f'group {part.group_id}'}")
         await settle_undeclared(context, self._make_base)
         self.members.changed()
         self.routes.start()
         self.on_look.append(self.routes.look)
-        self._watch_machine(self.env.clock.now())
+        self._watch_due_at: int = self.env.clock.now()
+        self._repeat(self._watch_machine, "watch the disk")
         self.turn.ask()
 
     def _open_keyspaces(self, stored: StoredKeys) -> None:
@@ -208,6 +210,7 @@ class Node:
             self.on_look.append(self.gate.look)
         elif self.routes.has_routes:
             self._chooser = Chooser(self.config.keyspaces, self.keyspaces, self._lanes, self.routes.refusal)
+            self._chooser.background = self.env.background
         self._lanes = self._chooser.lanes() if self._chooser else self._lanes
         self.moves = Supervisor(self.context, list(self.replicas.values()), self.keyspaces, self.routes, self)
         self._administration.move = self.moves.administer
@@ -237,6 +240,7 @@ class Node:
         )
         self.links.directory = wal.directory
         self.links.check_directory = self.members.check_directory
+        wal.background = self.env.background
         wal.on_stable = self._on_stable
         wal.on_failed = self.fail
         wal.on_synced = partial(self.timings.record, "sync")
@@ -288,7 +292,7 @@ class Node:
         """Answer pending requests and close everything."""
         if self.is_stopped:
             return
-        self.is_stopped = True
+        self.is_stopped = self.env.background.is_stopped = True
         await self._administration.stop()
         if self.moves is not None:
             await self.moves.stop()
@@ -310,20 +314,32 @@ class Node:
             for part in self.parts.values():
                 part.halt()
 
+    def withdraw(self) -> None:
+        """Refuse all requests and peers. This is for a failed node whose process does not exit."""
+        if not self.is_stopped:
+            self.links.set_isolated(is_isolated=True)
+            for part in self.parts.values():
+                part.stop()
+            for replica in self.replicas.values():
+                replica.group.refuse_all(f"the node has stopped: {self.failed.result()}")
+
+    def _repeat(self, work: Callable[[], None], name: str) -> None:
+        """Run work now and every 200 ms."""
+        work()
+        self.env.background.every(self.env.clock, _WATCH_INTERVAL, work, name)
+
     def _watch(self, part: Part) -> None:
-        """Do what is due for a part, now and every 200 ms."""
-        if not self.is_stopped and not self.failed.done():
-            if part is self.first:
-                self.time.look()
-                self.members.look()
-                self._divide_cache()
-                for listener in self.on_look:
-                    listener()
-                if self.members.is_replaced:
-                    self.fail(ForeignData(REPLACED))
-            part.look()
-            self._checkpoints.look(part)
-            self.env.clock.call_after(_WATCH_INTERVAL, partial(self._watch, part))
+        """Do what is due for a part."""
+        if not self.failed.done() and part is self.first:
+            for look in (self.time.look, self.members.look, self._divide_cache, *self.on_look):
+                self.env.background.step(look)
+            if self.members.is_replaced:
+                self.fail(ForeignData(REPLACED))
+        if not self.failed.done():
+            try:
+                part.look()
+            finally:
+                self._checkpoints.look(part)
 
     def _divide_cache(self, step_count: int = _WATCH_INTERVAL // STEP_INTERVAL) -> None:
         """Adapt the caches; if they must shrink, in small steps until the next `_watch`."""
@@ -331,15 +347,14 @@ class Node:
         if not self.is_stopped and self.context.memory.divide_cache(stores, self.config) and step_count > 1:
             self.env.clock.call_after(STEP_INTERVAL, partial(self._divide_cache, step_count - 1))
 
-    def _watch_machine(self, due_at: int) -> None:
-        """Check the disk, and how late this timer is, now and every 200 ms."""
-        if not self.is_stopped:
-            pause_ns = max(0, (now := self.env.clock.now()) - due_at)
-            self.timings.record("pause", pause_ns)
-            if pause_ns > milliseconds(self.config.timing.election_timeout_ms):
-                log.info("node %d was paused or busy for at least %d ms", self.env.node, pause_ns // 1_000_000)
-            self._look_at_space()
-            self.env.clock.call_after(_WATCH_INTERVAL, partial(self._watch_machine, now + _WATCH_INTERVAL))
+    def _watch_machine(self) -> None:
+        """Check the disk, and how late this timer is."""
+        pause_ns = max(0, (now := self.env.clock.now()) - self._watch_due_at)
+        self._watch_due_at = now + _WATCH_INTERVAL
+        self.timings.record("pause", pause_ns)
+        if pause_ns > milliseconds(self.config.timing.election_timeout_ms):
+            log.info("node %d was paused or busy for at least %d ms", self.env.node, pause_ns // 1_000_000)
+        self._look_at_space()
 
     def _look_at_space(self) -> None:
         if not self.is_stopped and not self.failed.done():
@@ -472,7 +487,11 @@ class Node:
     def info(self) -> NodeInfo:
         """Return the status of this node, its peers and its keyspaces."""
         info = self.members.info()
+        info.failures, info.recent_failures = self.env.background.failing(), self.env.background.recent()
+        info.has_stopped = self.failed.done()
         info.counters |= {
+            "background_failures": self.env.background.failure_count,
+            "background_failing": len(info.failures),
             "groups": len(self.replicas),
             "frames_dropped": self.links.dropped_count,
             "peers_refused": self.links.refused_count,

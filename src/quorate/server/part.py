@@ -8,7 +8,7 @@ only its `PartContext`, not the node.
 import asyncio
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -239,6 +239,11 @@ class Part(ABC):
 
     def check_removal(self, node: NodeId) -> None:
         """Raise Refused if the part cannot continue without a node."""
+
+    def risk_of_removal(self, node: NodeId, working: Collection[NodeId]) -> str | None:
+        """Return what would stop or be lost without a node, if only the `working` voters answer; None if nothing."""
+        del node, working
+        return None
 
     async def release(self, node: NodeId) -> None:
         """Move the data of a node to other nodes, before it is removed."""

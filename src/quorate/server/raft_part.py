@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from operator import attrgetter
@@ -47,6 +47,7 @@ from quorate.server.eviction import Evictor
 from quorate.server.group_news import GroupNews
 from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
+from quorate.server.majorities import has_majority, missing_majority
 from quorate.server.memory import StoredSizes, cache_bytes_max
 from quorate.server.part import Lanes, Part, PartContext, Seat
 from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
@@ -455,6 +456,15 @@ class Replica(Part):
     async def add_member(self, node: NodeId) -> None:
         """Add a voter."""
         await self._reconfiguration.add(node)
+
+    def risk_of_removal(self, node: NodeId, working: Collection[NodeId]) -> str | None:
+        """Return why the other voters could not accept writes."""
+        name, voters = f"group {self.group_id}", self.configuration.voters
+        others = [one for one in voters if one != node]
+        with_space = [one for one in voters if not self.context.space.is_short_at(one)]
+        if has_majority(voters, with_space) and not has_majority(others, with_space):
+            return f"{name} would refuse writes, because too many of nodes {others} are short of disk space"
+        return missing_majority(name, others, working) if node in voters else None
 
     async def remove_member(self, node: NodeId) -> None:
         """Remove a voter or learner."""

@@ -34,6 +34,10 @@ class Reconfiguration:
             await self._reconfigure(voters, tuple(sorted({*learners, node})))
             if node not in self._machine.witnesses:
                 await self._wait_for_learner(node)
+            await self._context.until(
+                lambda: self._context.links.is_up(node),
+                f"node {node} is not reachable and is still a learner; start it, and run the command again",
+            )
             # The machine refuses a change until the previous one is committed.
             await self._context.until(
                 lambda: self._group.configuration == self._machine.configuration,

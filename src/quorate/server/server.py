@@ -104,7 +104,7 @@ class Server:
             self._etcd, self.etcd_address = await open_etcd_port(self.node, self.users, self.tls("etcd"))
         catalog = Catalog(LocalExecutor(self.node, env))
         if listen.http or listen.dns:
-            self._following = asyncio.create_task(catalog.run_on_node(), name="follow the registry")
+            self._following = env.background.keep(catalog.run_on_node, "follow the registry")
         if listen.dns:
             self._dns = DNSServer(env, catalog, self.node.tracer, config.access.dns_networks)
             self.dns_address = await self._dns.start(parse_address(listen.dns, "listen.dns"), self.tls("dns"))

@@ -359,6 +359,10 @@ class LMDBBase:
 
     # -- snapshots --------
 
+    def lost_files(self) -> list[Path]:
+        """Return the file if another program has removed or replaced it."""
+        return self._file.lost_files()
+
     def snapshot(self) -> _Snapshot:
         """Return a view of the last checkpoint; it holds disk space until it is closed."""
         snapshot = _Snapshot(self)

@@ -113,6 +113,16 @@ class LMDBFile:
         data = path / "data.mdb"
         with self.translated():
             self._open(_map_bytes_for(data.stat().st_size) if data.exists() else MAP_BYTES_MIN)
+            self._identities = [data.stat()]
+
+    def lost_files(self) -> list[Path]:
+        """Return the file if another program has removed or replaced it. Any thread may call this."""
+        data, earlier = self._path / "data.mdb", self._identities
+        try:
+            status = data.stat()
+        except (FileNotFoundError, NotADirectoryError):
+            return [data]
+        return [] if any(os.path.samestat(status, one) for one in earlier + self._identities) else [data]
 
     def _open(self, map_bytes: int) -> None:
         data = self._path / "data.mdb"
@@ -210,7 +220,7 @@ class LMDBFile:
             self._maybe_remap()
         if not readahead.pays(self._path, self._file_bytes()) and self._reads_ahead:
             with self.guard:
-                if not self._views:
+                if not self._views and not self.lost_files():
                     self.environment.close()
                     self._open(self._map_bytes)
         return self.environment.begin(write=True)
@@ -244,7 +254,7 @@ class LMDBFile:
     def _maybe_remap(self) -> bool:
         with self.guard:
             old_bytes = self._map_bytes
-            if self._views or (new_bytes := _larger(old_bytes)) == old_bytes:
+            if self._views or self.lost_files() or (new_bytes := _larger(old_bytes)) == old_bytes:
                 return False
             # Not `set_mapsize`: if it fails, the environment has no map at all.
             self.environment.close()
@@ -287,7 +297,9 @@ class LMDBFile:
         """Replace the file by its copy; without a size, the map is chosen for the copy."""
         data = self._path / "data.mdb"
         with data.open("r+b") as old_file:
+            self._identities = [*self._identities, (self._copy_path / "data.mdb").stat()]
             os.replace(self._copy_path / "data.mdb", data)
+            self._identities = self._identities[-1:]
             # The old environment keeps its own lock file, and closes when its last view is released.
             (self._path / "lock.mdb").unlink()
             with self.guard:

@@ -41,7 +41,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 
-from quorate.env import Disk, File
+from quorate.env import Background, Disk, File
 from quorate.kernel import GroupId, NodeId, marks
 from quorate.kernel.errors import DiskFull, StorageError, UsageError
 from quorate.storage.blocks import (
@@ -82,6 +82,7 @@ class WriteAheadLog:
         reserve_bytes: int,
         inline_bytes_max: int,
     ) -> None:
+        self.background = Background()
         self.on_stable: Callable[[int], None] = lambda _ordinal: None
         self.on_full: Callable[[DiskFull], None] = lambda _cause: None
         self.on_failed: Callable[[StorageError], None] = lambda _cause: None
@@ -267,8 +268,8 @@ class WriteAheadLog:
         if is_light and not self.sync_delay_s:
             self._sync_inline()
         else:
-            loop = asyncio.get_running_loop()
-            self._task = loop.create_task(self._sync_in_background(self._written_ordinal), name="wal sync")
+            work = self._sync_in_background(self._written_ordinal)
+            self._task = self.background.spawn(work, "wal sync", is_vital=True)
 
     def _lacks_space(self) -> bool:
         """Return whether writing the buffer would use space that is kept for checkpoints."""
@@ -359,7 +360,7 @@ class WriteAheadLog:
         if self._releases:
             self._apply_releases()
         if self._timer is None and not self._is_closed:
-            self._timer = asyncio.get_running_loop().call_later(MARK_S, self._on_timer)
+            self._timer = asyncio.get_running_loop().call_later(MARK_S, self.background.call, self._on_timer)
         self.on_stable(ordinal)
 
     def _on_timer(self) -> None:
@@ -388,7 +389,7 @@ class WriteAheadLog:
     def _retry_later(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(RETRY_S, self._on_timer)
+        self._timer = asyncio.get_running_loop().call_later(RETRY_S, self.background.call, self._on_timer)
 
     def _fail(self, cause: StorageError) -> None:
         if self._failure is None:

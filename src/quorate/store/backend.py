@@ -116,6 +116,11 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     has_etcd_data: bool = False
     # What is wrong with the wall clock of this node, or with log time.
     clock_problems: list[str] = []
+    # Background work that fails now, and other such work that failed in the last minute.
+    failures: list[str] = []
+    recent_failures: list[str] = []
+    # Whether the node cannot continue. Only a node inside an application keeps its ports open then.
+    has_stopped: bool = False
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

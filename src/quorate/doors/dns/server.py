@@ -65,7 +65,7 @@ class DNSServer:
         if not self._is_allowed((writer.get_extra_info("peername") or ["::"])[0]):
             writer.transport.abort()
             return
-        self._connections[writer] = asyncio.create_task(self._serve(reader, writer), name="DNS over TCP")
+        self._connections[writer] = self._env.background.spawn(self._serve(reader, writer), name="DNS over TCP")
         # The oldest ones, so that idle clients cannot keep others out.
         for old in list(self._connections)[:-CONNECTION_COUNT_MAX]:
             old.transport.abort()

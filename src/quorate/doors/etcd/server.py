@@ -54,7 +54,8 @@ class EtcdServer:
         self._listener = await self.replica.env.streams.listen(address, lambda: Connection(self), tls=tls)
         host = f"[{public_host}]" if ":" in public_host else public_host
         url = f"{'https' if tls else 'http'}://{host}:{self._listener.address.port}"
-        self._tasks = [asyncio.create_task(self._tick()), asyncio.create_task(self._maintain(url))]
+        keep = self.replica.env.background.keep
+        self._tasks = [keep(self._tick, "watch etcd clients"), keep(lambda: self._maintain(url), "compact etcd")]
         self.replica.node.on_missed[self.service.watches.look] = None
         return self._listener.address
 
@@ -145,7 +146,7 @@ class EtcdServer:
         if self._turn_bytes >= _TURN_BYTES:
             return False
         if not self._turn_bytes:
-            asyncio.get_running_loop().call_soon(self._next_turn)
+            self.replica.env.clock.call_soon(self._next_turn)
         self._turn_bytes += size_bytes
         return True
 
@@ -238,7 +239,7 @@ class Connection(asyncio.Protocol):
     def write(self, data: bytes) -> None:
         """Send bytes, together with all others of this turn of the event loop."""
         if not self._output:
-            asyncio.get_running_loop().call_soon(self._flush)
+            self.server.replica.env.clock.call_soon(self._flush)
         self._output += data
 
     def _flush(self) -> None:

@@ -36,7 +36,7 @@ class Service:
         self.submissions = Submissions(replica, logins, spawn=self._spawn, fail=self._fail)
 
     def _spawn(self, call: Call) -> None:
-        call.connection.running[call] = asyncio.create_task(self._serve(call))
+        call.connection.running[call] = self._replica.env.background.spawn(self._serve(call), "etcd call")
 
     def _fail(self, call: Call, error: etcd.EtcdError) -> None:
         if error.code is Code.PERMISSION_DENIED:

@@ -5,7 +5,6 @@ history as fast as its client receives. So it skips nothing after a snapshot or 
 a compaction error if the history no longer reaches back far enough.
 """
 
-import asyncio
 from bisect import bisect_left
 from dataclasses import dataclass, field
 from itertools import chain
@@ -148,7 +147,7 @@ class Watches:
         """Send new events soon."""
         if not self._is_scheduled:
             self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._step)
+            self._replica.env.clock.call_soon(self._step)
 
     def _schedule(self, stream: _Stream) -> None:
         self._due[stream] = None

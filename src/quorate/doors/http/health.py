@@ -15,7 +15,7 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
     if path == "/live":  # never depends on peers: restarting a node does not restore a quorum
         problem = None
     elif path == "/health":
-        problem, risks = _health_problem(info), "; ".join(_risks(info))
+        problem, risks = "; ".join(info.failures) or _health_problem(info), "; ".join(_risks(info))
         fine += risks and f", but {risks}"
     elif path == "/ready":
         lag_count = info.commit_index - info.applied_index
@@ -29,6 +29,8 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
         problem = _keyspace_problem(info, path.removeprefix("/ready/"))
     else:
         return None
+    if info.has_stopped:
+        problem = "this node has stopped; its log has the reason"
     return (503, problem) if problem else (200, fine)
 
 
@@ -36,6 +38,7 @@ def _risks(info: NodeInfo) -> Iterator[str]:
     if info.counters.get("disk_is_short"):
         yield "the disk is short of space"
     yield from info.clock_problems
+    yield from info.recent_failures
     yield from (f"node {peer.node} is not reachable" for peer in info.peers if not peer.reachable)
     yield from (f"node {node} is not in sync, so it cannot take over" for node in info.behind)
 

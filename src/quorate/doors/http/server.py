@@ -226,12 +226,16 @@ class _Connection(asyncio.Protocol):
             found = Refusal(403, "this port listens on loopback, so the Host header must be localhost or an IP address")
         application = self._server.application
         if application and isinstance(found, HttpRequest) and found.path.startswith(APPLICATION_PATH):
-            self._login = task = asyncio.create_task(self._serve(found, self._address(), application), name="console")
+            self._login = task = self._server.env.background.spawn(
+                self._serve(found, self._address(), application), name="console"
+            )
             self._view = None if found.method == "POST" else task
             self._server.tasks[task] = None
             task.add_done_callback(self._server.tasks.pop)
         elif users and isinstance(found, HttpRequest) and (found.authorization or self._server.config.closed):
-            self._login = asyncio.create_task(self._log_in(found, self._address(), users), name="HTTP login")
+            self._login = self._server.env.background.spawn(
+                self._log_in(found, self._address(), users), name="HTTP login"
+            )
         else:
             self._respond(found)
 

@@ -6,11 +6,11 @@ one, and a checkpoint is transferred in one piece.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Generic, TypeVar
 
-from quorate.env import Clock
+from quorate.env import Background, Clock
 from quorate.kernel import MILLISECOND, Codec, GroupId, LogIndex, NodeId, Output, Record
 from quorate.kernel.errors import Unreachable
 from quorate.lab.clusters.registers import VOCABULARY, Change, Registers, Reply
@@ -62,6 +62,7 @@ class _Surroundings:
     node: NodeId
     clock: Clock
     rng: Random
+    background: Background = field(default_factory=Background)
 
 
 class OrderedNode(Generic[M]):

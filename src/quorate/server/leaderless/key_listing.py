@@ -146,7 +146,7 @@ class KeyListing:
             if message.token in self._inboxes:
                 self._inboxes[message.token].put_nowait((sender, message))
         elif 0 <= message.first < leaderless.BUCKET_COUNT:
-            self._spawn(self._answer(sender, message))
+            self._spawn(self._answer(sender, message)).add_done_callback(self._context.env.background.on_done)
 
     async def _answer(self, peer: NodeId, question: _Question) -> None:
         page, owners = await self._own_page(question.first, question.key_count), self._state.owners

@@ -9,7 +9,7 @@ released. The log may overlap with the checkpoint: records are replayed in order
 
 import asyncio
 import logging
-from collections.abc import Hashable, Sequence
+from collections.abc import Collection, Hashable, Sequence
 from typing import Final
 
 from quorate.kernel import Call, Malformed, NodeId, Output, Record, milliseconds, seconds
@@ -35,7 +35,7 @@ from quorate.protocols.leaderless import (
 from quorate.protocols.multi_leader import own_topology
 from quorate.replication import LEADERLESS_MESSAGES, TURN_TIME, Gathering, Host, Kind, LeaderlessNode
 from quorate.server.checkpoints import Throttle
-from quorate.server.config import STICKY, Keyspace
+from quorate.server.config import STICKY, Keyspace, level_word
 from quorate.server.heap_bounds import leaderless_bytes_max
 from quorate.server.leaderless.backup_shares import cells_of
 from quorate.server.leaderless.key_listing import KeyListing
@@ -148,6 +148,7 @@ class LeaderlessReplica(KeyspacePart):
         self.jobs.refusal = None
         self.host.start()
         self._tick()
+        self.context.env.background.every(self.context.env.clock, _TICK_INTERVAL, self._tick, f"tick of {self.name}")
 
     def stop(self) -> None:
         """Answer all commands in flight and accept no more."""
@@ -176,7 +177,6 @@ class LeaderlessReplica(KeyspacePart):
             self._call(Tick(self.context.clock.wall_ns(), self.context.clock.is_checked))
             if self._listing is not None:
                 self._listing.look()
-            self.context.env.clock.call_after(_TICK_INTERVAL, self._tick)
 
     def look(self) -> None:
         """Adopt the topology in the cluster's settings if it is newer; on the leader, write one if it is due."""
@@ -323,6 +323,11 @@ class LeaderlessReplica(KeyspacePart):
     def check_removal(self, node: NodeId) -> None:
         """Raise Refused if too few nodes would remain for the replicas."""
         self._agreement.check_removal(node)
+
+    def risk_of_removal(self, node: NodeId, working: Collection[NodeId]) -> str | None:
+        """Return why some keys would be lost, or have too few copies for the declared levels."""
+        levels = map(level_word, (self.keyspace.replication.read, self.keyspace.replication.write))
+        return None if self.keyspace.is_multi_leader else self._agreement.risk_of_removal(node, working, list(levels))
 
     async def release(self, node: NodeId) -> None:
         """Move all ranges of a node to other nodes."""

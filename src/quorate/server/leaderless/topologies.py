@@ -7,14 +7,15 @@ over its ranges before it is removed; while they move, requests go to the old an
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from itertools import product
 from typing import Any, Final
 
 import msgspec
 
 from quorate.kernel import Codec, Malformed, NodeId, seconds
 from quorate.kernel.errors import Conflict, OperationError, Refused, TimedOut, UsageError
-from quorate.protocols.leaderless import Place, Preferences, Topology
+from quorate.protocols.leaderless import Place, Preferences, Topology, needs_of
 from quorate.server.config import Keyspace, Site, replica_counts
 from quorate.server.part import PartContext
 
@@ -110,7 +111,7 @@ class Agreement:
         is_stuck = any(node not in voters and not self._context.links.is_up(node) for node in topology.nodes())
         if is_stuck or self._current()[1] >= topology.version:
             work = self._follow(voters, may_replace=is_stuck)
-            self._task = asyncio.get_running_loop().create_task(work, name="topology")
+            self._task = self._context.env.background.spawn(work, name="topology")
 
     async def _follow(self, voters: tuple[NodeId, ...], *, may_replace: bool) -> None:
         try:
@@ -150,6 +151,28 @@ class Agreement:
                 next_topology(topology, _without(topology, leaving), self._context.config.sites)
             except Refused as cause:
                 raise Refused(f"keyspace {self._name}: {cause}") from cause
+
+    def risk_of_removal(self, leaving: NodeId, working: Collection[NodeId], levels: list[str]) -> str | None:
+        """Return why some keys would be lost, or have too few working copies for one of the levels."""
+        topology = self._newest()
+        if topology is None or leaving not in topology.nodes():
+            return None
+        if leaving not in working:  # its successors cannot answer less than it does
+            for _start, _end, owners in Preferences(topology).runs():
+                if leaving in owners and not any(node in working for node in owners):
+                    return (
+                        f"keyspace {self._name} would lose keys: all their copies, on nodes {sorted(owners)}, are down"
+                    )
+            return None
+        later = Preferences(next_topology(topology, _without(topology, leaving), self._context.config.sites))
+        for start, _end, _owners in later.runs():
+            copies = tuple((name, tuple(later.owners_of_hash(start, name))) for name in later.datacenters)
+            for level, here in product(levels, later.datacenters):
+                for need in needs_of(level, copies, here):
+                    away = sorted(node for node in need.nodes if node not in working)
+                    if away and not need.is_met(working):
+                        return f"keyspace {self._name} would have too few copies for {level}: nodes {away} are down"
+        return None
 
     async def release(self, leaving: NodeId) -> None:
         """Move all ranges of a node to other nodes. Raise TimedOut if they are still moving after a minute."""

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.client import MoveStatus
-from quorate.kernel.errors import OperationError, Refused, StorageError
+from quorate.kernel.errors import OperationError, Refused
 from quorate.server.moves.mover import Mover, Watchable, ask
 from quorate.server.part import KeyspacePart, PartContext
 from quorate.server.raft_part import Replica
@@ -58,17 +58,12 @@ class Supervisor:
         if self._task is None and self._records and self._context.cluster.is_leader and not self._lock.locked():
             for name, move in self._records.items():
                 if move.is_running or self._is_left_over(name, move):
-                    self._task = asyncio.create_task(self._work(name), name=f"move into {name}")
+                    self._task = self._context.env.background.spawn(self._work(name), name=f"move into {name}")
                     self._task.add_done_callback(self._on_done)
                     break
 
-    def _on_done(self, task: asyncio.Task[None]) -> None:
+    def _on_done(self, _task: asyncio.Task[None]) -> None:
         self._task = None
-        try:
-            if not task.cancelled():
-                task.result()
-        except StorageError as cause:
-            self._context.fail(cause)
 
     async def stop(self) -> None:
         """End the work of this node."""

@@ -5,7 +5,7 @@ The cost of a turn depends on the ranges that it touches, and the periodic work 
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine, Hashable, Iterator
+from collections.abc import Callable, Collection, Coroutine, Hashable, Iterator
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -17,6 +17,7 @@ from quorate.protocols.raft import AppendEntries, RequestVote
 from quorate.protocols.transactions import END, RESERVED, expired_keys
 from quorate.server.checkpoints import Throttle
 from quorate.server.config import Keyspace
+from quorate.server.majorities import missing_majority
 from quorate.server.part import KeyspacePart, PartContext, Seat
 from quorate.server.ranges import subscription
 from quorate.server.ranges.clients import Clients
@@ -82,7 +83,7 @@ class RangesPart(KeyspacePart):
         for range_id in self.copies.held:
             self._start_replica(range_id)
         for work in (self._balance, self._expire, self._build_local_indexes, self._build_global_indexes):
-            self._spawn(work())
+            self._keep(work)
 
     def _start_replica(self, range_id: int) -> RangeReplica:
         replica = self.replicas[range_id] = RangeReplica(self.shared, range_id, self._transfers.send)
@@ -118,17 +119,15 @@ class RangesPart(KeyspacePart):
         if not self._is_running:
             work.close()
             return
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks[task] = None
-        task.add_done_callback(self._on_done)
+        self._hold(self.context.env.background.spawn(work, f"{work.__qualname__} of {self.name}"))
 
-    def _on_done(self, task: asyncio.Task[None]) -> None:
-        del self._tasks[task]
-        try:
-            if not task.cancelled():
-                task.result()
-        except StorageError as cause:
-            self.context.fail(cause)
+    def _keep(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if self._is_running:
+            self._hold(self.context.env.background.keep(work, f"{work.__qualname__} of {self.name}"))
+
+    def _hold(self, task: asyncio.Task[None]) -> None:
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
 
     def halt(self) -> None:
         """Accept no more events."""
@@ -276,7 +275,7 @@ class RangesPart(KeyspacePart):
             self.context.fail(cause)
         if not self._is_sweeping:
             self._is_sweeping = True
-            self._spawn(self._sweep())
+            self._keep(self._sweep)
 
     async def _pause(self) -> None:
         """Wait between two steps of background work that changes the table."""
@@ -386,6 +385,17 @@ class RangesPart(KeyspacePart):
             raise Refused(
                 f"keyspace {self.name} needs {self._steward.replica_count(count)} nodes, but {count} would remain"
             )
+
+    def risk_of_removal(self, node: NodeId, working: Collection[NodeId]) -> str | None:
+        """Name a range of the node that has no majority to move it, or would have none afterwards."""
+        for report in self.shared.directory.reports:
+            if node in report.voters:
+                successors = [one for one in working if one not in report.voters]
+                later = [one for one in report.voters if one != node] + successors[:1]
+                for voters in (report.voters, later):
+                    if risk := missing_majority(f"range {report.id} of {self.name}", voters, working):
+                        return risk
+        return None
 
     async def release(self, node: NodeId) -> None:
         """Wait until the balancer has moved all ranges away from a node; give up if it makes no progress."""

@@ -13,6 +13,7 @@ from typing import Any, Final, Literal, TypeAlias
 
 from msgspec.structs import replace
 
+from quorate.env import Background
 from quorate.kernel.errors import QuorateError
 from quorate.protocols.transactions import COMMAND
 from quorate.server.config import Keyspace
@@ -75,6 +76,7 @@ class Chooser:
         self._held: dict[Caller, deque[Slot]] = {}
         self._to_raft = {"write": raft.write, "read": raft.read, "local": raft.read_local}
         self.keyspaces = KeyspaceMap(keyspaces, parts)
+        self.background = Background()
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._writes, self._reads = Sequencers(), Sequencers()
 
@@ -293,7 +295,7 @@ class Chooser:
             answer.complete(reply)
 
         def begin(answer: Answer) -> None:
-            self._tasks[task := asyncio.create_task(run(answer), name="ask several keyspaces")] = None
+            self._tasks[task := self.background.spawn(run(answer), name="ask several keyspaces")] = None
             task.add_done_callback(self._tasks.pop)
 
         self._in_order(lane, slot, owner, begin)

@@ -89,6 +89,7 @@ class Gate:
     def _choose(self) -> None:
         present = {name: one for name, one in self.context.config.keyspaces.items() if name not in self._waiting}
         self._chooser = Chooser(present, self._parts, self._raft, self._routes.refusal)
+        self._chooser.background = self.context.env.background
         self.current = self._chooser.lanes()
         self.cursor_tag = 1 + len(self._waiting) % 7 if self._waiting else 0
 

@@ -171,7 +171,7 @@ def _admin(connection: Connection, name: bytes, args: list[bytes]) -> DoorReply 
     return NO_REPLY
 
 
-_MEMBERS_USAGE = "QUORATE.MEMBERS [ADD id peer-address redis-address | EDGE id peer-address | REMOVE id]"
+_MEMBERS_USAGE = "QUORATE.MEMBERS [ADD id peer-address redis-address | EDGE id peer-address | REMOVE id [FORCE]]"
 
 
 @_declare_admin(
@@ -185,6 +185,8 @@ def _members(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
             return _admin(connection, b"MEMBERS", [])
         case [b"ADD", 5] | [b"EDGE", 4] | [b"REMOVE", 3] if _number(args[2], 1) is not None:
             return _admin(connection, args[1].upper(), args[2:])
+        case [b"REMOVE", 4] if _number(args[2], 1) is not None and args[3].upper() == b"FORCE":
+            return _admin(connection, b"REMOVE", [args[2], b"FORCE"])
         case _:
             return ReplyError("ERR", _MEMBERS_USAGE)
 
@@ -196,12 +198,18 @@ def _transfer(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"TRANSFER", args[1:])
 
 
+@_declare_admin("QUORATE.RESTART", -1, "Stops this node and executes its program again: QUORATE.RESTART [FORCE].")
+def _restart(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
+    if (options := [arg.upper() for arg in args[1:]]) not in ([], [b"FORCE"]):
+        return ReplyError("ERR", "syntax error")
+    return _admin(connection, b"RESTART", options)
+
+
 @_declare_admin("QUORATE.SNAPSHOT", 1, "Creates a checkpoint now, so that the log before it can be deleted.")
 @_declare_admin("QUORATE.FINALIZE", 1, "Raises the cluster to the newest format; older versions can then not return.")
 @_declare_admin("QUORATE.RELOAD", 1, "Reads the configuration file and the certificates of this node again.")
 @_declare_admin("QUORATE.SETTLE", 1, "Waits for the followers of this node; returns a group that needs this node.")
 @_declare_admin("QUORATE.DRAIN", 1, "Transfers the leadership of all groups and ranges to other nodes.")
-@_declare_admin("QUORATE.RESTART", 1, "Stops this node cleanly and executes its program again.")
 def _action(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, args[0].upper().removeprefix(b"QUORATE."), [])
 
