@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeAlias
 
 from quorate import kernel
-from quorate.env import Clock
+from quorate.env import Background, Clock
 from quorate.kernel import Call, Duration, Instant, LogIndex, Malformed, NodeId, milliseconds, seconds
 from quorate.replication.frames import Kind
 
@@ -43,6 +43,10 @@ class Surroundings(Protocol):
     @property
     def rng(self) -> random.Random:
         """The node's own random stream."""
+
+    @property
+    def background(self) -> Background:
+        """The supervisor of the node's timers."""
 
 
 class Peers(Protocol):

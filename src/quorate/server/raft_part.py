@@ -66,6 +66,7 @@ from quorate.store import (
     Reply,
     ReplyError,
     all_keys,
+    cleanups,
     decisions,
     known_name,
     needs_space,
@@ -308,13 +309,21 @@ class Replica(Part):
         elif context.wal.is_full:
             group.write_refusal, group.is_exempt = ("DISKFULL", DISK_FULL), lambda _command: False
         elif is_short:
-            group.write_refusal, group.is_exempt = ("DISKFULL", majority_short(context.config.storage)), _is_exempt
+            group.write_refusal, group.is_exempt = ("DISKFULL", majority_short(context.config.storage)), self._is_exempt
         else:
             group.write_refusal = None
         if context.space.hands_over and group.is_leader and not is_short:
             successors = [voter for voter in with_space if context.links.is_up(voter)]
             if successors:
                 self.host.call(TransferLeadership(max(successors, key=self.match_index_of), 0))
+
+    def _is_exempt(self, command: Command) -> bool:
+        """Return whether a command is accepted while a majority is short of space."""
+        command = decisions.own_part(command) or command
+        if command.db == SYSTEM_DB or not needs_space(command):
+            return True
+        size_bytes = sum(map(len, command.args))
+        return cleanups.is_cleanup(command) and self.context.space.maybe_lend(size_bytes, [self.configuration.voters])
 
     def look(self) -> None:
         """Undo revoked entries, measure the leases of tenures, and continue throttled entries."""
@@ -512,9 +521,3 @@ class Replica(Part):
             **self._catch_up.counters(),
             "malformed": self.host.malformed_count,
         }
-
-
-def _is_exempt(command: Command) -> bool:
-    """Return whether a command is accepted while a majority is short of space."""
-    command = decisions.own_part(command) or command
-    return command.db == SYSTEM_DB or not needs_space(command)

@@ -3,20 +3,21 @@
 - The node takes checkpoints sooner, so that old log files can be deleted.
 - It informs its peers, and transfers leadership to a voter with enough space. Writes continue.
 - If a majority of the voters is short, every node refuses writes that need space (Redis's flag `denyoom`). Deletes,
-  expiry and membership changes are accepted.
+  expiry and membership changes are accepted. So are cleanups, which write in order to free more, while a reserve lasts.
 - If the node cannot append to its log, it refuses every write from its clients.
 
 A node whose state exceeds its quota is short of space too. See docs/decisions/0013-full-disk.md.
 """
 
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
 from quorate.env import Env
 from quorate.kernel import Instant, NodeId, seconds
 from quorate.replication import Kind, Links
 from quorate.server.config import Storage
+from quorate.server.majorities import has_majority
 from quorate.storage import Base, WriteAheadLog
 
 log = logging.getLogger("quorate.space")
@@ -26,6 +27,9 @@ _REPORT_VALID_FOR: Final = seconds(2)
 _CHECKPOINT_INTERVAL: Final = seconds(1)
 # A leader accepts no writes during a transfer, and the transfer may fail.
 _HAND_OVER_INTERVAL: Final = seconds(5)
+# A cleanup above this size leaves a quarter of `free_bytes_min`, so that smaller ones still fit. They leave an eighth,
+# which is twice the space at which the log stops.
+_SMALL_CLEANUP_BYTES: Final = 256 << 10
 # More than any disk has; used for nodes that have not reported a shortage.
 _UNKNOWN: Final = 1 << 62
 
@@ -60,6 +64,9 @@ class DiskSpace:
         self._peers = peers
         # For each peer that is short: by how many bytes its state may grow, and until when its report is valid.
         self._short_peers: dict[NodeId, tuple[int, Instant]] = {}
+        self._room_bytes = self._free_bytes_min = 0
+        # The space of recent cleanups, which the measurements may not show yet.
+        self._lent_bytes = 0
         self._log_bytes_max = _UNKNOWN
         self._hand_over_at = Instant(0)
         links.on_frame(Kind.SHORT_OF_SPACE, self._on_short_peer)
@@ -90,8 +97,9 @@ class DiskSpace:
                 self.free_bytes >> 20,
                 ", but the state exceeds storage.state_bytes_max" if self._is_above_quota else "",
             )
+        self._room_bytes = room_bytes = self.free_bytes + reusable_bytes if is_short else _UNKNOWN
+        self._free_bytes_min, self._lent_bytes = free_bytes_min, self._lent_bytes * 3 // 4
         if is_short or has_changed:
-            room_bytes = self.free_bytes + reusable_bytes if is_short else _UNKNOWN
             for peer in self._peers():
                 self._links.send(peer, Kind.SHORT_OF_SPACE, room_bytes.to_bytes(8, "big"))
         now = self._env.clock.now()
@@ -123,6 +131,17 @@ class DiskSpace:
     def is_short_at(self, node: NodeId) -> bool:
         """Return whether the disk of a node is short of space, as far as this node knows."""
         return self.is_short if node == self._env.node else self.room_of(node) != _UNKNOWN
+
+    def maybe_lend(self, size_bytes: int, groups: Iterable[Collection[NodeId]]) -> bool:
+        """Return whether most voters of each group have the reserve for a cleanup, and if so count it as used."""
+        lent_bytes = self._lent_bytes + 2 * size_bytes  # in the log and in the state
+        needed_bytes = lent_bytes + self._free_bytes_min // (4 if size_bytes > _SMALL_CLEANUP_BYTES else 8)
+        for voters in groups:
+            rooms = {node: self._room_bytes if node == self._env.node else self.room_of(node) for node in voters}
+            if not has_majority(voters, [node for node in voters if rooms[node] >= needed_bytes]):
+                return False
+        self._lent_bytes = lent_bytes
+        return True
 
     def wants_checkpoint(self, log_bytes: int, last_at: Instant) -> bool:
         """Return whether a checkpoint is needed to free space.

@@ -27,12 +27,13 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
-from quorate.kernel.errors import Conflict, IndefiniteError, OperationError, TooLarge, Unreachable
+from quorate.kernel.errors import Conflict, DiskFull, IndefiniteError, OperationError, TooLarge, Unreachable
 from quorate.sql.work import JOURNAL, NOTICE_KEY, SCHEMA_KEY, Lock, Work, Writes
-from quorate.store import ARGUMENT_BYTES_MAX
+from quorate.store import ARGUMENT_BYTES_MAX, cleanups
 
 _OWN_KEYS: Final = (JOURNAL[0], SCHEMA_KEY + b"\0")
 """The journal, the notice and the schema. A change of these alone is not a conflict."""
+_CLEANUP: Final[Writes] = {cleanups.marker(b"sql:"): None}
 _PART_KEY_COUNT: Final = 2_000
 _PART_BYTES: Final = 1 << 20
 _PATIENCE_S: Final = 10.0
@@ -91,11 +92,12 @@ def _commit_in_steps(keyspace: SyncRangeKeyspace, work: Work) -> None:
     parts = list(_parts_of(work.writes))
     patience_s = _PATIENCE_S + _PATIENCE_S_PER_KEY * (work.read_count + _PART_KEY_COUNT * len(parts))
     lock = Lock(os.urandom(16), "preparing", patience_s, work.stored_schema)
+    cleanup = _cleanup_of(work)
 
     def write_locked(tx: SyncRangeTransaction, key: bytes, value: bytes) -> None:
         if Lock.from_stored(tx.get(SCHEMA_KEY)) != lock:
             work.tx.raise_conflict(SCHEMA_KEY)
-        tx.put(key, value)
+        _write(tx, {key: value} | cleanup)
 
     def decide(tx: SyncRangeTransaction) -> None:
         write_locked(tx, SCHEMA_KEY, msgpack.encode(replace(lock, stage="committed", schema=work.schema())))
@@ -104,7 +106,8 @@ def _commit_in_steps(keyspace: SyncRangeKeyspace, work: Work) -> None:
 
     try:
         with _before_the_decision():
-            _run_unlocked(keyspace, work, lambda tx: tx.put(SCHEMA_KEY, msgpack.encode(lock)), writes_schema=True)
+            locking = partial(_write, writes={SCHEMA_KEY: msgpack.encode(lock)} | cleanup)
+            _run_unlocked(keyspace, work, locking, writes_schema=True)
             work.tx.check_reads(ignored=_OWN_KEYS)
             for number, part in enumerate(parts):
                 stage = partial(write_locked, key=JOURNAL[0] + number.to_bytes(4), value=part)
@@ -167,7 +170,7 @@ def _wait_while(is_so: Callable[[], bool], timeout_s: float) -> None:
 
 @contextlib.contextmanager
 def _notice(keyspace: SyncRangeKeyspace) -> Iterator[None]:
-    with _before_the_decision():
+    with _before_the_decision(), contextlib.suppress(DiskFull):  # it only spares conflicts
         keyspace.put(NOTICE_KEY, b"1", ttl=_NOTICE_S)
     try:
         yield
@@ -192,6 +195,7 @@ def _release(keyspace: SyncRangeKeyspace, owner: bytes) -> None:
         lock = Lock.from_stored(tx.get(SCHEMA_KEY))
         if lock is None or lock.owner != owner:
             return False
+        _write(tx, _CLEANUP)  # the lock keeps deletes out too
         if lock.stage == "preparing":
             tx.put(SCHEMA_KEY, msgpack.encode(replace(lock, stage="aborted")))
             return True
@@ -209,8 +213,16 @@ def _release(keyspace: SyncRangeKeyspace, owner: bytes) -> None:
 
 def _add(tx: SyncRangeTransaction, work: Work) -> None:
     _write(tx, work.writes)
+    if SCHEMA_KEY in work.writes:
+        _write(tx, _cleanup_of(work))
     for step in work.steps:
         tx._inner._join(step)
+
+
+def _cleanup_of(work: Work) -> Writes:
+    """Return the marker of a cleanup if a work only deletes rows or drops tables."""
+    adds_rows = any(value is not None for key, value in work.writes.items() if key != SCHEMA_KEY)
+    return {} if adds_rows or len(work.schema() or b"") > len(work.stored_schema or b"") else _CLEANUP
 
 
 def _write(tx: SyncRangeTransaction, writes: Writes) -> None:

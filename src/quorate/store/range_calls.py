@@ -115,6 +115,11 @@ class Call(NamedTuple):
         return any(args[0] in WITH_VERSIONS for args in self.commands)
 
     @property
+    def needs_space(self) -> bool:
+        """Whether it may add data. Other calls write at most a new version of what they keep."""
+        return any("denyoom" in COMMANDS[args[0]].flags for args in self.commands)
+
+    @property
     def can_share(self) -> bool:
         """Whether it can be in one commit with the calls of other clients. A check of a span reads only one new key."""
         return not any(args[0] in WITH_VERSIONS or args[0] == phantoms.COMMAND for args in self.commands)

@@ -231,6 +231,11 @@ async def test_a_request_beyond_a_limit_changes_nothing(cluster: Cluster, monkey
         await client.Put(b"a")
     assert (await client.Alarm()).alarms
     assert (await client.DeleteRange(*ALL)).deleted == 1
+    assert (await client.Txn(success=[m.Operation(request_delete_range=m.Delete(*ALL))])).succeeded
+    await client.LeaseRevoke(1)
+    await client.Compact(4)
+    await asyncio.sleep(3)
+    assert cluster.servers[1]._etcd.replica.history().state.oldest == 4
 
 
 @simulated()

@@ -9,6 +9,7 @@ import hashlib
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
+from functools import partial
 from itertools import count, pairwise
 from typing import Final
 
@@ -17,6 +18,7 @@ from quorate.kernel import Malformed, marks
 from quorate.kernel.errors import (
     OUTAGE_CODES,
     Conflict,
+    DiskFull,
     HistoryCollected,
     OperationError,
     Overloaded,
@@ -355,7 +357,7 @@ class Clients:
                 return [await (self._flush if args[0] == b"FLUSHDB" else self._listing.run)(args)]
             return await self._transact(calls, owner)
         except Exception as cause:  # noqa: BLE001  (the callers must get replies)
-            if isinstance(cause, (TooLarge, HistoryCollected, Refused)) and len(calls) > 1:
+            if isinstance(cause, (TooLarge, HistoryCollected, Refused, DiskFull)) and len(calls) > 1:
                 return [reply for call in calls for reply in await self._replies([call], owner)]
             return [_to_reply(cause)] * len(calls)
 
@@ -374,7 +376,9 @@ class Clients:
                     since, compared, (replies, writes) = await self.read_and_run(calls, is_shared=is_shared)
                     if not writes:
                         return replies
-                    if time := await self._maybe_commit(compared, since, writes, claim.owner):
+                    if time := await self._maybe_commit(
+                        Commit(gateway.new_id(), since, compared, writes, claim.owner), calls
+                    ):
                         return [call.dated(reply, time) for call, reply in zip(calls, replies, strict=True)]
                 if self._shared.now() > deadline:
                     break
@@ -435,9 +439,10 @@ class Clients:
         _check_rows(writes, range_calls.ROW_BYTES_MAX - self._missing_bytes - KEY_BYTES_MAX)
         return replies, writes
 
-    async def _maybe_commit(self, keys: Keys, since: int, writes: dict[bytes, bytes | None], owner: bytes) -> int:
+    async def _maybe_commit(self, commit: Commit, calls: Sequence[range_calls.Call]) -> int:
         """Return the commit time, or 0 after a conflict."""
-        outcome = await self.indexer.commit(Commit(self.gateway.new_id(), since, keys, writes, owner))
+        is_cleanup = not any(call.needs_space for call in calls)
+        outcome = await self.indexer.commit(commit, partial(self.gateway.commit, is_cleanup=is_cleanup))
         if outcome.kind == "forgotten":
             raise TimedOut("the outcome of the request is no longer known; it may have been executed")
         return outcome.time

@@ -41,7 +41,7 @@ from quorate.server.ranges.exchange import Ask, Changes, Follow, Question, Queue
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.replica import RangeReplica
 from quorate.server.space import majority_short
-from quorate.store import ReplyError, decisions
+from quorate.store import ReplyError, cleanups, decisions, range_calls
 
 _DELAY_S_MIN: Final = 0.002
 _DELAY_S_MAX: Final = 0.1
@@ -298,10 +298,10 @@ class Gateway:
 
         return await self._agree(keys, question)
 
-    async def commit(self, commit: Commit) -> Vote:
+    async def commit(self, commit: Commit, *, is_cleanup: bool = False) -> Vote:
         """Return the outcome of a transaction after one round of consensus. It may be repeated on any node."""
         keys = commit.keys
-        self._check_space(commit, keys)
+        self._check_space(commit, keys, is_cleanup=is_cleanup)
         coordinator = Coordinator(commit.id, keys, commit)
         try:
             needs_resolve = await self._round(coordinator)
@@ -317,10 +317,10 @@ class Gateway:
             await self._outlast(outcome.time, is_commit=True)
         return outcome
 
-    async def prepare(self, commit: Commit, group: int) -> tuple[Vote, Coordinator | None]:
+    async def prepare(self, commit: Commit, group: int, *, is_cleanup: bool = False) -> tuple[Vote, Coordinator | None]:
         """Prepare a part of a joint commit. If the vote has a time, call `finish` or `finish_in_doubt` next."""
         coordinator = Coordinator(commit.id, commit.keys, commit, group=group)
-        self._check_space(commit, coordinator.keys)
+        self._check_space(commit, coordinator.keys, is_cleanup=is_cleanup)
         try:
             await self._round(coordinator)
         except Unreachable:
@@ -434,12 +434,21 @@ class Gateway:
             marks.hit("ranges: commit wait")
             await asyncio.sleep(early_us / SECOND_US)
 
-    def _check_space(self, commit: Commit, keys: Keys) -> None:
-        context = self._shared.context
-        if context.space.is_any_short and any(commit.writes.values()):
-            for report in self._shared.directory.cover(keys) or ():
-                if 2 * sum(map(context.space.is_short_at, report.voters)) >= len(report.voters):
-                    raise DiskFull(majority_short(context.config.storage))
+    def _check_space(self, commit: Commit, keys: Keys, *, is_cleanup: bool = False) -> None:
+        """Raise DiskFull unless a commit fits, only deletes, or is a cleanup for which the reserve is enough."""
+        context, space = self._shared.context, self._shared.context.space
+        if not space.is_any_short:
+            return
+        groups = [report.voters for report in self._shared.directory.cover(keys) or ()]
+        short = [voters for voters in groups if 2 * sum(map(space.is_short_at, voters)) >= len(voters)]
+        garbage = range_calls.rows.GARBAGE_ROWS[0]  # such a row only orders the removal of pages
+        written = {key: value for key, value in commit.writes.items() if value and not key.startswith(garbage)}
+        if short and written:
+            is_cleanup = is_cleanup or cleanups.is_declared(
+                (key for key in commit.writes if key not in written), written
+            )
+            if not (is_cleanup and space.maybe_lend(sum(map(len, (*written, *written.values()))), short)):
+                raise DiskFull(majority_short(context.config.storage))
 
     async def _resolve(self, coordinator: Coordinator) -> None:
         with contextlib.suppress(Unreachable):  # the leaders of the ranges call `recover`

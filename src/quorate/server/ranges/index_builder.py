@@ -48,7 +48,8 @@ class IndexBuilder:
         else:
             return False
         keys = Keys([*compared, CATALOG, _CURSOR])
-        await gateway.commit(Commit(gateway.new_id(), read.at, keys, writes, catalog_version=catalog.version))
+        commit = Commit(gateway.new_id(), read.at, keys, writes, catalog_version=catalog.version)
+        await gateway.commit(commit, is_cleanup=not compared)  # only new entries need space
         return True
 
     def _after(self, catalog: Catalog) -> Catalog | None:

@@ -157,14 +157,15 @@ class JointCommit:
         except Conflict:  # it has found no strict snapshot
             return None
         part.commit = Commit(NO_ID, since, compared, writes, part.commit.owner)
+        part.is_cleanup = not any(call.needs_space for call in calls)
         return replies
 
     async def _prepare(self, unit: Unit) -> Vote:
-        gateway = unit.clients.gateway
+        gateway, is_cleanup = unit.clients.gateway, all(part.is_cleanup for part in unit.parts)
 
         async def prepare(commit: Commit) -> Vote:
             unit.commit = commit
-            vote, unit.coordinator = await gateway.prepare(commit, self._group)
+            vote, unit.coordinator = await gateway.prepare(commit, self._group, is_cleanup=is_cleanup)
             return vote
 
         try:

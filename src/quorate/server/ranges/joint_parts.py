@@ -41,6 +41,8 @@ class Part:
     call: range_calls.Call | None
     commit: Commit
     is_claimed: bool = False
+    # Whether its commands add no data.
+    is_cleanup: bool = False
     replies: list[Reply] = field(default_factory=list)
 
     @property

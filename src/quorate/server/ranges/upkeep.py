@@ -165,8 +165,13 @@ class Upkeep:
         is_small = (
             replica.size_bytes < replica.applied_bytes - self._swept_bytes and replica.id not in self._shared.awake
         )
+        # Otherwise each further delete would postpone the space of all earlier ones.
+        is_urgent = self._shared.context.space.is_short and self._swept_floor < min(
+            state.written_at, state.floor - self._shared.keyspace.history_s * SECOND_US // 4
+        )
         return (
             has_grown
+            or is_urgent
             or is_small
             or self._swept_epoch != state.epoch
             or self._swept_floor < state.written_at <= state.floor

@@ -153,6 +153,7 @@ class Bucket:
         async def remove(tx: Transaction) -> bool:
             if (stored := await tx.get(key, _Stored)) is not None:
                 self._chunks.retire(tx, stored.blob.encode(), stored.grace_s)
+                self._chunks.declare_cleanup(tx)
                 tx.delete(key)
             return stored is not None
 
@@ -197,9 +198,13 @@ class Bucket:
             if stored is not None:
                 yield stored.to_info(key.removeprefix(self._names).decode())
 
-    async def collect(self) -> int:
-        """Remove the unused chunks whose grace time is over, and return their number. Writers do this by themselves."""
-        return (await self._chunks.collect())[0]
+    async def collect(self, *, force: bool = False) -> int:
+        """Remove the unused chunks whose grace time is over, and return their number. Writers do this by themselves.
+
+        Args:
+            force: End the grace time of deleted objects now, although their readers then get Refused.
+        """
+        return (await self._chunks.collect(is_forced=force))[0]
 
 
 class Upload:

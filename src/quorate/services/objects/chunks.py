@@ -28,6 +28,7 @@ from typing import Final, TypeAlias
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import Corrupt, Denied, DiskFull, QuorateError, Refused
+from quorate.store import cleanups
 
 log = logging.getLogger("quorate.objects")
 
@@ -100,6 +101,10 @@ class Chunks:
         tx.put(self._key(b"mark", blob), b"")
         tx.put(self.lease_key(blob), OLD, ttl=grace_s)
 
+    def declare_cleanup(self, tx: Transaction) -> None:
+        """Allow a transaction that leads to the removal of chunks even if the disks are short of space."""
+        tx.delete(cleanups.marker(self.prefix))
+
     # Reading
 
     async def read(self, blob: bytes, index: int, what: str) -> bytes | None:
@@ -123,7 +128,7 @@ class Chunks:
 
     # Collecting
 
-    async def collect(self) -> tuple[int, bool]:
+    async def collect(self, *, is_forced: bool = False) -> tuple[int, bool]:
         """Remove the blobs whose leases have ended. Return the number of removed chunks, and whether marks remain."""
         marks, start, removed_count, has_marks = self._key(b"mark", b""), b"", 0, False
         while page := [item async for item in self.db.scan(marks, start=start, limit=_MARK_PAGE_COUNT)]:
@@ -131,7 +136,9 @@ class Chunks:
             leases = await self.db.get_many(map(self.lease_key, blobs))
             owned: dict[bytes, list[bytes]] = {}
             for blob, mark, lease in zip(blobs, page, leases, strict=True):
-                if lease is None and not mark.value:
+                if is_ended := is_forced and lease == OLD and not mark.value:  # a deleted blob never gets a name again
+                    await self.db.delete(self.lease_key(blob))
+                if is_ended or (lease is None and not mark.value):
                     removed_count += await self._release(blob)
                     continue
                 has_marks = True
@@ -148,6 +155,7 @@ class Chunks:
         used = await self._used_by(owner)
 
         async def decide(tx: Transaction) -> None:
+            self.declare_cleanup(tx)
             for blob in blobs:
                 if await tx.get_many([self._key(b"mark", blob), self.lease_key(blob)]) != [owner, None]:
                     continue
@@ -177,6 +185,7 @@ class Chunks:
                     tx.delete(self._key(b"count", digest))
                     tx.delete(self._key(b"chunk", digest))
                     unused_count += 1
+            self.declare_cleanup(tx)
             for key in rows:
                 tx.delete(key)
             if is_last := len(rows) < _RELEASED_ROW_COUNT:

@@ -99,8 +99,9 @@ class Collector:
                 note = encode(ReaderNote(self._pages.wall_ms(), min(slow, default=0)))
                 self._has_note = bool(slow)
                 with contextlib.suppress(QuorateError):
-                    write = Write(puts={self._note_key: note}) if slow else Write(deletes=[self._note_key])
-                    await self._pages.keys.write(write)
+                    # As a cleanup, because pages are also replaced while the disks are short of space.
+                    write = Write(puts={self._note_key: note}, deletes=[self._pages.layout.cleanup])
+                    await self._pages.keys.write(write if slow else Write(deletes=[self._note_key]))
 
     async def collect(self, keep_s: float) -> bool:
         """Remove what was replaced or abandoned more than `keep_s` ago. Return whether records are left."""

@@ -14,6 +14,7 @@ from typing import Final
 from quorate.kernel import marks, seconds
 from quorate.kernel.errors import Conflict, IndefiniteError, QuorateError, TimedOut
 from quorate.sql.databases.changes import ZEROS, Changes
+from quorate.sql.databases.free_pages import is_shrinking, without_freed_pages
 from quorate.sql.databases.keys import PASSING, RETRY_S, Step, Unexpected, Write, repeated, span_of
 from quorate.sql.databases.layout import (
     FANOUT,
@@ -53,7 +54,9 @@ class Commit:
         self.write = Write({pages.layout.head: base.stamp})
         self._pages = pages
         self._base = base
-        self._changes = changes
+        self._changes = without_freed_pages(base, changes)
+        if is_shrinking(base, changes, partial(pages.cached, base)):
+            self.write.deletes.append(pages.layout.cleanup)
         self._sequence = base.sequence + 1
         # What the next part will contain.
         self._added: dict[bytes, bytes] = {}
@@ -135,7 +138,7 @@ class Commit:
         marks.hit("sql: a commit staged pages")
         await self._require_base(is_in_doubt=False)
         pages, part = self._pages, len(self.write.expected)
-        write = Write({pages.layout.head: self._base.stamp}, self._part(part))
+        write = Write({pages.layout.head: self._base.stamp}, self._part(part), self.write.deletes)
         await repeated(pages.db, partial(pages.keys.write, write))
         self.write.expected[pages.layout.record(self._sequence, self._changes.tag, part)] = FORMAT
 

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from quorate.kernel import marks
-from quorate.kernel.errors import Conflict, Stopped
+from quorate.kernel.errors import Conflict, DiskFull, Stopped
 from quorate.sql.databases.changes import Changes, View
 from quorate.sql.databases.commits import Commit, is_committed
 from quorate.sql.databases.keys import Step, Unexpected
@@ -30,6 +30,7 @@ _TURN_NS_MAX: Final = 150_000_000
 _ROUND_NS: Final = 1_500_000_000
 # A client gives up the turn if its next transaction does not begin within half of the time of a commit, or this time.
 _PAUSE_NS_MIN: Final = 3_000_000
+_SHORT_NS: Final = 10_000_000_000
 _SHARING_COUNT_MAX: Final = 32
 # What passing a turn directly takes of its time.
 _PASS_NS: Final = 500_000
@@ -96,6 +97,8 @@ class Writers:
         self._turn_ns = _TURN_NS_MIN
         # The time that the last commit took, up to a limit.
         self._commit_ns = 0
+        # Until then the disks count as short of space. A refused INSERT must not take a DELETE with it.
+        self._short_until_ns = 0
         # The current version while the client has the turn, and the commits that will follow it.
         self._head = Head()
         self._batches: deque[_Batch] = deque()
@@ -296,7 +299,7 @@ class Writers:
             self._check(ticket)
             changes.tag = self._pages.new_tag()
             # A step can be refused, as by a full queue. That must not fail other transactions.
-            may_share = changes.is_small and not steps
+            may_share = changes.is_small and not steps and self._now() >= self._short_until_ns
             batch = self._batches[-1] if self._batches else None
             if may_share and batch is not None and batch.is_open and len(batch.members) < _SHARING_COUNT_MAX:
                 marks.hit("sql: transactions shared a commit")
@@ -337,6 +340,8 @@ class Writers:
         self._rest()
 
     def _fail(self, error: Exception) -> None:
+        if isinstance(error, DiskFull):
+            self._short_until_ns = self._now() + _SHORT_NS
         self._failure_count += 1
         self._drop_turn()
         while self._batches:
