@@ -26,9 +26,13 @@ demo: $(STAMP)
 test: $(STAMP)
 	@$(BIN)/python -m pytest -n auto -q --dist worksteal --repeat-real
 
+# `make acceptance` and `make soak` continue where they stopped: [ONLY="tests/sim tests/unit"] [MINUTES=30] [FRESH=1] [STATUS=1]
+PIECES = $(if $(ONLY),--only $(ONLY)) $(if $(MINUTES),--minutes $(MINUTES)) \
+  $(if $(filter-out 0,$(FRESH)),--fresh) $(if $(filter-out 0,$(STATUS)),--status)
+
 # The complete test suites of other projects; `make test` runs their short parts.
 acceptance: $(STAMP)
-	@$(BIN)/python -m pytest -q -m "soak or not soak" -o faulthandler_timeout=0 tests/acceptance
+	@$(BIN)/python -m tests.pieces acceptance $(PIECES)
 
 quick: $(STAMP)
 	@$(BIN)/python -m pytest -n auto -q -m "not slow"
@@ -91,7 +95,4 @@ sim: $(STAMP)
 HOURS ?= 1
 soak: $(STAMP)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris==3.0.0
-	@$(BIN)/quorate sim --seeds 0 --hours $(HOURS) --level all --turns --first $$(date +%s)
-	@$(BIN)/python -m pytest -q -m "soak or not soak" -o faulthandler_timeout=0 tests/broken tests/checkers tests/fuzz tests/property \
-	  tests/releases tests/sim tests/unit tests/contract/foreign tests/contract/test_etcd_against_etcd.py \
-	  tests/contract/test_django.py tests/contract/test_gateway.py tests/contract/test_hostile_load.py tests/contract/test_worker_command.py
+	@$(BIN)/python -m tests.pieces soak --hours $(HOURS) $(PIECES)
