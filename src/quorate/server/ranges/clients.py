@@ -324,6 +324,8 @@ class Clients:
     async def _run_local(self, call: range_calls.Call, caller: Caller) -> None:
         try:
             (reply,), _expired = await self.run_calls([call], await self.gateway.get_local(sorted(set(call.keys))))
+        except HistoryCollected:  # the copy is older than the history of its pages
+            (reply,) = await self._replies([call])
         except Exception as cause:  # noqa: BLE001  (the caller must get a reply)
             reply = _to_reply(cause)
         self._answer(caller, reply)
@@ -395,6 +397,17 @@ class Clients:
 
         Calls of several clients must not fail because of each other. They raise a definite error, to be divided.
         """
+        try:
+            return await self._read_and_run(calls, is_shared=is_shared)
+        except HistoryCollected:
+            # The time of an idle range stands still, and the range with the pages of a collection may no longer have
+            # history that old. A read at the present time makes the idle range advance.
+            await self.gateway.get(Get(sorted({key for call in calls for key in call.keys}), self.gateway.clock.now()))
+            return await self._read_and_run(calls, is_shared=is_shared)
+
+    async def _read_and_run(
+        self, calls: Sequence[range_calls.Call], *, is_shared: bool
+    ) -> tuple[int, Keys, range_calls.Outcome]:
         is_mixed = is_shared and any(call.keys != calls[0].keys for call in calls)
         try:
             async with asyncio.timeout(self._shared.election_timeout / 1e9 if is_mixed else None):
