@@ -13,6 +13,8 @@ from quorate.cli.output import echo
 from quorate.kernel.errors import IndefiniteError, Unreachable
 
 ASK_TIMEOUT_S = 10.0
+# Two releases report the same version. The newest format that they support tells them apart.
+_RELEASES = {("0.2.0", 2): "0.2.0+08a2ed9", ("0.2.0", 3): "0.2.0+b6904740"}
 
 members = typer.Typer(help="Show the members of a cluster, add one, remove one.", invoke_without_command=True)
 
@@ -37,7 +39,7 @@ def up(
 
 @for_clients
 def status(access: Access) -> None:
-    """Show role, term, leader, indexes and peers of each given node (exit status 1: a node does not answer)."""
+    """Show role, leader, indexes, peers, version and format of each given node (exit status 1: one does not answer)."""
     console = Console()
     table = Table("node", "role", "term", "leader", "commit", "applied", "keys", "peers", box=None, pad_edge=False)
     silent: list[str] = []
@@ -73,14 +75,16 @@ def status(access: Access) -> None:
 
 
 def _versions(infos: list[dict[str, Any]]) -> str:
-    """Return the releases of the nodes and the format of the cluster. Version 0.1.0 reports neither."""
-    nodes: dict[str, list[str]] = {}
+    """Return a line for each pair of release and format, with its nodes. Version 0.1.0 reports neither."""
+    nodes: dict[tuple[str, str], list[str]] = {}
     for info in infos:
-        nodes.setdefault(info.get("version", "0.1.0"), []).append(str(info["node"]))
-    versions = ", ".join(f"{version} (node {' '.join(ids)})" for version, ids in sorted(nodes.items()))
-    current = max(info.get("format", 1) for info in infos)
-    is_open = any(info.get("format_max", 1) > current and info["role"] not in ("witness", "edge") for info in infos)
-    return f"version {versions}; format {current}{', the upgrade is not finalized' if is_open else ''}"
+        version, current, newest = info.get("version", "0.1.0"), info.get("format", 1), info.get("format_max", 1)
+        state = f"format {current}{', the upgrade is not finalized' if newest > current else ''}"
+        if info["role"] in ("witness", "edge"):  # they apply no entries, so their own format never rises
+            state = f"supports format {newest}"
+        nodes.setdefault((_RELEASES.get((version, newest), version), state), []).append(str(info["node"]))
+    lines = (f"version {version} (node {' '.join(ids)}); {state}" for (version, state), ids in sorted(nodes.items()))
+    return "\n".join(lines)
 
 
 _KEYSPACE_COUNTERS = ("keys", "reads", "writes", "failed", "hints", "topology_version")
