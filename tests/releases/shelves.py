@@ -20,7 +20,7 @@ class Shelves:
                 client.sadd("set", *numbers)
                 client.hset("hash", mapping={number: -number for number in numbers})
                 client.zadd("board", {str(number): -number for number in numbers})
-                client.expire("board", 10**9, nx=True)
+                client.expireat("board", 4_102_444_800, nx=True)  # in 2100
         with self.connect(0) as client, client.pipeline(transaction=False) as pipeline:
             if not self.count:
                 pipeline.xgroup_create("stream", "readers", mkstream=True)

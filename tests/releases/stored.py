@@ -15,14 +15,16 @@ import json
 import logging
 import multiprocessing
 import os
+import random
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -58,7 +60,7 @@ class Site:
     db: Any
     phase: str
     port: int
-    notes: dict[str, int]  # numbers that the store chose
+    notes: dict[str, Any]  # what the store chose
     is_restored: bool = False
 
 
@@ -381,7 +383,7 @@ def toml(value: object) -> str:
     return json.dumps(value)
 
 
-def write_configs(directory: Path, count: int) -> None:
+def write_configs(directory: Path, count: int, keyspaces: dict[str, Any] = KEYSPACES) -> None:
     """Write files that `quorate up` then uses. They hold no path, and take their ports from the environment."""
     directory.mkdir(parents=True)
     nodes, host = range(1, count + 1), "127.0.0.1:${env:STORED_PORTS}"
@@ -394,7 +396,7 @@ def write_configs(directory: Path, count: int) -> None:
             "redis": {other: f"{host}0{other}" for other in nodes},
             "peers": {other: f"{host}1{other}" for other in nodes},
             "timing": {"election_timeout_ms": 1500, "request_timeout_ms": 30_000},
-            "keyspaces": KEYSPACES,
+            "keyspaces": keyspaces,
         }
         (directory / f"node-{node}.toml").write_text("".join(f"{k} = {toml(v)}\n" for k, v in settings.items()))
 
@@ -417,6 +419,16 @@ def cluster(count: int, directory: Path) -> Iterator[subprocess.Popen[bytes]]:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
+
+
+def free_hundred() -> int:
+    """Return the first of 100 ports of which those in use here are free, below the ports of clients."""
+    for port in random.SystemRandom().sample(range(20_000, 32_000, 100), 120):
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            for offset in range(51):
+                stack.enter_context(socket.create_server(("127.0.0.1", port + offset)))
+            return port
+    raise AssertionError("no ports are free")
 
 
 def url_of(port: int, *nodes: int) -> str:
@@ -488,39 +500,52 @@ class Verifier:
         except Exception as cause:
             self.fail(f"{name}: {cause!r:.500}")
 
-    def check(self, name: str, db: Any, kinds: Kinds) -> None:
+    def check(self, name: str, db: Any, kinds: Iterable[Callable[[Site], Checks]]) -> None:
         for phase in PHASES:
             writer = "embedded" if name == "embedded" else "cluster"
             notes = json.loads((self.root / f"{writer}-{phase}.json").read_text())
-            for check_kind in kinds.values():
-                with self.attempt(f"{name}, {phase}, {check_kind.__name__}"), deadline(45):
-                    for what, found, expected in check_kind(Site(db, phase, self.port, notes, name == "restored")):
-                        if found == expected:
-                            self.passed += 1
-                        else:
-                            self.fail(f"{name}, {phase}, {what}: {found!r:.100}, not {expected!r:.100}")
+            for check_kind in kinds:
+                site = Site(db, phase, self.port, notes, name == "restored")
+                self.count(f"{name}, {phase}, {check_kind.__name__}", check_kind(site))
+
+    def count(self, name: str, checks: Iterable[tuple[str, object, object]]) -> None:
+        with self.attempt(name), deadline(80):
+            for what, found, expected in checks:
+                if found == expected:
+                    self.passed += 1
+                else:
+                    self.fail(f"{name}, {what}: {difference(repr(found), repr(expected))}")
+
+    def report(self) -> int:
+        print(f"{self.passed} checks passed, {self.failed} failed")
+        return 1 if self.failed else 0
 
     def check_all(self) -> None:
         with self.attempt("embedded"), quorate.sync.open(self.root / "embedded", keyspaces=KEYSPACES) as db:
-            self.check("embedded", db, EMBEDDED)
+            self.check("embedded", db, EMBEDDED.values())
         with self.attempt("cluster"), cluster(3, self.root / "cluster"):
             for node in (3, 2, 1):
                 with quorate.sync.connect(url_of(self.port, node), timeout=40) as db:
-                    self.check(f"node {node}", db, CLUSTER if node == 1 else {write_values: check_values})
+                    self.check(f"node {node}", db, CLUSTER.values() if node == 1 else [check_values])
         restored = self.root / "restored"
         with self.attempt("restored"):
             write_configs(restored / "data", 1)
             run("backup", "restore", self.root / "backup", "--config", restored / "data" / "node-1.toml")
             with cluster(1, restored), quorate.sync.connect(url_of(self.port, 1), timeout=40) as db:
-                self.check("restored", db, CLUSTER)
+                self.check("restored", db, CLUSTER.values())
+
+
+def difference(found: str, expected: str) -> str:
+    """Show two texts from shortly before their first difference."""
+    start = max(0, len(os.path.commonprefix([found, expected])) - 40)  # noqa: RUF071
+    return f"{'…' * bool(start)}{found[start : start + 120]}, not {'…' * bool(start)}{expected[start : start + 120]}"
 
 
 def verify(source: Path, port: int) -> int:
     with tempfile.TemporaryDirectory() as scratch:
         verifier = Verifier(Path(shutil.copytree(source, Path(scratch) / "copy")), port)
         verifier.check_all()
-    print(f"{verifier.passed} checks passed, {verifier.failed} failed")
-    return 1 if verifier.failed else 0
+    return verifier.report()
 
 
 def main() -> int:

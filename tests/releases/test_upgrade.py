@@ -5,12 +5,16 @@ import contextlib
 import itertools
 import json
 import random
+import re
 import signal
+import sqlite3
 import sys
 
 import pytest
 
 import quorate
+import quorate.sql
+import quorate.sync
 from quorate.check import Event, History, check
 from quorate.client import Rollout
 from quorate.kernel import FORMAT, seconds
@@ -18,8 +22,9 @@ from quorate.kernel.errors import DefiniteError, OperationError, Refused
 from quorate.lab.processes import Children
 from quorate.runtime import free_address
 from quorate.services import step, workflow
+from tests.releases import invoices
 from tests.releases.shelves import Shelves
-from tests.releases.trees import ROOT, SECOND, environment_of, run_python, source_tree
+from tests.releases.trees import ROOT, SECOND, THIRD, environment_of, run_python, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 # Few trailing entries, so that a restarted node needs a snapshot of the other version.
@@ -29,8 +34,10 @@ group_count = 2
 storage = { checkpoint_entry_count = 30, trailing_entry_count = 5 }
 timing = { election_timeout_ms = 1000, heartbeat_interval_ms = 200 }
 keyspaces.shop = { database = 5, placement = { by = "range", split_at = ["r1"] } }
+keyspaces.books = { placement = { by = "range" } }
 keyspaces.carts = { replication = { by = "leaderless" } }
 """
+RELEASES = {1: "0.1.0", 2: "0.2.0+08a2ed9", 3: "0.2.0+b6904740"}
 SCRIPT = b"return redis.call('APPEND', KEYS[1], math.random(9) .. redis.pcall('QUORATE.FORMAT').err:len())"
 
 
@@ -49,6 +56,7 @@ class Cluster:
         self.old_format = old_format
         self.directory, self.children, self.events, self.is_done = directory, Children(), [], False
         self.peers, self.redis = ({node: free_address() for node in (1, 2, 3, 4)} for _ in range(2))
+        self.url, self.writers = f"quorate://{self.redis[1]},{self.redis[2]},{self.redis[3]}", []
 
     def start(self, node, tree):
         """Kill a node if it runs, and start it from a source tree."""
@@ -60,6 +68,39 @@ class Cluster:
         self.children.send(node, signal.SIGKILL)
         command = [sys.executable, "-m", "quorate", "serve", "--config", str(path)]
         self.children.start(node, command, log=path.with_suffix(".log"), environment=environment_of(tree))
+
+    def start_writer(self, writer, tree):
+        """Start a program that writes SQL and objects with the client of a source tree."""
+        command = [sys.executable, invoices.__file__, self.url, writer]
+        self.children.start(writer, command, log=self.directory / f"{writer}.log", environment=environment_of(tree))
+        self.writers.append(writer)
+
+    def invoices_of(self, writer):
+        output = (self.directory / f"{writer}.log").read_text()
+        assert "Traceback" not in output, output
+        return re.findall(r"added (\S+)\n", output)
+
+    async def require_all_invoices(self):
+        for writer in self.writers:
+            self.children.send(writer, signal.SIGTERM)
+        await until(lambda: not any(map(self.children.is_running, self.writers)))
+        names = [name for writer in self.writers for name in self.invoices_of(writer)]
+        await asyncio.to_thread(invoices.require_exactly, self.url, names)
+
+    def require_objects_but_no_sql(self, node):
+        with quorate.sync.connect(f"quorate://{self.redis[node]}", timeout=60) as db:
+            db.objects("early").put(name := f"{node}-0", invoices.scan_of(name))
+            assert db.objects("early").get(name) == invoices.scan_of(name)
+            with (
+                pytest.raises(sqlite3.OperationalError, match="format 3" if node == 1 else "unknown command"),
+                contextlib.closing(quorate.sql.open(db, "books")) as sql,
+            ):
+                sql.execute(invoices.TABLE)
+
+    async def versions(self):
+        at = self.url.removeprefix("quorate://")
+        output = await asyncio.to_thread(run_python, ROOT, "-m", "quorate", "status", f"--at={at}")
+        return [line for line in output.decode().splitlines() if line.startswith("version ")]
 
     def record(self, kind, **fields):
         self.events.append(Event(index=len(self.events), type=kind, **fields))
@@ -83,7 +124,8 @@ class Cluster:
 
     async def serve(self):
         """Wait until clients have made progress."""
-        start = len(self.events)
+        start, counts = len(self.events), {writer: len(self.invoices_of(writer)) for writer in self.writers}
+        await until(lambda: all(len(self.invoices_of(writer)) > count for writer, count in counts.items()))
         await until(lambda: sum(event.type == "ok" for event in self.events[start:]) >= 20)
 
     async def require_equal_replicas(self, db):
@@ -147,10 +189,22 @@ async def roll(cluster, rollout, db, tree, *nodes):
 async def require_refusal_to_finalize(cluster, db):
     with pytest.raises(Refused, match=f"does not support format {FORMAT}"):
         await db.executor.ask_node(cluster.redis[1], [b"QUORATE.FINALIZE"])
+    assert await cluster.versions() == [
+        f"version {RELEASES[cluster.old_format]} (node 2 3); format {cluster.old_format}",
+        f"version {quorate.__version__} (node 1); format {cluster.old_format}, the upgrade is not finalized",
+    ]
+    if cluster.old_format < 3:
+        for node in (1, 2):
+            await asyncio.to_thread(cluster.require_objects_but_no_sql, node)
 
 
 async def finalize(cluster, rollout, previous):
     assert await rollout.finalize() == FORMAT
+    assert await cluster.versions() == [f"version {quorate.__version__} (node 1 2 3); format {FORMAT}"]
+    if cluster.old_format < 3:
+        async with quorate.connect(cluster.url, timeout=60) as db:
+            assert await db.objects("early").get("2-0") == invoices.scan_of("2-0")
+        cluster.start_writer("new", ROOT)
     await cluster.serve()
     cluster.start(3, previous)
     await until(lambda: not cluster.children.is_running(3))
@@ -192,7 +246,9 @@ async def roll_often(cluster, rollout, db, previous):
 @pytest.mark.parametrize(
     ("commit", "old_format", "change_versions"),
     [
+        (THIRD, 3, roll_once),
         (SECOND, 2, roll_once),
+        pytest.param(THIRD, 3, roll_often, marks=pytest.mark.soak),
         pytest.param(SECOND, 2, roll_often, marks=pytest.mark.soak),
         pytest.param("a3a98a9", 1, roll_often, marks=pytest.mark.soak),  # the last commit with format 1
     ],
@@ -207,6 +263,9 @@ def test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills(commit, old_f
             for node in (1, 2, 3):
                 cluster.start(node, previous)
                 tasks.create_task(cluster.load(node))
+            if old_format >= 3:
+                cluster.start_writer("old", previous)
+                cluster.start_writer("new", ROOT)
             await cluster.serve()
             await db.keyspace("carts").put("cart", "old")
             await asyncio.to_thread(shelves.fill, 700)
@@ -221,6 +280,7 @@ def test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills(commit, old_f
             await cluster.serve()
             await cluster.require_equal_replicas(db)
             assert await db.keyspace("carts").get("cart") == b"old"
+            await cluster.require_all_invoices()
             cluster.is_done = True
 
     cluster, previous = Cluster(tmp_path, old_format), source_tree(commit, tmp_path / commit)

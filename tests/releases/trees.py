@@ -9,7 +9,7 @@ from quorate.lab.processes.programs import NotInstalled, program
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
-FIRST, SECOND = "cf03c0e", "08a2ed9"
+FIRST, SECOND, THIRD = "cf03c0e", "08a2ed9", "b690474"
 
 
 def source_tree(commit, directory):
