@@ -162,7 +162,9 @@ def resume(
     workflow: Name,
     run_id: RunId,
     access: Access,
-    skip: Annotated[bool, typer.Option("--skip", help="Do not repeat the undo step that failed.")] = False,
+    skip: Annotated[
+        bool, typer.Option("--skip", help="Skip the undo step that failed, or accept other arguments.")
+    ] = False,
 ) -> None:
     """Continue a paused run."""
     with _connect(access) as db:

@@ -28,6 +28,8 @@ import msgspec
 from quorate.kernel.errors import UsageError
 from quorate.services.values import Span, check_integer, check_name, check_type, decode, to_seconds
 from quorate.services.workflows import arguments
+from quorate.services.workflows.argument_digests import digest_of
+from quorate.services.workflows.code_digests import code_digest
 from quorate.services.workflows.history import Event, Paused, to_data
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.observers import Observer, check_observers
@@ -145,7 +147,7 @@ class Step(_Definition, Generic[P, T]):
             self.undo._check_arguments(*args, **options)
             current().require(self.undo._check_result_type)
         current().require(self._check_result_type)
-        return current().start(Call(self, arguments.copied(args, options)))
+        return current().start(Call(self, arguments.copied(args, options)), digest_of(*args, options))
 
 
 class _StepDecorator(Protocol):
@@ -201,6 +203,10 @@ class Workflow(_Definition, Generic[T, P]):
         self.observers = check_observers(observers)
         self.timeout_s = None if timeout is None else to_seconds(timeout, "timeout", least=0.001)
 
+    @functools.cached_property
+    def _code_digest(self) -> str:
+        return code_digest(self.function)
+
     def __class_getitem__(cls, types: Any) -> Any:
         # Release 08a2ed9 has Workflow[Result, First, Second] in place of Workflow[Result, [First, Second]].
         result, *rest = types if isinstance(types, tuple) else (types,)
@@ -210,7 +216,7 @@ class Workflow(_Definition, Generic[T, P]):
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Operation[T]:
         """Start the workflow as a child of the calling one. It is a run with its own history and undo steps."""
         current().require(self._check_result_type)
-        return current().start(Child(self), data=self._encode_in_run(args, kwargs))
+        return current().start(Child(self), digest_of(*args, kwargs), data=self._encode_in_run(args, kwargs))
 
     def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> "BoundWorkflow[T]":
         """Return the workflow with its arguments, for `db.start`. They cannot clash with options such as `id`."""
@@ -370,7 +376,8 @@ def continue_as_new(*args: object, **kwargs: object) -> NoReturn:
 
 def branch(function: Callable[[*Args], Awaitable[T]], *args: *Args, name: str = "branch") -> Operation[T]:
     """Run an `async def` concurrently with the caller, as part of the same run."""
-    return current().start(Branch("branch", check_name(name, "name"), lambda: function(*args)))
+    digest = digest_of(*args, is_copy=False) if args else ""
+    return current().start(Branch("branch", check_name(name, "name"), lambda: function(*args)), digest)
 
 
 async def first(*operations: Operation[T]) -> Operation[T]:

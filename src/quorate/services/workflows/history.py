@@ -100,6 +100,8 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     at: float = 0.0
     # Of a wait for a signal: the longest time between two heartbeats.
     heartbeat_s: float | None = None
+    # Of the start of a step, child or branch; see `replay_check`. Empty if release b6904740 or an earlier one wrote it.
+    fingerprint: str = ""
 
     def __str__(self) -> str:
         text = " ".join(filter(None, (self.kind, self.path, self.name and repr(self.name), self.type)))

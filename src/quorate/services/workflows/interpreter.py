@@ -32,6 +32,7 @@ from quorate.services.workflows.history import (
 )
 from quorate.services.workflows.isolation import use_of_asyncio, without_event_loop
 from quorate.services.workflows.operations import Branch, Call, Condition, Continued, Operation, Update, Wait, _current
+from quorate.services.workflows.replay_check import OTHER_ARGUMENTS, ReplayCheck
 
 if TYPE_CHECKING:
     from quorate.services.workflows.definitions import AnyWorkflow, Step
@@ -57,6 +58,8 @@ class Interpreter:
     ) -> None:
         self.workflow = workflow
         self.history = list(history)
+        self._code_digest = workflow._code_digest  # before the code runs and can change its global variables
+        self._check = ReplayCheck(self.history)
         self._is_silent = is_silent
         self.is_replaying = is_silent or len(history) > 1
         self.queries: dict[str, Callable[..., Any]] = {}
@@ -105,6 +108,7 @@ class Interpreter:
     def extend(self, events: Sequence[Event]) -> None:
         """Add events that another worker has stored. `replay` must follow."""
         self.history += events
+        self._check.note_acceptance(len(self.history) - len(events))
         self._kept_count = len(self.history)
         self.is_replaying = True
 
@@ -255,8 +259,9 @@ class Interpreter:
 
     # Calls of the workflow's code
 
-    def start(self, operation: Operation[T_co], **fields: Any) -> Operation[T_co]:
-        """Start an operation in the current branch. The fields go into its first event."""
+    def start(self, operation: Operation[T_co], digest: str = "", **fields: Any) -> Operation[T_co]:
+        """Start an operation in the current branch. The digest of its arguments and the fields go into its event."""
+        fields["fingerprint"] = digest and f"{self._code_digest}:{digest}"
         if self._branch.is_done:
             raise Failed("Cancelled", "this branch was abandoned")
         if self._is_full():
@@ -351,10 +356,13 @@ class Interpreter:
         if self.defect:
             return
         old = self._next_recorded()
-        if old is None:
-            self.history.append(event)
-        elif (old.type, old.path, old.kind, old.name) != (event.type, event.path, event.kind, event.name):
+        if old and (old.type, old.path, old.kind, old.name) != (event.type, event.path, event.kind, event.name):
             self._report("Mismatch", f"event {self._cursor + 1} is: {old}; the code produces: {event}")
+        elif event.fingerprint and (problem := self._check.problem(event, self._cursor)):
+            self._report(OTHER_ARGUMENTS, problem)
+            return
+        elif old is None:
+            self.history.append(event)
         self.history_bytes += len(self.history[self._cursor].data)
         self._cursor += 1
 

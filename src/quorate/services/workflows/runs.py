@@ -34,6 +34,7 @@ from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.live import replay
 from quorate.services.workflows.missing_workers import reason_of
 from quorate.services.workflows.records import Records, Start, to_events
+from quorate.services.workflows.replay_check import ACCEPTED, OTHER_ARGUMENTS
 from quorate.services.workflows.restart import Cut, restart
 
 T = TypeVar("T")
@@ -293,13 +294,17 @@ class Run(Generic[T]):
         """Continue a paused run. Raise Refused if it is not paused.
 
         Args:
-            skip: Do not repeat the undo step that failed, because a person has done its work.
+            skip: Do not repeat the undo step that failed, because a person has done its work. After the error
+                OtherArguments: use the recorded results, although their calls had other arguments.
         """
 
         async def wake(tx: Transaction) -> None:
             info = await self._read(tx, "paused")
             self._records.save(tx, msgspec.structs.replace(info, status="running", error=None), info)
-            self._records.post(tx, self.id, Event("resumed", data=to_data(skip, "skip")))
+            accepts = skip and info.error is not None and info.error.type == OTHER_ARGUMENTS
+            if accepts:
+                self._records.append(tx, self.id, ACCEPTED)
+            self._records.post(tx, self.id, Event("resumed", data=to_data(skip and not accepts, "skip")))
 
         await self._db.run(wake)
 

@@ -19,6 +19,7 @@ from quorate.services.workflows.live import LiveRun, LiveRuns
 from quorate.services.workflows.missing_workers import ChildWarnings
 from quorate.services.workflows.records import Message, Records, Start, Wake, log
 from quorate.services.workflows.repair import Sweep, adopt
+from quorate.services.workflows.replay_check import OTHER_ARGUMENTS
 from quorate.services.workflows.runs import check_workflow
 
 # A worker that has jobs checks a page of the index this often.
@@ -120,7 +121,8 @@ class _Runner:
         records, run_id = self._records, info.address.id
         interpreter, is_kept = run.interpreter, False
         try:
-            if interpreter.defect and not interpreter.is_defect_new and job.attempt <= _RETURN_COUNT_MAX:
+            may_fit_others = interpreter.defect and interpreter.defect.type != OTHER_ARGUMENTS
+            if may_fit_others and not interpreter.is_defect_new and job.attempt <= _RETURN_COUNT_MAX:
                 raise Paused(f"leaving run {run_id!r} to a worker with other code: {interpreter.defect}")
             activation = Activation(records, job, info, run, is_stopping=lambda: not self.worker.concurrency)
             if new is not None:

@@ -1,0 +1,132 @@
+"""A digest of the arguments of a call. Equal values have the same one in every process, whatever its hash seed.
+
+A step takes any object that can be copied, so JSON does not do. Neither does pickle, which depends on the order of sets
+and on which objects are shared.
+"""
+
+import contextlib
+import copyreg
+import enum
+import functools
+import hashlib
+import types
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any, Final
+
+from quorate.payloads import shape_of
+
+# Deeper parts are not compared. This also ends cycles, in a way that does not depend on where they are entered.
+_DEPTH_MAX: Final = 40
+_VALUE_MODULES: Final = ("datetime", "decimal", "fractions", "ipaddress", "pathlib", "uuid", "zoneinfo")
+
+
+def hash_texts(texts: Iterable[str]) -> str:
+    """Return 64 bits, in hexadecimal, for texts that contain no zero character."""
+    return hashlib.blake2b("\0".join(texts).encode(errors="surrogatepass"), digest_size=8).hexdigest()
+
+
+def scalar_text(value: object) -> str | None:
+    """Return the text of a value that has no parts, otherwise None."""
+    if value is None or type(value) in (str, bytes):
+        return repr(value)
+    if isinstance(value, enum.Enum):
+        return f"{type(value).__name__}.{value.name or value.value}"
+    if isinstance(value, int):
+        return hex(value)
+    if isinstance(value, float):
+        return hex(int(value)) if value.is_integer() else value.hex()
+    if isinstance(value, Decimal) and value.is_finite():
+        digits = "".join(map(str, value.as_tuple().digits)).rstrip("0")
+        return f"{'-' * (value < 0)}{digits}e{value.adjusted()}" if value else "0x0"
+    if isinstance(value, datetime) and value.utcoffset() is not None:
+        return str(value - datetime.fromtimestamp(0, UTC))
+    return repr(value) if type(value).__module__.partition(".")[0] in _VALUE_MODULES else None
+
+
+def digest_of(*values: object, is_copy: bool = True) -> str:
+    """Return the digest of some values.
+
+    Args:
+        values: The arguments.
+        is_copy: False if they may include shared objects, such as a connection. Then only their data counts.
+    """
+    return _Walk().text(values, _DEPTH_MAX, is_copy=is_copy)
+
+
+class _Walk:
+    def __init__(self) -> None:
+        # The value is kept, so that no other one gets its id.
+        self._seen: dict[tuple[int, int, bool], tuple[str, object]] = {}
+
+    def text(self, value: object, depth: int, *, is_copy: bool) -> str:
+        if (text := scalar_text(value)) is not None or not depth:
+            return text or ""
+        if (key := (id(value), depth, is_copy)) not in self._seen:
+            try:
+                label, parts = _split(value, is_copy=is_copy)
+            except Exception:  # noqa: BLE001  (an object that hides its state must not fail the run)
+                label, parts = type(value).__name__, []
+            is_copy = is_copy and not isinstance(value, types.FunctionType)
+            texts = [self.text(part, depth - 1, is_copy=is_copy) for part in parts]
+            self._seen[key] = hash_texts([label, *(sorted(texts) if label == "{}" else texts)]), value
+        return self._seen[key][0]
+
+
+def _split(value: Any, *, is_copy: bool) -> tuple[str, Iterable[object]]:
+    """Return a label and the parts of a value. The label "{}" says that their order does not count."""
+    cls = type(value)
+    if isinstance(value, list | tuple):
+        return cls.__name__, value
+    if isinstance(value, Mapping):
+        return "ordered" if isinstance(value, OrderedDict) else "{}", list(value.items())
+    if isinstance(value, AbstractSet):
+        return "{}", list(value)
+    if isinstance(value, types.FunctionType):
+        return value.__qualname__, [value.__defaults__, *captured_by(value).values()]
+    if isinstance(value, type) or "__wrapped__" in getattr(value, "__dict__", ()):  # also steps and workflows
+        return value.__qualname__, []
+    form = shape_of(cls).form
+    is_handle = cls.__eq__ is object.__eq__ and hasattr(cls, "__deepcopy__")
+    if is_handle or not (is_copy or form in {"record", "model"}):
+        return cls.__name__, []
+    if form == "model":
+        return cls.__name__, [value.model_extra, *(getattr(value, name, None) for name in cls.model_fields)]
+    return cls.__name__, _compared_attributes(value) or _copied_state(value)
+
+
+def captured_by(function: types.FunctionType) -> dict[str, object]:
+    """Return the variables of enclosing functions that a function uses."""
+    found = {}
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with contextlib.suppress(ValueError):  # it has no value yet
+            found[name] = cell.cell_contents
+    return found
+
+
+def _compared_attributes(value: object) -> list[object]:
+    """Return the attributes that `__eq__` names; none if it may also reach others."""
+    cls = type(value)
+    names = [name for name in getattr(getattr(cls.__eq__, "__code__", None), "co_names", ()) if name != "__class__"]
+    for name in names:
+        member = getattr(cls, name, None)
+        is_computed = hasattr(member, "__get__") and not isinstance(member, types.MemberDescriptorType)
+        if is_computed or name in {"vars", "getattr", "super", "__dict__"}:
+            return []
+    return [getattr(value, name) for name in names if hasattr(value, name)]
+
+
+def _copied_state(value: object) -> list[object]:
+    """Return what `copy` makes a new object from, without cached properties."""
+    cls, parts = type(value), list[object]()
+    reduced = copyreg.dispatch_table[cls](value) if cls in copyreg.dispatch_table else value.__reduce_ex__(4)
+    for part in [reduced] if isinstance(reduced, str) else reduced[1:]:
+        if isinstance(part, dict):
+            cached = {name for name in part if isinstance(getattr(cls, str(name), None), functools.cached_property)}
+            parts.append({name: one for name, one in part.items() if name not in cached})
+        else:
+            parts.append(list(part) if isinstance(part, Iterator) else part)
+    return parts
