@@ -15,9 +15,10 @@ from quorate.client.executor import Consistency, Executor
 from quorate.client.items import Item, Versioned, items_in, to_bounds
 from quorate.client.keyspace import Keyspace, to_ttl_ms
 from quorate.client.locks import Held, Keeper, Lock, check_held
+from quorate.client.origins import Origins
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.transaction import Transaction, read_each, to_command
-from quorate.client.values import Key, Value, check_limit, encode_value, to_bytes, to_names, value_reader
+from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.client.watch import Watch
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import (
@@ -63,6 +64,8 @@ class Database:
     def __init__(self, executor: Executor, on_close: Callable[[], Awaitable[None]] | None = None) -> None:
         self.executor = executor
         self._ranges: dict[str, RangeKeyspace] = {}
+        self._origins = Origins()
+        self._keyspace_origins: dict[str, Origins] = {}
         self._on_close = on_close
         self._is_closed = False
         self._tasks: dict[asyncio.Task[Any], None] = {}
@@ -105,7 +108,7 @@ class Database:
         self, key: Key, kind: Any = None, *, consistency: Consistency = "linearizable"
     ) -> Versioned[Any]:
         """Return the value and the version of a key; see `get`."""
-        name, read = to_bytes(key), value_reader(kind)
+        name, read = to_bytes(key), self._origins.reader(kind)
         value, version = await self.executor.read([b"QUORATE.GET", name], consistency)
         return Versioned(read(name, value), version)
 
@@ -114,7 +117,7 @@ class Database:
         self, keys: Iterable[Key], kind: Any = None, *, consistency: Consistency = "linearizable"
     ) -> list[Any]:
         """Return the values of several keys; see `get`. Those of one keyspace and group come from one state."""
-        names, read = to_names(keys), value_reader(kind)
+        names, read = to_names(keys), self._origins.reader(kind)
         try:
             values = await self.executor.read([b"MGET", *names], consistency) if names else []
         except Refused:  # they are in several keyspaces or groups
@@ -143,7 +146,8 @@ class Database:
             ttl: Time until the key expires; None for never.
             while_held: Write only while this client holds a lock; otherwise raise Fenced.
         """
-        args = [b"QUORATE.PUT", to_bytes(key), encode_value(value)]
+        await self._origins.refresh(name := to_bytes(key), value, self.get)
+        args = [b"QUORATE.PUT", name, self._origins.encode(name, value)]
         if if_version is not None:
             args += [b"VERSION", str(if_version).encode()]
         if ttl is not None:
@@ -164,7 +168,9 @@ class Database:
         args = [b"QUORATE.DELETE", to_bytes(key)]
         if if_version is not None:
             args += [b"VERSION", str(if_version).encode()]
-        return bool(await self.executor.write(args))
+        has_existed = bool(await self.executor.write(args))
+        self._origins.forget(args[1])
+        return has_existed
 
     async def increment(self, key: Key, by: int = 1) -> int:
         """Add to an integer (0 if absent); return the sum."""
@@ -191,7 +197,7 @@ class Database:
             limit: At most this many keys.
         """
         check_limit(limit)
-        read, yielded_count = value_reader(kind), 0
+        read, yielded_count = self._origins.reader(kind), 0
         async for item in items_in(self.executor, *to_bounds(prefix, start, end), limit):
             yield item if kind is None else item._replace(value=read(item.key, item.value))
             yielded_count += 1
@@ -236,7 +242,9 @@ class Database:
 
     def keyspace(self, name: str) -> Keyspace:
         """Return a keyspace by its name. If the cluster does not declare it, the first call on it fails."""
-        return Keyspace(self.executor, name)
+        keyspace = Keyspace(self.executor, name)
+        keyspace._origins = self._keyspace_origins.setdefault(name, keyspace._origins)
+        return keyspace
 
     def audit(self) -> AuditLog:
         """Return the log of a cluster with `audit = true`."""

@@ -6,8 +6,9 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 from quorate.client import signatures
 from quorate.client.executor import Executor
 from quorate.client.items import Siblings
+from quorate.client.origins import Origins
 from quorate.client.session_tokens import TOKENS_MAX, Guarantees, SessionMarks
-from quorate.client.values import Key, Value, encode_value, to_bytes, to_names, value_reader
+from quorate.client.values import Key, Value, to_bytes, to_names
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, Overloaded, UsageError
 
@@ -55,6 +56,7 @@ class Keyspace:
     def __init__(self, executor: Executor, name: str) -> None:
         self.name = name
         self._executor = executor
+        self._origins = Origins()
         self._described: Described | None = None
 
     # -- strings --------
@@ -65,13 +67,13 @@ class Keyspace:
 
         The value is bytes, or has the type `kind`.
         """
-        name, read = to_bytes(key), value_reader(kind)
+        name, read = to_bytes(key), self._origins.reader(kind)
         return read(name, await self._ask([b"GET", name], level))
 
     @signatures.get_many
     async def get_many(self, keys: Iterable[Key], kind: Any = None, *, level: Level = "") -> list[Any]:
         """Return the values of several keys, which are read one after another; see `get`."""
-        read = value_reader(kind)
+        read = self._origins.reader(kind)
         return [read(name, await self._ask([b"GET", name], level)) for name in to_names(keys)]
 
     async def put(self, key: Key, value: Value, *, level: Level = "", token: bytes = b"") -> None:
@@ -83,22 +85,28 @@ class Keyspace:
             level: Number of copies that must have it on disk; empty for the declared level.
             token: Token of the values to replace. With siblings, all other values are kept.
         """
-        await self._do([b"SET", to_bytes(key), encode_value(value)], level, token)
+        await self._do([b"SET", to_bytes(key), self._origins.encode(to_bytes(key), value)], level, token)
 
     async def delete(self, key: Key, *, level: Level = "", token: bytes = b"") -> bool:
         """Delete a key of any type; return whether the nearest copy had it."""
+        self._origins.forget(to_bytes(key))
         return bool(await self._do([b"DEL", to_bytes(key)], level, token))
 
     @signatures.siblings
     async def siblings(self, key: Key, kind: Any = None, *, level: Level = "") -> Siblings[Any]:
         """Return all concurrent values of a key; see `get`."""
-        name, read = to_bytes(key), value_reader(kind)
+        name, read = to_bytes(key), self._origins.reader(kind)
         token, values = await self._ask([b"QUORATE.SIBLINGS", name], level)
         return Siblings([read(name, value) for value in values], token)
 
     async def resolve(self, key: Key, token: bytes, value: Value | None, *, level: Level = "") -> int:
         """Replace the values that a token covers with one value, or delete them; return how many values remain."""
-        args = [b"QUORATE.RESOLVE", to_bytes(key), token, *([encode_value(value)] if value is not None else [])]
+        args = [
+            b"QUORATE.RESOLVE",
+            to_bytes(key),
+            token,
+            *([self._origins.encode(to_bytes(key), value)] if value is not None else []),
+        ]
         return int(await self._do(args, level, token))
 
     # -- counters --------

@@ -12,12 +12,13 @@ from quorate.client.executor import Consistency, Executor
 from quorate.client.items import items_in, to_bounds
 from quorate.client.keyspace import to_ttl_ms
 from quorate.client.locks import Held, check_held
+from quorate.client.origins import Origins
 from quorate.client.participants import Participant
 from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.ranges.transaction import RangeTransaction
-from quorate.client.values import Key, Value, check_limit, encode_value, to_bytes, to_names, value_reader
+from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict, Refused, TooLarge, UsageError, WrongType
 from quorate.protocols.transactions import KEY_COUNT_MAX
@@ -74,6 +75,7 @@ class Transaction:
         self._executor = executor
         self._watches: dict[bytes, int] = {}
         self._values: dict[bytes, bytes | None] = {}
+        self._origins = Origins(db._origins if db is not None else Origins())
         self._scans: list[_Scanned] = []
         self._commands: list[Command] = []
         self._holds = [while_held.hold] if while_held is not None else []
@@ -105,7 +107,7 @@ class Transaction:
     async def get_many(self, keys: Iterable[Key], kind: Any = None, *, lock: bool = False) -> list[Any]:
         """Return the values of several keys; see `get`."""
         del lock
-        names, read = to_names(keys), value_reader(kind)
+        names, read = to_names(keys), self._origins.reader(kind)
         missing = [name for name in dict.fromkeys(names) if name not in self._values]
         found = await read_each(self._executor, missing, "linearizable")
         for name, (value, version) in zip(missing, found, strict=True):
@@ -126,7 +128,7 @@ class Transaction:
         The commit fails if a key was added, changed or removed in the part that was read.
         """
         check_limit(limit)
-        read, (first, last), yielded_count = value_reader(kind), to_bounds(prefix, start, end), 0
+        read, (first, last), yielded_count = self._origins.reader(kind), to_bounds(prefix, start, end), 0
         if end in {"", b""} or b"" < last <= first:
             return
         self._scans.append(scanned := _Scanned(first))
@@ -178,7 +180,7 @@ class Transaction:
 
     def put(self, key: Key, value: Value, *, ttl: TimeSpan | None = None) -> None:
         """Set a key when the transaction is applied. It expires after `ttl`; without `ttl`, never."""
-        name, data = to_bytes(key), encode_value(value)
+        data = self._origins.encode(name := to_bytes(key), value)
         self._add([b"SET", name, data] if ttl is None else [b"SET", name, data, b"PX", b"%d" % to_ttl_ms(ttl)])
         self._values[name] = data
 
@@ -187,6 +189,7 @@ class Transaction:
         name = to_bytes(key)
         self._add([b"DEL", name])
         self._values[name] = None
+        self._origins.forget(name)
 
     def execute(self, *args: Key | int) -> None:
         """Run any Redis command when the transaction is applied. `get` does not see its effect.

@@ -2,8 +2,10 @@
 
 import contextlib
 from collections.abc import Iterator
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
+from quorate.kernel.errors import UsageError
+from quorate.payloads.attachments import Attachments
 from quorate.payloads.marks import MARK, dump, parse, tag_of
 from quorate.payloads.reader import Reader
 from quorate.payloads.shapes import shape_of
@@ -13,13 +15,16 @@ _Place: TypeAlias = tuple[str | int, ...]
 
 
 class _Owner(NamedTuple):
-    """An object that was stored with more than this version reads."""
+    """An object, and what it was stored with beyond what this version reads."""
 
     value: object
     known: dict[str, Any]
     unknown: dict[str, Any]
     # The names of its class and its bases, if this version does not have that class.
     names: list[str] | None
+
+
+_attached: Final = Attachments[_Owner]()
 
 
 class UnknownFields:
@@ -37,15 +42,34 @@ class UnknownFields:
             self._collect(value, parse(written), parse(stored), ())
 
     def __bool__(self) -> bool:
-        return bool(self._owners)
+        return any(owner.unknown or owner.names for owner in self._owners.values())
+
+    def attach(self) -> None:
+        """Keep the fields with their objects, so that every `add_to` finds them, also in another value."""
+        for owner in self._owners.values():
+            if owner.unknown or owner.names:
+                _attached.set(owner.value, owner._replace(value=None, known={}))
+
+    @staticmethod
+    def is_attached(value: object) -> bool:
+        """Return whether this object has fields from `attach`."""
+        return _attached.get(value) is not None
+
+    @staticmethod
+    def is_any_attached() -> bool:
+        """Return whether any object may have fields from `attach`."""
+        return bool(_attached)
 
     def _collect(self, value: object, written: Any, stored: Any, place: _Place) -> None:
         (own_names, written), (names, stored) = _unwrap(written), _unwrap(stored)
-        if isinstance(written, dict) and isinstance(stored, dict):
-            unknown = {key: part for key, part in stored.items() if key not in written}
+        if _is_object(value, written) and _is_object(value, stored):
+            known = _by_name(written)
+            # A mapping drops no key, but may spell one differently, as it does a UUID in capitals.
+            is_respelled = isinstance(value, dict) and len(stored) == len(written)
+            unknown = {key: part for key, part in _by_name(stored).items() if key not in known and not is_respelled}
             names = names if names and len(names) > len(own_names or "1") else None
-            if unknown or names:
-                self._owners[place] = _Owner(value, written, unknown, names)
+            # Also without such fields, so that it is not taken for the heir of a similar object that was removed.
+            self._owners[place] = _Owner(value, known, unknown, names)
         if type(written) is type(stored):
             # The order of a set differs between processes.
             others = {step: holder[key] for step, _, holder, key in _parts(value, stored, written)}
@@ -58,11 +82,13 @@ class UnknownFields:
         top = [parse(written)]
         objects = list(_objects(value, top, 0, ()))
         owners = {id(owner.value): owner for owner in self._owners.values()}
-        heirs = self._find_heirs([(part, _unwrap(holder[key])[1], place) for part, holder, key, place in objects])
+        heirs = self._find_heirs(
+            [(part, _by_name(_unwrap(holder[key])[1]), place) for part, holder, key, place in objects]
+        )
         for part, holder, key, place in objects:
-            if owner := owners.get(id(part)) or heirs.get(place):
+            if owner := owners.get(id(part)) or _attached.get(part) or heirs.get(place):
                 names, tree = _unwrap(holder[key])
-                tree |= {name: field for name, field in owner.unknown.items() if name not in tree}
+                _extend(part, tree, owner.unknown)
                 if names := owner.names or names:
                     holder[key] = [MARK, "type", names, tree]
         return dump(top[0])
@@ -93,6 +119,27 @@ class UnknownFields:
         return heirs
 
 
+def _is_object(value: object, tree: Any) -> bool:
+    """Return whether a tree has the fields of a value. A Struct may store them as an array."""
+    return isinstance(tree, dict) or (isinstance(tree, list) and hasattr(value, "__struct_fields__"))
+
+
+def _by_name(tree: Any) -> dict[str, Any]:
+    return tree if isinstance(tree, dict) else {str(index): part for index, part in enumerate(tree)}
+
+
+def _extend(value: object, tree: Any, fields: dict[str, Any]) -> None:
+    for name, field in fields.items():
+        if isinstance(tree, dict):
+            tree.setdefault(name, field)
+        elif int(name) > len(tree):
+            raise UsageError(
+                f"this {type(value).__name__} cannot keep the fields of another version; remove omit_defaults"
+            )
+        elif int(name) == len(tree):
+            tree.append(field)
+
+
 def _clues(place: _Place, tree: dict[str, Any]) -> list[object]:
     around = tuple(step if isinstance(step, str) else 0 for step in place)
     return [(around, key, dump(part)) for key, part in tree.items()]
@@ -105,7 +152,7 @@ def _unwrap(tree: Any) -> tuple[list[str] | None, Any]:
 def _objects(value: object, holder: Any, key: Any, place: _Place) -> Iterator[tuple[object, Any, Any, _Place]]:
     """Yield each part of a value that is written as a JSON object, with the container and key of its tree."""
     _, tree = _unwrap(holder[key])
-    if isinstance(tree, dict):
+    if _is_object(value, tree):
         yield value, holder, key, place
     for step, part, inner, inner_key in _parts(value, tree, tree):
         yield from _objects(part, inner, inner_key, (*place, step))
@@ -124,6 +171,11 @@ def _parts(value: Any, tree: Any, written: Any) -> Iterator[tuple[str | int, obj
         for field in shape_of(type(value)).fields:
             if (key := next((key for key in field.keys if key in tree), None)) is not None:
                 yield field.name, getattr(value, field.name, None), tree, key
+    elif _is_object(value, tree):
+        indexes = range(value.__struct_config__.tag is not None, len(tree))
+        yield from (
+            (name, getattr(value, name), tree, at) for name, at in zip(value.__struct_fields__, indexes, strict=False)
+        )
     elif isinstance(value, list | tuple) and isinstance(tree, list):
         yield from ((index, part, tree, index) for index, part in enumerate(value[: len(tree)]))
     elif isinstance(value, set | frozenset) and isinstance(tree, list):

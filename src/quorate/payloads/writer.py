@@ -3,12 +3,13 @@
 import contextlib
 import copy
 import enum
+import functools
 import marshal
 import re
 import types
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, NewType
 from uuid import UUID
 
 import msgspec
@@ -22,6 +23,9 @@ from quorate.payloads.shapes import UNKNOWN, Shape, field_names, is_record, shap
 PAYLOAD_BYTES_MAX: Final = 1 << 20
 
 _UNKNOWN: Final = shape_of(UNKNOWN)
+# In place of a missing annotation. The receiver may have one, so each object is written as its own class describes it.
+_Unannotated = NewType("_Unannotated", object)
+_UNANNOTATED: Final = shape_of(_Unannotated)
 _UNMARKED: Final = frozenset({str, bool, types.NoneType})
 _SHORT: Final = 1 << 64
 _KEYS: Final = (str, int, float, bytes, date, time, timedelta, Decimal, UUID, enum.Enum)
@@ -45,7 +49,7 @@ def encode(value: object, what: str, kind: Any = UNKNOWN, *, is_limited: bool = 
         if kind is UNKNOWN and type(value) in _UNMARKED:
             data = dump(value)
         else:
-            shape = _UNKNOWN if kind is UNKNOWN else shape_of(kind)
+            shape = _UNKNOWN if kind is UNKNOWN else _for_writing(shape_of(kind))
             data = _encode_plain(value, shape) or dump(_lower(value, shape))
     except (TypeError, ValueError, RecursionError) as cause:
         reason = str(cause).removeprefix("Encoding ").replace("is unsupported", "are not supported")
@@ -55,12 +59,26 @@ def encode(value: object, what: str, kind: Any = UNKNOWN, *, is_limited: bool = 
     return data
 
 
+@functools.lru_cache(maxsize=4096)
+def _for_writing(shape: Shape) -> Shape:
+    """Treat Any, `dict` and the like as no annotation. Not in a field, whose receiver has the same type."""
+    if not shape.is_plain or any(one.form in {"record", "model"} or hasattr(one.cls, "_fields") for one in shape.reach):
+        return shape
+    return _UNANNOTATED if _has_open_parts(shape) else shape
+
+
+def _has_open_parts(shape: Shape) -> bool:
+    return any(one.form == "any" or (one.form in {"list", "dict"} and not one.args) for one in shape.reach)
+
+
 def _encode_plain(value: object, shape: Shape) -> bytes | None:
     """Return the JSON of a value if a quick search shows that it needs no mark."""
     if shape is not _UNKNOWN and (not shape.is_plain or shape.has_subclasses()):
         return None
     try:
         data = dump(value)
+        if shape is _UNANNOTATED and b"{" in data:
+            marshal.dumps(value)  # type: ignore[arg-type]  # raises ValueError unless all objects are dicts
         # msgspec writes infinity and NaN as null.
         is_doubtful = b"null" in data and _find_non_finite(_pack(value))
         if _find_time(data):  # marshal raises ValueError unless all of them are only text
@@ -79,6 +97,8 @@ def _lower(value: Any, shape: Shape) -> Any:
         return value
     if cls in (int, float):
         return scalar_mark(value) or value
+    if shape is _UNANNOTATED and shape_of(cls).form in {"record", "model"}:
+        return _lower_unannotated(value)
     if shape.form not in {"union", "record", "model"}:
         return _lower_content(value, shape)
     bases, members = _find_members(value, shape)
@@ -89,6 +109,20 @@ def _lower(value: Any, shape: Shape) -> Any:
     if is_subclass or (len(members) < len(shape.members) and _needs_names(shape)):
         return [MARK, "type", [name_of(base) for base in (bases if is_subclass else bases[-1:])], tree]
     return tree
+
+
+def _lower_unannotated(value: object) -> Any:
+    """Name the class of an object if a receiver could ask for one of its bases."""
+    shape, names = _describe_class(shape_of(type(value)))
+    tree = _lower_content(value, shape)
+    return [MARK, "type", names, tree] if len(names) > 1 else tree
+
+
+@functools.lru_cache(maxsize=4096)
+def _describe_class(shape: Shape) -> tuple[Shape, list[str]]:
+    bases = [base for base in shape.cls.__mro__ if shape_of(base).form in {"record", "model"}]
+    names = [name for name in map(name_of, bases) if not name.startswith(("pydantic.", "msgspec."))]
+    return shape if _is_readable(shape.cls) and not _has_open_parts(shape) else _UNANNOTATED, names
 
 
 def _needs_names(union: Shape) -> bool:
@@ -128,7 +162,7 @@ def _lower_content(value: Any, shape: Shape) -> Any:
         return _lower_record(value, shape)
     if hasattr(value, "model_dump") and not isinstance(value, type):
         return _lower_model(value)
-    if isinstance(value, datetime | time) and shape.form == "any" and shape is not _UNKNOWN:
+    if isinstance(value, datetime | time) and shape.form == "any" and shape not in (_UNKNOWN, _UNANNOTATED):
         return value  # it is read as text
     return scalar_mark(value) or value
 

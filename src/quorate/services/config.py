@@ -10,7 +10,7 @@ import msgspec
 
 from quorate.client import Database, back_off
 from quorate.kernel.errors import BadPayload, Conflict, OperationError, UsageError
-from quorate.payloads import shape_of
+from quorate.payloads import UnknownFields, shape_of
 from quorate.services.running import RETRY_S
 from quorate.services.telemetry import observe
 from quorate.services.values import check_name, decode, encode
@@ -72,7 +72,19 @@ class Config(Generic[T]):
         if unknown := sorted(fields.keys() - known.keys()):
             raise UsageError(f"the fields must be among {sorted(known)}, got {unknown}")
         changes = {known[name]: encode(value, name, shape.part(name).kind) for name, value in fields.items()}
-        await self._replace(lambda stored: stored | changes, if_version)
+
+        def replace(stored: dict[str, bytes]) -> dict[str, bytes]:
+            """Keep what other versions of the program have added inside the changed fields."""
+            merged = stored | changes
+            for name, value in fields.items():
+                key, kind = known[name], shape.part(name).kind
+                with contextlib.suppress(KeyError, BadPayload, UsageError):  # the stored field may be missing or wrong
+                    old = decode(stored[key], kind, name)
+                    if unknown := UnknownFields(old, written=encode(old, name, kind), stored=stored[key]):
+                        merged[key] = unknown.add_to(value, changes[key])
+            return merged
+
+        await self._replace(replace, if_version)
 
     async def edit(self, modify: Callable[[dict[str, Any]], object], *, if_version: int | None = None) -> None:
         """Modify the stored JSON object, which includes the fields of other versions of the program."""

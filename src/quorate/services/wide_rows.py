@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from quorate.client import Database, Moment, RangeTransaction, Value, value_reader
+from quorate.client import Database, Moment, RangeTransaction, Value
 from quorate.kernel.errors import UsageError
 from quorate.services.values import check_integer, check_name
 
@@ -93,8 +93,11 @@ class WideRows:
                 unwanted = keys
                 if value is not None:
                     own = max([tx.read_time, *(_time_of(key) + 1 for key in keys)]) if time is None else time
-                    tx.put(new := prefixes[column] + (_TIME_MAX - own).to_bytes(8), value)
+                    data = self.keyspace._channel.origins.encode(prefixes[column], value)
+                    tx.put(new := prefixes[column] + (_TIME_MAX - own).to_bytes(8), data)
                     unwanted = sorted({*keys, new})[self._families[column.partition(":")[0]] :]
+                else:
+                    self.keyspace._channel.origins.forget(prefixes[column])
                 for key in unwanted:
                     tx.delete(key)
 
@@ -142,12 +145,12 @@ class WideRows:
 
     async def _to_cells(self, pairs: AsyncIterator[tuple[bytes, Any]], kind: Any, versions: int) -> AsyncIterator[Cell]:
         check_integer(versions, "versions", 1)
-        read, last, count = value_reader(kind), b"", 0
+        read, last, count = self.keyspace._channel.origins.reader(kind), b"", 0
         async for key, value in pairs:
             last, count = key[:-9], count + 1 if key[:-9] == last else 1
             if count <= versions:
                 family, row, name = last.removeprefix(self._prefix).decode().split("\0")
-                yield Cell(row, f"{family}:{name}", _time_of(key), read(key, value))
+                yield Cell(row, f"{family}:{name}", _time_of(key), read(key[:-8] if count == 1 else key, value))
 
     async def delete(self, row: str, columns: str | None = None) -> None:
         """Delete a row, or only a "family" or "family:name" of it. Above 5,000 cells this takes several commits."""
@@ -158,6 +161,7 @@ class WideRows:
             for prefix in prefixes:
                 for key in await _keys_in(tx, prefix, left_count):
                     tx.delete(key)
+                    self.keyspace._channel.origins.forget(key[:-8])
                     left_count -= 1
                 if not left_count:
                     return False

@@ -145,3 +145,49 @@ def test_a_later_class_that_cannot_be_stored_pauses_the_run_before_the_step(monk
     monkeypatch.setitem(globals(), "Later", socket.socket)
     run(main)
     assert not calls
+
+
+@dataclasses.dataclass
+class Charge:
+    at: datetime
+
+
+@dataclasses.dataclass
+class Tipped(Charge):
+    tip: int
+
+
+def test_a_sender_without_annotations_keeps_what_the_receiver_asks_for():
+    value = [Tipped(PAID.at, 5)]
+
+    async def bare():
+        return value
+
+    async def typed() -> list[Charge]:
+        return []
+
+    def version(function):
+        @workflow(name="pay")
+        async def pay() -> list[list[Charge]]:
+            results = [await step(name="act")(function)(), await workflow(name="child")(function)()]
+            return [*results, await signal("go", list[Charge])]
+
+        return pay
+
+    async def main(db):
+        @(queue := db.queue("q", keep_results="1h")).worker()
+        async def handle(job):
+            return value
+
+        arrived = [await queue.result(await queue.put(1), list[Charge])]
+        for remember in (db.once("k"), db.cached("k", ttl=60)):
+            await remember(bare)()
+            arrived.append(await remember(typed)())
+        old, started = db.workflow_worker(version(bare), workflow(name="child")(bare)), await db.start(version(typed))
+        await asyncio.sleep(2)
+        await old.stop()
+        db.workflow_worker(version(typed))
+        await started.signal("go", value)
+        assert repr(arrived + await started) == repr([value] * 6)
+
+    run(main)

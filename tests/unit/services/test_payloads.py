@@ -123,7 +123,7 @@ def test_integers_of_any_length_arrive():
 
 def test_without_an_annotation_a_time_is_text_and_infinity_is_a_float():
     assert decode(encode([LATE, math.inf], "it"), Any, "it") == ["2026-10-25T02:30:00+01:00", math.inf]
-    assert encode(LATE, "it", Any) == msgspec.json.encode(LATE)
+    assert decode(encode(LATE, "it", Any), Any, "it") == "2026-10-25T02:30:00+01:00"
 
 
 def test_a_sender_without_the_annotation_is_understood_by_the_fields():
@@ -229,3 +229,23 @@ def test_an_unknown_subclass_keeps_its_name():
     value = decode(data, list[Paid], "it")
     written = encode(value, "it", list[Paid])
     assert UnknownFields(value, written=written, stored=data).add_to(value, written) == data
+
+
+@pytest.mark.parametrize("sender", [Any, object, dict, dict[str, Any], dict | None])
+def test_an_open_annotation_of_the_sender_loses_nothing(sender):
+    item = TypeVar("item")
+
+    @dataclasses.dataclass
+    class Envelope(Generic[item]):
+        content: item
+
+    class Pet(pydantic.BaseModel):
+        born: datetime
+
+    class Puppy(Pet):
+        pass
+
+    for value, kind in [(LATE, datetime), (Envelope(LATE), Envelope[datetime]), (Puppy(born=LATE), Pet)]:
+        data = encode({"it": value}, "it", sender)
+        assert repr(decode(data, dict[str, kind], "it")["it"]) == repr(value)
+        assert decode(data, sender, "it") == decode(encode({"it": value}, "it"), Any, "it")

@@ -8,9 +8,10 @@ from msgspec.structs import replace
 
 from quorate.client.executor import Executor
 from quorate.client.keyspace import to_ttl_ms
+from quorate.client.origins import Origins
 from quorate.client.ranges.bundles import Bundler
 from quorate.client.ranges.indexes import Indexer
-from quorate.client.values import Key, Value, check_limit, encode_value, to_bytes, to_names
+from quorate.client.values import Key, check_limit, to_bytes, to_names
 from quorate.kernel import TimeSpan, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, TooLarge, Unreachable, UsageError, WrongType
 from quorate.protocols.transactions import (
@@ -49,6 +50,7 @@ class Channel:
         self.isolation = ""
         self.has_commit_wait = False
         self.indexes: dict[str, tuple[str, str]] = {}
+        self.origins = Origins()
         self._bundler = Bundler(self._send)
         self.indexer = Indexer(self.ask, self.new_id)
         # The latest time in any response, so that later reads include it; and the last one, with its arrival.
@@ -121,12 +123,12 @@ class Channel:
         """Return an id, after `prepare`. It does not depend on the wall clock of this process."""
         return make_id(self.time, self.executor.rng.getrandbits(64))
 
-    def to_stored(self, value: Value, ttl: TimeSpan | None) -> bytes:
+    def to_stored(self, data: bytes, ttl: TimeSpan | None) -> bytes:
         """Return a string as it is stored, after `prepare`. The expiry uses the time of the keyspace."""
         if ttl is None:
-            return STRING + encode_value(value)
+            return STRING + data
         now_ms = self.time // 1_000 + (self.executor.env.clock.now() - self._heard_at) // 1_000_000
-        return EXPIRING + (now_ms + to_ttl_ms(ttl)).to_bytes(8) + STRING + encode_value(value)
+        return EXPIRING + (now_ms + to_ttl_ms(ttl)).to_bytes(8) + STRING + data
 
     async def pages(self, scan: Scan) -> AsyncIterator[Rows]:
         """Yield the pages of a scan, all at the time of the first one."""

@@ -15,7 +15,7 @@ from quorate.client.ranges.feed import Committed, earliest
 from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.pages import STORED_SPANS, check_pages, value_at
 from quorate.client.ranges.transaction import Isolation, RangeTransaction
-from quorate.client.values import Key, Value, value_reader
+from quorate.client.values import Key, Value
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import Conflict, TimedOut, UsageError
 from quorate.protocols.transactions import (
@@ -111,7 +111,7 @@ class RangeKeyspace:
         self, keys: Iterable[Key], kind: Any = None, *, as_of: Moment | None = None, staleness: TimeSpan = 0.0
     ) -> list[Any]:
         """Return the values of several keys from one snapshot; see `get`."""
-        names, at, read = to_keys(keys), to_time(as_of), value_reader(kind)
+        names, at, read = to_keys(keys), to_time(as_of), self._channel.origins.reader(kind)
         staleness_us = int(_checked_span(staleness, "staleness") * SECOND_US)
         if at and staleness_us:
             raise UsageError("give as_of or staleness, not both")
@@ -125,10 +125,13 @@ class RangeKeyspace:
         """Set a key; return the commit time. It expires after `ttl`; without `ttl`, never."""
         if ttl is not None:
             await self._channel.prepare()
-        return await self._write(to_key(key), self._channel.to_stored(value, ttl))
+        name, origins = to_key(key), self._channel.origins
+        await origins.refresh(name, value, self.get)
+        return await self._write(name, self._channel.to_stored(origins.encode(name, value), ttl))
 
     async def delete(self, key: Key) -> int:
         """Remove a key, if it exists; return the commit time."""
+        self._channel.origins.forget(to_key(key))
         return await self._write(to_key(key), None)
 
     async def _write(self, key: bytes, stored: bytes | None) -> int:
@@ -154,7 +157,7 @@ class RangeKeyspace:
         as_of: Moment | None = None,
     ) -> AsyncIterator[tuple[bytes, Any]]:
         """Yield keys and values in order, all as of one time (default: `now`); `end` is not included."""
-        read, yielded_count = value_reader(kind), 0
+        read, yielded_count = self._channel.origins.reader(kind), 0
         async for page in self._channel.pages(Scan(*to_span(prefix, start, end), to_time(as_of), page_size(limit))):
             for key, _time, value in page.rows:
                 yield key, read(key, to_value(key, value or b""))
@@ -201,7 +204,7 @@ class RangeKeyspace:
             as_of: The time of the snapshot. Default: `now`.
         """
         async with self.transaction(isolation="snapshot") as tx:
-            tx.read_time = to_time(as_of)
+            tx.read_time, tx._origins = to_time(as_of), self._channel.origins
             found: list[tuple[bytes, Any]]
             found = await tx.find(index, value, kind, low=low, high=high, prefix=prefix, limit=limit)
         return found

@@ -6,9 +6,10 @@ from collections.abc import AsyncIterator
 from typing import Any, Literal, TypeAlias
 
 from quorate.client import signatures
+from quorate.client.origins import Origins
 from quorate.client.ranges.channel import Channel, page_size, to_span, to_value
 from quorate.client.ranges.indexes import Catalog, Term, entry_of, entry_span, to_terms
-from quorate.client.values import Key, ValueReader, value_reader
+from quorate.client.values import Key, ValueReader
 from quorate.kernel.errors import Refused, TooLarge, UsageError
 from quorate.protocols.transactions import (
     CATALOG,
@@ -32,6 +33,7 @@ class RangeReads:
         # The time of its reads: microseconds since 1970; 0 until it is known.
         self.read_time = 0
         self._channel = channel
+        self._origins = Origins(channel.origins)
         self._stage: Literal["new", "open", "ended"] = "new"
         self._reads: set[bytes] = set()
         self._spans: list[Span] = []
@@ -65,7 +67,7 @@ class RangeReads:
         At the serializable levels, the commit fails if a key was added, changed or removed in the part that was read.
         """
         pages = self._pages(to_span(prefix, start, end), page_size(limit), self._writes)
-        return _rows_of(pages, limit, value_reader(kind))
+        return _rows_of(pages, limit, self._origins.reader(kind))
 
     async def _pages(
         self,
@@ -136,7 +138,7 @@ class RangeReads:
             pages = self._pages(span, row_count, own, where=(field, terms[0]))
         else:
             raise UsageError(f'the local index {index} finds only equal values; low and high need kind = "global"')
-        return [row async for row in _rows_of(pages, limit, value_reader(kind))]
+        return [row async for row in _rows_of(pages, limit, self._origins.reader(kind))]
 
     async def _indexed_pages(
         self, field: str, terms: tuple[bytes, bytes], span: Span, row_count: int

@@ -16,7 +16,7 @@ from quorate.client.locks import Held, check_held
 from quorate.client.participants import add_command
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, to_key, to_keys, to_value
 from quorate.client.ranges.reads import RangeReads
-from quorate.client.values import Key, Value, value_reader
+from quorate.client.values import Key, Value
 from quorate.kernel import TimeSpan, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, TimedOut, TooLarge, UsageError
 from quorate.protocols.transactions import (
@@ -165,7 +165,7 @@ class RangeTransaction(RangeReads):
     async def get_many(self, keys: Iterable[Key], kind: Any = None, *, lock: bool = False) -> list[Any]:
         """Return the values of several keys with one request; see `get`."""
         self._require_open()
-        names, read = to_keys(keys), value_reader(kind)
+        names, read = to_keys(keys), self._origins.reader(kind)
         found = {name: self._writes[name] for name in names if name in self._writes}
         if missing := set(names).difference(found):
             if lock:
@@ -177,7 +177,8 @@ class RangeTransaction(RangeReads):
         """Set a key when the transaction commits. It expires `ttl` after this call; without `ttl`, never."""
         self._require_open()
         is_early = ttl is not None and not self._channel.isolation
-        stored = self._writes[to_key(key)] = self._channel.to_stored(value, None if is_early else ttl)
+        data = self._origins.encode(to_key(key), value)
+        stored = self._writes[to_key(key)] = self._channel.to_stored(data, None if is_early else ttl)
         self._expiring.pop(to_key(key), None)
         if ttl is not None and is_early:
             self._expiring[to_key(key)] = (stored, to_ttl_ms(ttl) / 1_000)
@@ -191,6 +192,7 @@ class RangeTransaction(RangeReads):
         """Remove a key when the transaction commits."""
         self._require_open()
         self._writes[to_key(key)] = None
+        self._origins.forget(to_key(key))
 
     def execute(self, *args: Key | int) -> None:
         """Run any Redis command with the commit, as `Transaction.execute` does. Its keys have their prefixes."""

@@ -136,7 +136,7 @@ async def wait_for_result(queue: "Queue", job_id: int, kind: Any, timeout_s: flo
         raise JobFailed(error_type, message) if separator else JobFailed("WorkerLost", text)
     if found.result == NOT_RETURNED:
         raise Refused(f"{title} is done, but has no result, because its handler has committed job.tx itself")
-    return decode(result, kind, f"the result of {title}")
+    return decode(result, kind, f"the result of {title}", find_subclasses=True)
 
 
 async def _wait_for_end(queue: "Queue", job_id: int) -> messages.Found | None:

@@ -33,7 +33,7 @@ class Pulse:
     def beat(self, progress: object) -> None:
         """See `Attempt.heartbeat`."""
         if progress is not None:
-            data = encode(progress, "the progress of a step")
+            data = encode(progress, "the progress of a step", object)
             if len(data) > PROGRESS_BYTES_MAX:
                 raise TooLarge(f"progress may have at most {PROGRESS_BYTES_MAX:,} bytes as JSON, got {len(data):,}")
             self.progress = data

@@ -194,7 +194,7 @@ class Run(Generic[T]):
         event = Event(
             "signalled",
             name=check_name(name, "the name of a signal"),
-            data=to_data(None if error else value, "a signal"),
+            data=to_data(None if error else value, "a signal", Any),
             error=error,
             key="" if key is None else check_name(key, "key"),
         )
@@ -252,8 +252,8 @@ class Run(Generic[T]):
         check_type(kind, f"the result of {what}")
         timeout_s = None if timeout is None else to_seconds(timeout, "timeout")
         key = f"{self._db.executor.rng.getrandbits(128):032x}" if key is None else check_name(key, "key")
-        values = [to_data(value, f"an argument of {what}") for value in args]
-        named = {word: to_data(value, f"an argument of {what}") for word, value in kwargs.items()}
+        values = [to_data(value, f"an argument of {what}", Any) for value in args]
+        named = {word: to_data(value, f"an argument of {what}", Any) for word, value in kwargs.items()}
         data = to_data(arguments.pack(values, named), f"the arguments of {what}")
         request = Event("signalled", "", "update", name, data, key=key)
         address = (await self._read(None)).address
