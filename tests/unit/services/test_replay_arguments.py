@@ -121,6 +121,25 @@ def test_a_deployment_cannot_reorder_the_recorded_part_of_a_loop(items, pauses, 
     assert ("changed its order" in str(defect), history.count(b"fingerprint")) == (pauses, 2 if pauses else 4)
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "pauses"),
+    [
+        ("uuid.uuid4().hex", "uuid.uuid4().hex", True),
+        ("list(os.environ['ITEMS'])", "list(os.environ['ITEMS'])", True),
+        ("os.environ['ITEMS']", "os.environ['ITEMS']", False),
+        ("(640, 480)", "(480, 640)", False),
+    ],
+)
+def test_a_setting_is_deployed_but_a_constant_of_one_process_is_not(old, new, pauses, tmp_path, monkeypatch):
+    history = None
+    for expression, items in ((old, "ab"), (new, "ba")):
+        monkeypatch.setenv("ITEMS", items)
+        (path := tmp_path / items).write_text(source := f"import uuid\nVALUE = {expression}\n")
+        main = load("await act(VALUE)", "class Plan", f"__file__ = {str(path)!r}\n{source}class Plan")
+        history, defect = advance(main, history)
+    assert (defect is not None) == pauses
+
+
 def test_a_history_of_an_earlier_release_continues():
     history = '[{"type":"started","name":"main","data":[{}]},{"type":"started","path":"1","kind":"step","name":"act"}]'
     assert advance(load("await act(1)"), history)[1] is None

@@ -2,15 +2,20 @@
 
 It covers the function and what that names, at any depth: the application's functions and classes, constants and
 settings, and the versions of libraries. It leaves out the bodies of steps, comments, line numbers and paths, so that
-most deployments keep it. The order within a constant is left out too, because it may come from a set.
+most deployments keep it.
+
+The value of a constant may differ between processes without a deployment. So the order of its parts is left out, which
+may come from a set, and so is a value from a clock or a random source. The text of its assignment counts instead.
 """
 
+import ast
 import contextlib
 import dis
 import enum
 import functools
 import importlib
 import importlib.util
+import io
 import sys
 import types
 import typing
@@ -26,6 +31,10 @@ _DEPTH_MAX: Final = 8
 # The attributes through which decorators, descriptors and field definitions of libraries hold the application's code.
 _LINKS: Final = ("__wrapped__", "__func__", "fget", "func", "registry", "default", "default_factory", "factory")
 _CLASS_DATA: Final = ("__struct_defaults__", "__pydantic_fields__")
+_VOLATILE: Final = frozenset({
+    "random", "randint", "choice", "sample", "urandom", "token_hex", "token_urlsafe", "uuid1", "uuid4", "uuid7",
+    "now", "utcnow", "today", "time_ns", "monotonic", "getpid", "gethostname", "hash",
+})  # fmt: skip
 
 
 def code_digest(function: Callable[..., object]) -> str:
@@ -48,6 +57,31 @@ def _literal(value: object) -> str:
     if isinstance(value, frozenset):
         return repr(sorted(map(_literal, value)))
     return "code" if isinstance(value, types.CodeType) else repr(value)
+
+
+@functools.lru_cache(maxsize=256)
+def _assignments_in(path: str) -> dict[str, ast.expr]:
+    """Return the expressions that a module assigns to its variables; none if it has no source."""
+    found = {}
+    with contextlib.suppress(OSError, SyntaxError, ValueError), io.open_code(path) as file:
+        for statement in ast.parse(file.read()).body:
+            match statement:
+                case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, ast.expr() as value):
+                    found[name] = value
+    return found
+
+
+def _global(variables: dict[str, Any], name: str) -> object:
+    """Return what counts of a variable of a module."""
+    value = variables.get(name)
+    is_data = scalar_text(value) is not None or type(value) in (list, tuple, dict)
+    if not is_data or not (expression := _assignments_in(variables.get("__file__") or "").get(name)):
+        return value
+    calls = {ast.unparse(node) for node in ast.walk(expression) if isinstance(node, ast.Call)}
+    is_volatile = calls & {"time()", "time.time()"} or any(
+        _VOLATILE & {*call.split("(")[0].split(".")} for call in calls
+    )
+    return {ast.dump(expression): None if is_volatile else value}
 
 
 class _Reach:
@@ -96,7 +130,7 @@ class _Reach:
             steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
             for index, step in enumerate(steps):
                 if step.opname in {"LOAD_GLOBAL", "LOAD_NAME"} and not step.argval.startswith("__"):
-                    used[step.argval] = function.__globals__.get(step.argval)
+                    used[step.argval] = _global(function.__globals__, step.argval)
                 elif step.opname == "IMPORT_NAME" and ((level := steps[index - 2].argval) or self._is_own(step.argval)):
                     with contextlib.suppress(Exception):
                         module = importlib.__import__(
@@ -147,7 +181,7 @@ class _Reach:
             return cls.__name__, [(vars(value).get("args"), hasattr(cls, "result_type") and value.result_type)]
         if isinstance(value, types.ModuleType):
             if self._is_own(value.__name__):
-                return "module", [(name, vars(value)[name]) for name in names if name in vars(value)]
+                return "module", [(name, _global(vars(value), name)) for name in names if name in vars(value)]
             return self._library(value.__name__), []
         if isinstance(value, type | types.FunctionType):
             if not self._is_own(value.__module__):
