@@ -308,3 +308,14 @@ def test_services_are_granted_by_name(secured):
             for call in (hold("other"), db.queue("mail2").put(1), db.stream("other").append(1)):
                 with pytest.raises(Denied):
                     await call
+
+
+def test_the_last_administrator_cannot_be_removed(secured):
+    @secured()
+    async def _(site):
+        eve, users = await site.user("+@all"), site.live()[1].users
+        users.configure({name: user for name, user in users.configured.items() if name != "admin"})
+        for line in ("DELUSER eve", "SETUSER eve off", "SETUSER eve -@admin", "SETUSER eve resetpass"):
+            assert await eve(f"ACL {line}") == "ERR"
+            assert "no administrator would remain" in eve.error
+        assert await eve("ACL SETUSER ann on >secret +@all") == await eve("ACL SETUSER eve -@admin") == b"OK"

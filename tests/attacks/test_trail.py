@@ -4,6 +4,7 @@ import asyncio
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.doors.access import Trail, trail, verify_trail
 from quorate.kernel.errors import Corrupt, DiskFull
@@ -48,6 +49,7 @@ def test_events_survive_a_flood_a_full_disk_and_a_crash(secured, monkeypatch):
     async def _(site):
         eve = await site.user("+get")
         await asyncio.gather(*(eve(f"GET {number}") for number in range(100)), eve("AUTH eve guess"))
+        await asyncio.sleep(1)  # they are written in the background
         with monkeypatch.context() as patch:
             patch.setattr(Trail, "_write", fail)
             assert await site.admin("QUORATE.SNAPSHOT") == b"OK"
@@ -72,3 +74,15 @@ def test_events_survive_a_flood_a_full_disk_and_a_crash(secured, monkeypatch):
         ]
         assert [one["event"] for one in records] == expected
         assert (records[-3]["detail"], records[-3]["lost_count"]) == ("denied: 70", 1)
+
+
+def test_failed_logins_do_not_block_a_node_with_a_slow_disk(secured):
+    @secured(trail_key=KEY)
+    async def _(site):
+        disk, clock, stranger = site.hosts[0].disk, site.env.clock, await site.user("+get")
+        disk.policy = replace(disk.policy, stall_share=1.0)
+        began_at = clock.now()
+        assert [await stranger(f"AUTH {name} guess") for name in ("admin", "default")] == ["ERR"] * 2
+        assert clock.now() - began_at < disk.policy.stall
+        await asyncio.sleep(5)
+        assert files_of(site.live()[1].node.env)[0][1].count(b"failed login") == 2

@@ -43,10 +43,10 @@ async def meet(bed, *pipelines):
     asks = [await bed.redis() for _ in range(len(pipelines) + 1)]
     is_held, commit = True, Gateway.commit
 
-    async def slowly(gateway, request):
+    async def slowly(gateway, request, **options):
         while is_held:
             await asyncio.sleep(0.001)
-        return await commit(gateway, request)
+        return await commit(gateway, request, **options)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Gateway, "commit", slowly)
@@ -144,10 +144,10 @@ async def test_expensive_requests_are_not_refused_because_they_meet(bed, monkeyp
 
 @simulated()
 async def test_a_shared_commit_runs_again_after_another_write(bed, monkeypatch):
-    async def write_first(gateway, request, commit=Gateway.commit):
+    async def write_first(gateway, request, commit=Gateway.commit, **options):
         if request.writes == {b"a": STRING + b"2"}:
             await commit(gateway, Commit(gateway.new_id(), 0, Keys(), {b"a": STRING + b"10"}))
-        return await commit(gateway, request)
+        return await commit(gateway, request, **options)
 
     monkeypatch.setattr(Gateway, "commit", write_first)
     assert await meet(bed, "INCR s:a", "INCR s:a") == [11, 12]
@@ -185,8 +185,8 @@ async def test_a_range_that_does_not_answer_fails_only_the_requests_that_need_it
 async def test_an_unknown_outcome_is_reported_to_all_requests_of_the_commit(bed, monkeypatch):
     commit = Gateway.commit
 
-    async def lose_the_outcome(gateway, request):
-        await commit(gateway, request)
+    async def lose_the_outcome(gateway, request, **options):
+        await commit(gateway, request, **options)
         raise TimedOut("no vote")
 
     monkeypatch.setattr(Gateway, "commit", lose_the_outcome)

@@ -1,7 +1,6 @@
 """Lifecycle: what signals and administrators can ask of a node process: to reload, to restart, to stop."""
 
 import asyncio
-import contextlib
 import logging
 import signal
 from collections.abc import Callable
@@ -12,7 +11,7 @@ from msgspec.structs import replace
 from quorate.kernel.errors import ConfigError, Refused
 from quorate.runtime import Certificates, report_ready
 from quorate.server import Config, Server, changed_keys, with_reloadable
-from quorate.store import OK, Reply
+from quorate.store import OK, Answer, Reply
 
 log = logging.getLogger("quorate.process")
 
@@ -31,7 +30,7 @@ def open_certificates(config: Config) -> Certificates | None:
 
 
 class Lifecycle:
-    """Controls a running server.
+    """Controls a running server. It reads files in a thread, because they may be on a slow or remote disk.
 
     Args:
         read: Returns the checked content of the configuration file.
@@ -43,6 +42,7 @@ class Lifecycle:
         self._certificates = certificates
         self._read = read
         self._is_stopping = asyncio.Event()
+        self._loading = asyncio.Lock()
         server.node.actions |= {b"RELOAD": self._on_reload, b"RESTART": self._on_restart}
 
     async def run(self) -> None:
@@ -50,14 +50,12 @@ class Lifecycle:
         loop, node = asyncio.get_running_loop(), self._server.node
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, self._stop)
-        loop.add_signal_handler(signal.SIGHUP, self._on_hangup)
+        loop.add_signal_handler(signal.SIGHUP, lambda: node.admin(b"RELOAD", [], Answer()))
         node.failed.add_done_callback(lambda _failed: self._stop())
         report_ready()
-        while not self._is_stopping.is_set():
-            try:
-                await asyncio.wait_for(self._is_stopping.wait(), _CERTIFICATES_INTERVAL_S)
-            except TimeoutError:
-                self._follow_certificates()
+        following = node.env.background.keep(self._follow_certificates, "follow the certificates")
+        await self._is_stopping.wait()
+        following.cancel()
         if not node.failed.done():
             await node.handover.drain_quietly()
         await self._server.stop()
@@ -66,34 +64,39 @@ class Lifecycle:
         self.wants_restart = wants_restart
         self._is_stopping.set()
 
-    def _follow_certificates(self) -> None:
-        try:
-            if self._maybe_load_certificates(self._server.node.config):
-                log.info("the certificate files have changed; new connections use them")
-        except ConfigError as cause:
-            log.warning("the previous certificates stay in use: %s", cause)
+    async def _follow_certificates(self) -> None:
+        while self._certificates is not None:
+            await asyncio.sleep(_CERTIFICATES_INTERVAL_S)
+            try:
+                async with self._loading:
+                    if await self._maybe_load_certificates(self._server.node.config):
+                        log.info("the certificate files have changed; new connections use them")
+            except ConfigError as cause:
+                log.warning("the previous certificates stay in use: %s", cause)
 
-    def _maybe_load_certificates(self, config: Config) -> bool:
-        return self._certificates is not None and self._certificates.load(config.tls.files, config.tls.optional_on)
+    async def _maybe_load_certificates(self, config: Config) -> bool:
+        certificates, tls = self._certificates, config.tls
+        return certificates is not None and await asyncio.to_thread(certificates.load, tls.files, tls.optional_on)
 
     def _require_running(self) -> None:
         if self._is_stopping.is_set():
             raise Refused("the node is stopping")
 
-    def reload(self) -> str:
+    async def _reload(self) -> str:
         """Apply the reloadable keys of the file and describe the result, or raise Refused and change nothing."""
         self._require_running()
         old, numbers = self._server.node.config, self._server.reload_numbers
         try:
-            wanted = self._read()
+            wanted = await asyncio.to_thread(self._read)
             new = with_reloadable(old, wanted)
             if bool(old.tls.certificate) != bool(new.tls.certificate):  # open ports cannot turn TLS on or off
                 new = replace(new, tls=old.tls)
-            applied = changed_keys(old, new) + ["the certificates"] * self._maybe_load_certificates(new)
+            applied = changed_keys(old, new) + ["the certificates"] * await self._maybe_load_certificates(new)
         except ConfigError as cause:
             numbers["config_reload_failed"] = 1
             log.warning("the configuration was not reloaded: %s", cause)
             raise Refused(f"{cause}; nothing was changed") from cause
+        self._require_running()
         self._server.reconfigure(new)
         pending = changed_keys(new, wanted)
         numbers |= {"config_reload_failed": 0, "config_keys_awaiting_restart": len(pending)}
@@ -107,22 +110,21 @@ class Lifecycle:
         log.info("reloaded the configuration: %s", summary)
         return summary
 
-    def _on_hangup(self) -> None:
-        with contextlib.suppress(Refused):
-            self.reload()
-
     async def _on_reload(self) -> Reply:
-        return self.reload().encode()
+        async with self._loading:
+            return (await self._reload()).encode()
 
     async def _on_restart(self) -> Reply:
         self._require_running()
         try:
-            certificates = open_certificates(wanted := self._read())
+            wanted = await asyncio.to_thread(self._read)
+            certificates = await asyncio.to_thread(open_certificates, wanted)
         except ConfigError as cause:
             raise Refused(f"the node would not start again: {cause}") from cause
         if fixed := [key for key in changed_keys(self._server.node.config, wanted) if key in _OF_THE_DIRECTORY]:
             raise Refused(f"the node would not start again with its data, because {fixed[0]} has changed; undo that")
         if certificates is not None and certificates.problem:
             raise Refused(f"the node would not be reachable again: {certificates.problem}")
+        self._require_running()
         self._stop(wants_restart=True)
         return OK

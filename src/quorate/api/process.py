@@ -40,6 +40,7 @@ from quorate.runtime import (
     Certificates,
     RealDisk,
     client_context,
+    drain_output,
     lock_directory,
     new_loop,
     process_usage,
@@ -193,6 +194,7 @@ def run_node(config: Config, path: Path) -> int:
         status = runner.run(_serve_until_stopped(config, path))
     if status is None:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        drain_output()
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
     return status
 

@@ -81,6 +81,9 @@ def follow(
     interval: Annotated[float, typer.Option(help="Seconds between two copies of the log.", min=0.1, max=60)] = 10,
 ) -> None:
     """Archive the log and create backups until stopped, so that any point in time can be restored."""
+    from quorate.runtime import unblock_output
+
+    unblock_output()
     next_backup = _schedule(every)
     _archive(access, location, keep, lambda archiver: archiver.follow(next_backup, interval))
 
@@ -173,8 +176,10 @@ def test(
 ) -> None:
     """Restore to a temporary directory, start a node and compare digests (exit status 1: failed)."""
     from quorate.api import backups
+    from quorate.runtime import unblock_output
 
-    next_test = _schedule(every) if every else None
+    if next_test := _schedule(every) if every else None:
+        unblock_output()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the temporary data
     while True:
         try:

@@ -62,11 +62,13 @@ def serve(
     """Run one node until SIGINT or SIGTERM. SIGHUP reloads its configuration."""
     gc.disable()  # imports create many objects and almost no garbage
     from quorate.api import load_config, run_node
+    from quorate.runtime import unblock_output
     from quorate.server import EventLog
 
     gc.freeze()
     gc.enable()
     loaded = load_config(config)
+    unblock_output()
     handler = EventLog(sys.stderr, loaded.node, as_json=log_json)
     logging.basicConfig(level=logging.DEBUG if verbose else loaded.log.level.upper(), handlers=[handler])
     raise typer.Exit(run_node(loaded, config))

@@ -21,6 +21,7 @@ from quorate.cli.output import echo
 from quorate.cli.programs import Envoy, Program
 from quorate.env import Address
 from quorate.kernel.errors import UsageError
+from quorate.runtime import unblock_output
 
 _Name = Annotated[str, typer.Argument(help="Name of the service.")]
 _Port = Annotated[int, typer.Option(help="Port of the program.", min=1, max=65_535)]
@@ -81,6 +82,7 @@ def register(
     record = {"host": host, "port": port, "zone": zone, "weight": weight, "meta": _pairs(meta or [], "KEY=VALUE")}
     child = Program(command) if command else None
     work = _run_registered(access, name, child, check=check, deep_check=deep_check, drain=drain, **record)
+    unblock_output()
     raise typer.Exit(asyncio.run(work))
 
 
@@ -126,6 +128,7 @@ def gateway(
         await envoy.run_until(_set_by(signal.SIGINT, signal.SIGTERM))
         return await envoy.stop()
 
+    unblock_output()
     raise typer.Exit(asyncio.run(run()))
 
 
@@ -166,6 +169,7 @@ def sidecar(
     envoy = _envoy(bootstrap, only_print, grace, reports, overdue)
     record = {"zone": zone, "meta": _pairs(meta or [], "KEY=VALUE"), **public._asdict()}
     work = _run_registered(access, name, envoy, check=check_both, drain=drain, **record)
+    unblock_output()
     raise typer.Exit(asyncio.run(work))
 
 

@@ -81,7 +81,10 @@ def import_(
 ) -> None:
     """Copy keys from Redis, Valkey, etcd or a file, and verify the result (exit status 1: keys were left out)."""
     from quorate.api import transfer
+    from quorate.runtime import unblock_output
 
+    if follow:
+        unblock_output()
     options = transfer.Options(replace, prune, _databases(database or []))
     secrets = transfer.Secrets(source_password, source_authority, source_certificate, source_key)
     target = transfer.Target(access.at, access.login, etcd, etcd_password)

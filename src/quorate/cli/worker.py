@@ -27,7 +27,9 @@ def worker(
 ) -> None:
     """Run the queue workers, workflows, schedules, consumers and actors of an application."""
     from quorate.api import WorkerOptions, run_workers
+    from quorate.runtime import unblock_output
 
+    unblock_output()
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     logging.getLogger("quorate").setLevel(logging.INFO)
     options = WorkerOptions(target, processes, grace, url, tuple(only or ()), reload, min_processes, idle)

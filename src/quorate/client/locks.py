@@ -16,7 +16,7 @@ from quorate.client.combiner import Combination, Combiner
 from quorate.client.executor import Executor
 from quorate.client.lock_cycles import enclosing_blocks, find_cycle, set_enclosing_blocks
 from quorate.client.watch import Watch
-from quorate.env import Clock
+from quorate.env import Clock, restarted
 from quorate.kernel import SECOND, TimeSpan, parse_span
 from quorate.kernel.errors import Conflict, ConnectionLost, LeaseLost, LockCycle, QuorateError, UsageError
 from quorate.store import GRANTED_PREFIX, Hold
@@ -221,6 +221,7 @@ class Lock:
         if self._limit is not None:
             self._check_lease(held)
 
+    @restarted
     async def _renew(self, held: Held) -> None:
         while held.remaining:
             with contextlib.suppress(QuorateError, TimeoutError):

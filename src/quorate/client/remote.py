@@ -23,7 +23,7 @@ from quorate.client.executor import Consistency, KeyChange, check_lengths
 from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
 from quorate.client.wire import Connection, hello
-from quorate.env import Address, Env
+from quorate.env import Address, Env, restarted
 from quorate.kernel import Duration, Instant, seconds
 from quorate.kernel.errors import (
     Conflict,
@@ -363,6 +363,7 @@ class RemoteExecutor:
                 )
             return self._connection
 
+    @restarted
     async def _learn_members(self, connection: Connection) -> None:
         """Keep the addresses up to date, so that the client works after its initial nodes have been replaced."""
         while connection.is_open:

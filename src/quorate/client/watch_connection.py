@@ -7,6 +7,7 @@ from typing import Any, Final, TypeAlias
 
 from quorate.client.executor import KeyChange
 from quorate.client.wire import Connection
+from quorate.env import restarted
 from quorate.kernel.errors import ConnectionLost, QuorateError
 
 Listener: TypeAlias = Callable[[KeyChange | None], None]
@@ -64,6 +65,7 @@ class WatchConnection:
         for listener in [one for listeners in lost.values() for one in listeners]:
             listener(None)
 
+    @restarted
     async def _probe(self) -> None:
         """Close the connection if its node is unreachable, removed or without a majority, and so sends no changes."""
         while self.connection.is_open:

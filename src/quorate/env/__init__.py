@@ -1,6 +1,6 @@
 """The interfaces through which a node reaches time, disk and network, with their guarantees."""
 
-from quorate.env.background import Background, SupervisedClock
+from quorate.env.background import Background, SupervisedClock, restarted
 from quorate.env.clock import Clock, Timer
 from quorate.env.disk import Disk, File
 from quorate.env.env import Env
@@ -26,4 +26,5 @@ __all__ = [
     "Tracer",
     "error_type",
     "parse_address",
+    "restarted",
 ]

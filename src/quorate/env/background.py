@@ -8,13 +8,14 @@ state can no longer be trusted. So does any exception in vital work, without whi
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from functools import partial, wraps
+from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
 
 from quorate.env.clock import Clock, Timer
 from quorate.kernel import Duration
 from quorate.kernel.errors import StorageError
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 _RESTART_AFTER_S: Final = 1.0
@@ -123,6 +124,16 @@ class Background:
             for name, one in list(self._failures.items())
             if one.loop.time() < one.shown_until_s and not self._is_failing(name)
         ]
+
+
+def restarted(work: Callable[P, Awaitable[None]]) -> Callable[P, Coroutine[Any, Any, None]]:
+    """Decorate a background loop of a client, so that it is reported and begins again after an exception."""
+
+    @wraps(work)
+    async def run(*args: P.args, **options: P.kwargs) -> None:
+        await Background().until_done(partial(work, *args, **options), _name_of(work))
+
+    return run
 
 
 def _name_of(work: object) -> str:

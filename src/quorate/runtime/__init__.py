@@ -16,6 +16,7 @@ from quorate.runtime.directory import (
 from quorate.runtime.disk import RealDisk
 from quorate.runtime.files import fitting_connection_count, raise_file_limit, reserve_files
 from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
+from quorate.runtime.outlets import drain_output, unblock_output
 from quorate.runtime.ports import free_address
 from quorate.runtime.real import new_loop, real_env, run, worker
 from quorate.runtime.shipped import shared_files
@@ -37,6 +38,7 @@ __all__ = [
     "RealNetwork",
     "RealStreams",
     "client_context",
+    "drain_output",
     "fitting_connection_count",
     "following_context",
     "free_address",
@@ -62,6 +64,7 @@ __all__ = [
     "server_context",
     "shared_files",
     "sync_directory",
+    "unblock_output",
     "worker",
     "write_identity",
 ]

@@ -77,7 +77,13 @@ class Certificates:
         Raises:
             ConfigError: The files are not usable; the previous ones stay in use.
         """
-        self.numbers["tls_reload_failed"] = 1
+        try:
+            return self._load(files, optional_ports)
+        except BaseException:
+            self.numbers["tls_reload_failed"] = 1
+            raise
+
+    def _load(self, files: tuple[str, str, str], optional_ports: Collection[str]) -> bool:
         try:
             source = [Path(file).read_bytes() for file in files], optional_ports
         except OSError as cause:

@@ -17,14 +17,14 @@ def report_ready() -> None:
 
 
 def _reset_watchdog(address: str, interval_s: float) -> None:
-    _send(address, b"WATCHDOG=1")
+    _send(address, b"WATCHDOG=1", timeout_s=0)  # the next two are still in time
     asyncio.get_running_loop().call_later(interval_s, _reset_watchdog, address, interval_s)
 
 
-def _send(address: str, message: bytes) -> None:
+def _send(address: str, message: bytes, timeout_s: float = 1) -> None:
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
-            sender.settimeout(1)
+            sender.settimeout(timeout_s)
             sender.sendto(message, "\0" + address[1:] if address.startswith("@") else address)
     except OSError as cause:
         log.warning("cannot notify systemd at %s: %s", address, cause)

@@ -185,7 +185,7 @@ class Server:
         if self._resp is not None:
             await self._resp.stop()
         if self.users.trail is not None:
-            self.users.trail.flush()
+            await self.users.trail.close()
         try:
             await self.node.checkpoint_quietly()
             await self.node.stop()

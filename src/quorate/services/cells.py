@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 
 from quorate.client import Database, Item, Transaction, Value, back_off, signatures
+from quorate.env import restarted
 from quorate.kernel.errors import Conflict, IndefiniteError, OperationError, QuorateError, UsageError
 from quorate.placement import Placement, Rendezvous
 from quorate.services.telemetry import observe
@@ -179,6 +180,7 @@ class Cells:
     def _learn(self, customer: str, route: _Route) -> None:
         self._routes[customer] = max(route, self._routes.get(customer, route))
 
+    @restarted
     async def _follow(self) -> None:
         while True:
             with contextlib.suppress(OperationError):

@@ -9,6 +9,7 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 
 from quorate.client import Database, back_off
+from quorate.env import restarted
 from quorate.kernel.errors import BadPayload, Conflict, OperationError, UsageError
 from quorate.payloads import UnknownFields, shape_of
 from quorate.services.running import RETRY_S
@@ -128,6 +129,7 @@ class Config(Generic[T]):
         finally:
             self.listeners.remove(changed.set)
 
+    @restarted
     async def _watch(self) -> None:
         while True:
             try:

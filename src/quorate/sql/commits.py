@@ -97,7 +97,7 @@ def _commit_in_steps(keyspace: SyncRangeKeyspace, work: Work) -> None:
     def write_locked(tx: SyncRangeTransaction, key: bytes, value: bytes) -> None:
         if Lock.from_stored(tx.get(SCHEMA_KEY)) != lock:
             work.tx.raise_conflict(SCHEMA_KEY)
-        _write(tx, {key: value} | cleanup)
+        _write(tx, {key: value, **cleanup})
 
     def decide(tx: SyncRangeTransaction) -> None:
         write_locked(tx, SCHEMA_KEY, msgpack.encode(replace(lock, stage="committed", schema=work.schema())))
@@ -106,7 +106,7 @@ def _commit_in_steps(keyspace: SyncRangeKeyspace, work: Work) -> None:
 
     try:
         with _before_the_decision():
-            locking = partial(_write, writes={SCHEMA_KEY: msgpack.encode(lock)} | cleanup)
+            locking = partial(_write, writes={SCHEMA_KEY: msgpack.encode(lock), **cleanup})
             _run_unlocked(keyspace, work, locking, writes_schema=True)
             work.tx.check_reads(ignored=_OWN_KEYS)
             for number, part in enumerate(parts):

@@ -92,11 +92,11 @@ class Campaign:
         def around(owner, name, describe):
             inner = getattr(owner, name)
 
-            async def call(this, *args):
+            async def call(this, *args, **options):
                 what, context = describe(this, *args)
                 await self.maybe_strike(f"before {what}", context.env.node)
                 self.world.at(self.world.now + 1_000, lambda: self.strike(f"during {what}", context.env.node))
-                result = await inner(this, *args)
+                result = await inner(this, *args, **options)
                 await self.maybe_strike(f"after {what}", context.env.node)
                 if name == "ask_group" and not self.is_calm and self.rng.random() < 0.08:
                     return ReplyError("TIMEDOUT", "the reply of the group was lost")

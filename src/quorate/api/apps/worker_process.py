@@ -21,7 +21,7 @@ import msgspec
 from quorate.api.apps.app import App
 from quorate.api.apps.supervisor import KILL_AFTER_S, Report, WorkerOptions, Workload
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
-from quorate.runtime import new_loop
+from quorate.runtime import drain_output, new_loop, unblock_output
 from quorate.services import Client, backlog
 
 # The grace time of a process that is no longer needed. Nothing waits for it, so its jobs need not be interrupted.
@@ -126,8 +126,7 @@ def _outlive(supervisor: socket.socket, grace_s: float, retired: Future[None]) -
 def _end_children(supervisor_id: int) -> None:
     """End the programs that jobs have started, unless the supervisor still lives and will do it."""
     if os.getppid() != supervisor_id and os.getpgrp() == os.getpid():
-        with contextlib.suppress(OSError, ValueError):
-            sys.stdout.flush()
+        drain_output()
         os.killpg(0, signal.SIGKILL)
 
 
@@ -140,6 +139,7 @@ def main() -> int:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # all processes share it, and must not write parts of lines
             stream.reconfigure(line_buffering=True, write_through=False)
+    unblock_output()
     atexit.register(_end_children, os.getppid())  # before those of the app, so it runs after them
     retired = Future[None]()
     threading.Thread(

@@ -17,6 +17,7 @@ from quorate.client.participants import add_command
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, to_key, to_keys, to_value
 from quorate.client.ranges.reads import RangeReads
 from quorate.client.values import Key, Value
+from quorate.env import restarted
 from quorate.kernel import TimeSpan, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, TimedOut, TooLarge, UsageError
 from quorate.protocols.transactions import (
@@ -259,6 +260,7 @@ class RangeTransaction(RangeReads):
         with contextlib.suppress(OperationError):  # their lease ends them
             await channel.ask(Claim(self._owner, sorted(self._claimed), is_release=True))
 
+    @restarted
     async def _renew(self) -> None:
         with contextlib.suppress(OperationError):
             while True:

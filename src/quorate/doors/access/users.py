@@ -4,7 +4,8 @@ import logging
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Protocol
+from itertools import chain
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from quorate.doors.access.passwords import SALT_BYTES, SLOW, Passwords, fast_hash
 from quorate.doors.access.trail import Trail
@@ -13,6 +14,8 @@ from quorate.kernel.errors import ConfigError, Refused
 from quorate.store import User, access
 
 log = logging.getLogger("quorate.access")
+
+_Edit: TypeAlias = Callable[[dict[str, list[str]]], None]
 
 _BUILT_IN: Final = {"default": "~* &* +@all -@admin +@monitor +client|unblock", "admin": "~* &* +@all"}
 _DENIAL_COUNT_MAX: Final = 128
@@ -180,6 +183,22 @@ class Users:
             raise Refused("this node replicates no users: use [access.users] in the configuration")
         return self.table
 
+    def _keeping_an_administrator(self, edit: _Edit) -> _Edit:
+        """Return an edit that raises Refused if no user could undo it."""
+
+        def has_administrator(table: dict[str, list[str]]) -> bool:
+            stored = (User(name, rules) for name, rules in table.items() if name not in self.configured)
+            users = chain(self.configured.values(), stored)
+            return any(user.is_enabled and user.hashes and user.may_run("acl|setuser") for user in users)
+
+        def checked(table: dict[str, list[str]]) -> None:
+            had_one = has_administrator(table)
+            edit(table)
+            if had_one and not has_administrator(table):
+                raise Refused("no administrator would remain; create another one, or set admin_password first")
+
+        return checked
+
     async def change(self, name: str, rules: Sequence[bytes]) -> None:
         """Create a user or add rules, all or none. Only hashes of passwords leave this node."""
         table = self._table_for([name])
@@ -198,7 +217,7 @@ class Users:
         def edit(users: dict[str, list[str]]) -> None:
             users[name] = _checked(name, [*users.get(name, ()), *words]).rules()
 
-        await table.update(edit)
+        await table.update(self._keeping_an_administrator(edit))
 
     async def delete(self, names: Sequence[str]) -> int:
         """Delete users; return how many of them existed."""
@@ -207,7 +226,7 @@ class Users:
         def edit(users: dict[str, list[str]]) -> None:
             deleted[:] = [name for name in names if users.pop(name, None)]
 
-        await self._table_for(names).update(edit)
+        await self._table_for(names).update(self._keeping_an_administrator(edit))
         return len(deleted)
 
     # -- events --------

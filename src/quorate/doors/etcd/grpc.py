@@ -4,6 +4,7 @@ Source: RFC 9113; "gRPC over HTTP2". Deviations: every protocol error ends the c
 validated, because they are never passed on; priorities and `grpc-timeout` are ignored (clients cancel by themselves).
 """
 
+import asyncio
 import struct
 from typing import Any, Final
 from urllib.parse import quote
@@ -223,7 +224,7 @@ class GRPCSession:
             self.connection.begin(opened)
         self.connection.hold_input(is_held=has_more)
         if has_more:
-            self.connection.server.replica.env.clock.call_soon(lambda: self.connection.data_received(b""))
+            asyncio.get_running_loop().call_soon(self.connection.data_received, b"")
         if self._has_new_window:
             self._has_new_window = False
             for stream in [stream for stream in self.calls.values() if stream._output]:

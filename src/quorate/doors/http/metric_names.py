@@ -11,6 +11,7 @@ NODE: Final = {
     "build_info": "Always 1; the label is the version of Quorate.",
     "process_cpu_seconds_total": "Processor time of this process.",
     "process_resident_memory_bytes": "Resident memory of this process, including mapped pages of the state files.",
+    "log_lines_dropped_total": "Lines that were lost because standard error was not read.",
     "background_failures_total": "Exceptions in the timers and tasks of this node.",
     "background_failing": "Kinds of repeated background work that fail now.",
     "drill_remaining_seconds": "Time until the failure drill on this node ends; 0 without one.",

@@ -17,9 +17,13 @@ from quorate.server.ranges.replica import RangeReplica
 class _WritesRetriedWithoutReads(Gateway):
     """After a conflict, the writes are committed again without running the transaction again. Updates are lost."""
 
-    async def commit(self, commit: Commit) -> Vote:
-        vote = await super().commit(commit)
-        return vote if vote.time else await super().commit(replace(commit, id=self.new_id(), compared=Keys()))
+    async def commit(self, commit: Commit, *, is_cleanup: bool = False) -> Vote:
+        vote = await super().commit(commit, is_cleanup=is_cleanup)
+        return (
+            vote
+            if vote.time
+            else await super().commit(replace(commit, id=self.new_id(), compared=Keys()), is_cleanup=is_cleanup)
+        )
 
 
 @range_bug("a-snapshot-for-each-read", "YugabyteDB #894, found by Jepsen", anomaly="G-single read skew")
@@ -93,9 +97,9 @@ class _LatestWithoutAQuorum(RangeReplica):
 class _TimeoutReportedAsAborted(Gateway):
     """A gateway reports a conflict if a vote does not arrive in time. The vote was yes, so a recovery commits."""
 
-    async def commit(self, commit: Commit) -> Vote:
+    async def commit(self, commit: Commit, *, is_cleanup: bool = False) -> Vote:
         try:
-            return await super().commit(commit)
+            return await super().commit(commit, is_cleanup=is_cleanup)
         except TimedOut:
             return Vote("conflict")
 
@@ -104,5 +108,5 @@ class _TimeoutReportedAsAborted(Gateway):
 class _ANewIdForEachRetry(Gateway):
     """A repeated commit gets a new id. It conflicts with its own first attempt, or is applied twice."""
 
-    async def commit(self, commit: Commit) -> Vote:
-        return await super().commit(replace(commit, id=self.new_id()))
+    async def commit(self, commit: Commit, *, is_cleanup: bool = False) -> Vote:
+        return await super().commit(replace(commit, id=self.new_id()), is_cleanup=is_cleanup)

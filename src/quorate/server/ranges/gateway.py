@@ -480,10 +480,12 @@ class Gateway:
             self.counts["recoveries"] += 1
             marks.hit("ranges: recovered a transaction")
             keys, group = split_group(keys)
-            with contextlib.suppress(Unreachable):
-                if await self._round(coordinator := Coordinator(transaction, keys, group=group)):
-                    await self._resolve(coordinator)
-            del self._recovering[transaction]
+            try:
+                with contextlib.suppress(Unreachable):
+                    if await self._round(coordinator := Coordinator(transaction, keys, group=group)):
+                        await self._resolve(coordinator)
+            finally:
+                del self._recovering[transaction]
 
     def look(self) -> None:
         """Tell the ranges which transactions are resolved everywhere."""

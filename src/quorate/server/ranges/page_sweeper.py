@@ -57,11 +57,13 @@ class PageSweeper:
     def _begin(self, span: Span, count: int, handle: Callable[[list[bytes]], Awaitable[None]]) -> None:
         async def run() -> None:
             keys = self._local_keys(span)
-            while step := list(islice(keys, count)):
-                with contextlib.suppress(OperationError):  # the rows stay for the next pass
-                    await handle([key for key in step if key])
-                await self._pause()
-            self._running.remove(span)
+            try:
+                while step := list(islice(keys, count)):
+                    with contextlib.suppress(OperationError):  # the rows stay for the next pass
+                        await handle([key for key in step if key])
+                    await self._pause()
+            finally:
+                self._running.remove(span)
 
         if span not in self._running and next(self._local_keys(span), None) is not None:
             self._running.add(span)

@@ -119,7 +119,7 @@ class RangesPart(KeyspacePart):
         if not self._is_running:
             work.close()
             return
-        self._hold(self.context.env.background.spawn(work, f"{work.__qualname__} of {self.name}"))
+        self._hold(self.context.env.background.spawn(work, f"task of keyspace {self.name}"))
 
     def _keep(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if self._is_running:

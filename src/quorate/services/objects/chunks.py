@@ -27,6 +27,7 @@ from collections.abc import Awaitable, Callable, Container
 from typing import Final, TypeAlias
 
 from quorate.client import Database, Transaction
+from quorate.env import restarted
 from quorate.kernel.errors import Corrupt, Denied, DiskFull, QuorateError, Refused
 from quorate.store import cleanups
 
@@ -204,6 +205,7 @@ class Chunks:
         if not self.db.is_closed and all(task.get_name() != name for task in self.db._tasks):
             self.db.spawn(self._collect_often(), name)
 
+    @restarted
     async def _collect_often(self) -> None:
         is_first = True  # the write that has started this may not have left its mark yet
         while True:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeV
 import msgspec
 
 from quorate.client import Contender, Held, RangeKeyspace, RangeTransaction, Transaction
+from quorate.env import restarted
 from quorate.kernel import SECOND
 from quorate.kernel.errors import (
     Conflict,
@@ -203,6 +204,7 @@ class Worker(Stoppable):
         if self._shift is not None:
             self._shift.interrupt()
 
+    @restarted
     async def _work(self, lease_s: float) -> None:
         db, key = self.queue.db, self.queue.key
         worker_threads.set(self.threads)
@@ -286,6 +288,7 @@ class _Shift:
                     # After a lost lease the jobs stay under suspicion: one of them may have blocked the event loop.
                     await self._step(0, is_last=self._held.remaining > 0)
 
+    @restarted
     async def _listen(self) -> None:
         while True:
             with contextlib.suppress(QuorateError):

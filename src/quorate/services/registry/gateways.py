@@ -10,6 +10,7 @@ from collections import Counter
 from typing import Final
 
 from quorate.client import Database
+from quorate.env import restarted
 from quorate.services.registry.catalog import Catalog
 from quorate.services.registry.meter import REPORT_INTERVAL_S, Meter
 from quorate.services.registry.traffic import ReleaseState, release_keys
@@ -27,7 +28,7 @@ class GatewayMeter(Meter):
         self._versions: dict[str, str] = {}
         self._known = self._catalog.usable(service)
         self._has_reported = False
-        db.spawn(self._catalog.run(), "follow a service")
+        db.spawn(restarted(self._catalog.run)(), "follow a service")
         super().__init__(db, service, lambda: self._catalog.releases.get(service))
 
     def record_at(self, address: str, *, has_failed: bool) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.client import Database
+from quorate.env import restarted
 from quorate.kernel.errors import Conflict, QuorateError
 from quorate.services.registry.traffic import ReleaseState, read_release, release_keys
 from quorate.services.running import OUTAGES
@@ -48,6 +49,7 @@ class Meter:
                     self._loop.call_soon_threadsafe(self._has_counts.set)
             self._counts[release].update({f"{side}_calls": calls, f"{side}_errors": int(errors)})
 
+    @restarted
     async def _report(self) -> None:
         while await self._has_counts.wait():
             await asyncio.sleep(REPORT_INTERVAL_S)

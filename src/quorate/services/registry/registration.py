@@ -17,7 +17,7 @@ from typing import Any, Final, Self, TypedDict, Unpack
 import msgspec
 
 from quorate.client import Database, Held
-from quorate.env import Address
+from quorate.env import Address, restarted
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 from quorate.services.registry.health import Check, Probe, health_check
 from quorate.services.registry.instance import Health, Instance, check_label, prefix_of, read_instance
@@ -88,6 +88,7 @@ class Registration:
         self._draining: asyncio.Task[None] | None = None
         # The epoch under which the key was last written.
         self._epoch = 0
+        self._is_checked = False
 
     async def __aenter__(self) -> Self:
         if self._tasks:
@@ -149,6 +150,7 @@ class Registration:
         self._record = msgspec.json.encode(msgspec.structs.replace(self.instance, health=health))
         self.instance = read_instance(self.instance.id, self._record)
 
+    @restarted
     async def _check(self) -> None:
         last, is_starting = None, True
         while True:
@@ -164,8 +166,11 @@ class Registration:
                 self._changed.set()
             await asyncio.sleep(min(self._interval_s, RETRY_S) if is_starting else self._interval_s)
 
+    @restarted
     async def _keep(self) -> None:
-        await self._changed.wait()
+        if not self._is_checked:
+            await self._changed.wait()
+        self._is_checked = True
         while True:
             self._changed.clear()
             try:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorate.client import Database
-from quorate.env import Address
+from quorate.env import Address, restarted
 from quorate.kernel.errors import ConnectionLost, Overloaded, Stopped, TimedOut, Unreachable, UsageError
 from quorate.resilience import Budget, Policy, Rejected, remaining
 from quorate.services.registry.balancer import Balancer, Target
@@ -46,7 +46,7 @@ class Service:
 
     def _follow(self) -> None:
         self._loaded = self._db.spawn(self._catalog.loaded.wait(), "read a service")
-        self._db.spawn(self._catalog.run(), "follow a service")
+        self._db.spawn(restarted(self._catalog.run)(), "follow a service")
 
     def _follow_in_child(self) -> None:
         self._rng.seed(self._db.executor.rng.getrandbits(64))

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from quorate.client import Contender, Held, Transaction
+from quorate.env import restarted
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
 from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.queues.worker import Drop, check_handler, payload_type
@@ -62,6 +63,7 @@ class Consumer(Stoppable):
         for reader in self._readers:
             reader.task.cancel()
 
+    @restarted
     async def _take_part(self) -> None:
         db, prefix = self.stream.db, f"{self.key}:member:"
         while not db.is_closed:
@@ -118,6 +120,7 @@ class _Reader:
         if not self._is_busy:
             self.task.cancel()
 
+    @restarted
     async def _run(self) -> None:
         consumer, db = self._consumer, self._db
         worker_threads.set(consumer.threads)

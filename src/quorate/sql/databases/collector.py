@@ -11,6 +11,7 @@ import logging
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from quorate.env import restarted
 from quorate.kernel import SECOND, marks
 from quorate.kernel.errors import Denied, QuorateError
 from quorate.sql.databases.keys import Unexpected, Write, span_of
@@ -64,6 +65,7 @@ class Collector:
             self.is_running = True
             self._pages.db.spawn(self._collect_often(), "remove replaced pages")
 
+    @restarted
     async def _collect_often(self) -> None:
         # A task of its own, because one round of removals can take longer than a note lasts.
         notes = asyncio.create_task(self._note_often(), name="note slow readers")
@@ -81,14 +83,16 @@ class Collector:
             notes.cancel()
 
     async def _try_round(self) -> None:
-        self._has_work = False
+        self._has_work, has_left = False, True
         try:
             has_left = await self.collect(self.keep_s)
         except QuorateError as error:
-            self._is_denied, has_left = isinstance(error, Denied), True
+            self._is_denied = isinstance(error, Denied)
             log.debug("replaced pages of %r were not removed: %s", self._pages.layout.prefix, error)
-        self._has_work |= has_left
+        finally:
+            self._has_work |= has_left
 
+    @restarted
     async def _note_often(self) -> None:
         while True:
             await asyncio.sleep(self.keep_s / _ROUNDS_PER_KEEP)

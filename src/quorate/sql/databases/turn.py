@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from quorate.client import Transaction
+from quorate.env import restarted
 from quorate.kernel.errors import Overloaded, QuorateError
 from quorate.sql.databases.keys import PASSING, RETRY_S, repeated
 from quorate.sql.databases.layout import Head
@@ -105,6 +106,7 @@ class Turn:
         self._is_released |= is_released
         self._ended.set()
 
+    @restarted
     async def _keep(self) -> None:
         try:
             while not self._ended.is_set():

@@ -11,6 +11,7 @@ from django.core.management.base import BaseCommand, CommandError
 
 from quorate.api import WorkerOptions, run_workers
 from quorate.kernel.errors import QuorateError
+from quorate.runtime import unblock_output
 
 
 class Command(BaseCommand):
@@ -37,6 +38,7 @@ class Command(BaseCommand):
             raise CommandError(f"--processes must be from 1 to 1,000, got {processes}")
         if not 0 <= grace <= 86_400:
             raise CommandError(f"--grace must be from 0 to 86,400 seconds, got {grace:g}")
+        unblock_output()
         logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
         logging.getLogger("quorate.worker").setLevel(logging.INFO)
         os.environ["QUORATE_DJANGO_WORKER"] = json.dumps([backend, queue])

@@ -146,9 +146,9 @@ class RangesRun(LoopRun):
                 self._moment("took entries", node)
             return votes
 
-        async def watched_commit(request: Commit) -> Vote:
+        async def watched_commit(request: Commit, *, is_cleanup: bool = False) -> Vote:
             self._moment("proposed", node)
-            return await commit(request)
+            return await commit(request, is_cleanup=is_cleanup)
 
         vars(part.copies)["apply"], vars(part.gateway)["commit"] = watched_apply, watched_commit
 
