@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import typer
 
@@ -82,15 +82,12 @@ def check(
         version_count_max=versions, age_ns_max=None if age_ms is None else round(age_ms * 1e6),
         order=stated,
     )  # fmt: skip
+    shown: dict[str, Any] = {"page": page, "console": Console()}
     with _naming(history):
         if stream:
-            status = histories.judge_stream(
-                history, model or "kv", budget, initial=options.initial, page=page, console=Console()
-            )
+            status = histories.judge_stream(history, model or "kv", budget, initial=options.initial, **shown)
         else:
-            status = histories.judge_file(
-                history, model, budget, notation=notation, options=options, page=page, console=Console()
-            )
+            status = histories.judge_file(history, model, budget, notation=notation, options=options, **shown)
     if page is not None:
         echo(f"page: {page}")
         if show:

@@ -78,7 +78,7 @@ class _Walk:
 
 def _split(value: Any, *, is_copy: bool) -> tuple[str, Iterable[object]]:
     """Return a label and the parts of a value. The label "{}" says that their order does not count."""
-    cls = type(value)
+    cls: Any = type(value)
     if isinstance(value, list | tuple):
         return cls.__name__, value
     if isinstance(value, Mapping):

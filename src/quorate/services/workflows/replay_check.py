@@ -21,7 +21,8 @@ ACCEPTED: Final = Event("patched", name="quorate.other-arguments")
 
 _ADVICE: Final = (
     "Loop over sorted(…) instead of a set, and get times, random values and I/O from steps. Restart the run from a "
-    "step, or resume it with `skip` if its recorded results are right for the new arguments"
+    "step, which runs that and all later ones again, or resume it with `skip` if its recorded results are right "
+    "for the new arguments"
 )
 
 
