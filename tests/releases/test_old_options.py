@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 import pytest
+import typer
 from typer.testing import CliRunner
 
 from quorate.cli import app
@@ -28,7 +29,7 @@ def logins(monkeypatch, tmp_path):
 
     def log_in(login):
         found.append((login.get("user", "default"), login["password"]))
-        raise SystemExit(0)
+        raise typer.Exit
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(Access, "ask", lambda self, *_args, **_options: log_in(self.login))
