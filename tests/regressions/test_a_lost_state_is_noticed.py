@@ -59,6 +59,6 @@ def test_a_node_does_not_start_when_its_log_is_gone() -> None:
                 disk.remove(name)
         disk.sync_names()
         third.crash()
-        with pytest.raises(ProgramFailed, match="Corrupt: group 1: the log is empty, but this node has run before"):
+        with pytest.raises(ProgramFailed, match=r"Corrupt: log/\d+.wal: the newest file of the log is missing"):
             third.restart()
             world.run_for(seconds(2))

@@ -13,10 +13,10 @@ begins with ordinal E:
 
 The cut also removes valid blocks after a torn one: they belong to the same unfinished sync or to no sync.
 
-If no later block covers a damaged block, damage and tearing look the same. To make this rare, an idle log writes a
-*mark* (a block without frames) soon after its last sync, and also when it is closed or begins a new segment. The
-remaining risk is a block that is damaged between its sync and the next block or mark. Only the last segment can be
-torn: every other one was stable before its successor was created.
+An idle log writes a *mark* (a block without frames) soon after its last sync, and also when it is closed or begins a
+new segment, so that a later block covers every block. Only the last segment can be torn: every other one was stable
+before its successor was created. The log itself cannot show that its last blocks or a file at either end are gone;
+`extent` does.
 """
 
 from collections.abc import Iterator, Sequence
@@ -38,6 +38,7 @@ from quorate.storage.blocks import (
     decode_segment_header,
     frames_of,
 )
+from quorate.storage.extent import EXTENT_FILE, Extent, read_extent
 
 LOG_PREFIX = "log/"
 SUFFIX = ".wal"
@@ -217,6 +218,22 @@ def _check_chain(segments: Sequence[Segment]) -> None:
             )
 
 
+def _check_extent(segments: Sequence[Segment], extent: Extent) -> None:
+    """Raise Corrupt if the log holds less than it did."""
+    if segments and 0 < extent.first_segment < segments[0].number:
+        raise Corrupt(f"{segment_name(extent.first_segment)}: the oldest file of the log is missing. {ADVICE}")
+    if extent.last_segment > (segments[-1].number if segments else 0):
+        loss = f"{segment_name(extent.last_segment)}: the newest file of the log is missing or has no header"
+    elif segments and extent.stable_ordinal > (last := segments[-1]).last_ordinal:
+        loss = (
+            f"{last.name}: the log is damaged or shortened at offset {last.end_offset}; it ends with ordinal "
+            f"{last.last_ordinal}, but ordinal {extent.stable_ordinal} was stable"
+        )
+    else:
+        return
+    raise Corrupt(f"{loss}. {ADVICE} If no other copy exists, delete the file {EXTENT_FILE!r} to accept the loss.")
+
+
 class Log:
     """The content of a log as read, before anything is changed."""
 
@@ -252,7 +269,7 @@ class Log:
 
         Complexity: O(bytes of the log), in time and memory.
         """
-        names = segment_names(self._disk)
+        extent, names = read_extent(self._disk), segment_names(self._disk)
         for place, (number, name) in enumerate(names):
             is_last = place == len(names) - 1
             data = read_all(self._disk, name)
@@ -276,6 +293,7 @@ class Log:
         if self.unfinished is not None and self.cut is not None:
             # The next segment is created only when this one is completely stable.
             raise Corrupt(f"{self.segments[-1].name}: damaged at offset {self.segments[-1].end_offset}. {ADVICE}")
+        _check_extent(self.segments, extent)
 
     def _check_owner(self, name: str, header: SegmentHeader) -> None:
         if header.version != FORMAT_VERSION:

@@ -52,6 +52,7 @@ from quorate.storage.blocks import (
     encode_frame,
     encode_segment_header,
 )
+from quorate.storage.extent import ExtentFile
 from quorate.storage.scan import Log, Segment, segment_name
 
 log = logging.getLogger("quorate.wal")
@@ -60,7 +61,7 @@ log = logging.getLogger("quorate.wal")
 INLINE_BYTES_MAX = 262_144
 # … and recent syncs took at most this long on average. Greater: the event loop blocks longer.
 INLINE_SYNC_S_MAX = 0.004
-# A new segment costs three syncs on the event loop. After a slower sync than this, it waits for a calmer moment.
+# A new segment costs four syncs on the event loop. After a slower sync than this, it waits for a calmer moment.
 ROLL_SYNC_S_MAX = 0.010
 # Delay before a write to a full disk is retried.
 RETRY_S = 0.2
@@ -70,6 +71,8 @@ MARK_S = 1.0
 
 class WriteAheadLog:
     """The log of one node; see the module. Created by `open`."""
+
+    _extent: ExtentFile
 
     def __init__(
         self,
@@ -87,6 +90,7 @@ class WriteAheadLog:
         self.on_full: Callable[[DiskFull], None] = lambda _cause: None
         self.on_failed: Callable[[StorageError], None] = lambda _cause: None
         self.on_synced: Callable[[int], None] = lambda _span_ns: None
+        self._may_record_start: Callable[[], bool] = lambda: False
         # The content of the log when it was opened.
         self.recovery = Log(disk, (node, cluster))
         # Ordinals of the last appended frame and of the last stable one.
@@ -145,6 +149,7 @@ class WriteAheadLog:
         reserve_bytes: int = 0,
         inline_bytes_max: int = INLINE_BYTES_MAX,
         directory: int = 0,
+        may_record_start: Callable[[], bool] = lambda: False,
     ) -> "WriteAheadLog":
         """Recover the log from the disk and prepare it for appending.
 
@@ -159,6 +164,8 @@ class WriteAheadLog:
             inline_bytes_max: larger blocks are synced in the background. Greater: fewer thread switches, but the loop
                 blocks longer.
             directory: a random number that a new log gets, and an existing one ignores.
+            may_record_start: false while an earlier release may run here again, which would delete segments without
+                updating the extent.
 
         Raises:
             Corrupt: acknowledged data is damaged; the message gives file, offset and remedy.
@@ -180,6 +187,7 @@ class WriteAheadLog:
             reserve_bytes=reserve_bytes,
             inline_bytes_max=inline_bytes_max,
         )
+        self._may_record_start = may_record_start
         found = self.recovery
         for _ in found.read():
             await asyncio.sleep(0)
@@ -192,10 +200,12 @@ class WriteAheadLog:
         if found.unfinished is not None:
             disk.remove(found.unfinished)
             disk.sync_names()
+        self._extent = ExtentFile(disk, self._fail)  # both branches below make its name durable
         if found.segments:
             self._make_stable(found.segments[-1])
         else:
             self._begin_segment(1)
+        self._record_extent(is_synced=True)
         return self
 
     def _make_stable(self, segment: Segment) -> None:
@@ -357,15 +367,28 @@ class WriteAheadLog:
 
     def _become_stable(self, ordinal: int) -> None:
         self.stable_ordinal = ordinal
+        try:
+            self._record_extent()
+        except StorageError as cause:
+            self._fail(cause)
+        if self._failure is not None:
+            return
         if self._releases:
             self._apply_releases()
         if self._timer is None and not self._is_closed:
             self._timer = asyncio.get_running_loop().call_later(MARK_S, self.background.call, self._on_timer)
         self.on_stable(ordinal)
 
+    def _record_extent(self, *, is_synced: bool = False) -> None:
+        first_segment = self._segments[0].number if self._may_record_start() else 0
+        self._extent.write(first_segment, self._segments[-1].number, self.stable_ordinal)
+        if is_synced:
+            self._extent.sync_now()
+
     def _on_timer(self) -> None:
-        """Write a mark if the log is idle, or retry after a full disk."""
+        """Sync the extent. Write a mark if the log is idle, or retry after a full disk."""
         self._timer = None
+        self._extent.begin_sync(self.background)
         if self._parts:
             self.flush()
         elif self._task is None and self._failure is None and self._marked_ordinal < self.stable_ordinal:
@@ -445,6 +468,7 @@ class WriteAheadLog:
         file.sync_now()
         self._begin_segment(segment.number + 1)
         file.close()
+        self._record_extent(is_synced=True)
 
     def _begin_segment(self, number: int) -> None:
         """Create a new last segment, with its header stable before any block is written."""
@@ -496,10 +520,15 @@ class WriteAheadLog:
             else:
                 kept.append((barrier, group, ordinal))
         self._releases = kept
+        released = []
+        while len(self._segments) > 1 and not self.holding_back():
+            released.append(self._segments.pop(0))
         try:
-            while len(self._segments) > 1 and not self.holding_back():
+            if released:
+                self._record_extent(is_synced=True)
+            for segment in released:
                 # Each removal is stable before the next, so a crash leaves no gap.
-                self._disk.remove(self._segments.pop(0).name)
+                self._disk.remove(segment.name)
                 self._disk.sync_names()
         except StorageError as cause:
             self._fail(cause)
@@ -541,3 +570,6 @@ class WriteAheadLog:
             except (StorageError, DiskFull) as cause:
                 log.warning("could not write the final mark of the log: %s", cause)
         file.close()
+        if self._failure is None:
+            self._extent.begin_sync(self.background)
+        await self._extent.close()

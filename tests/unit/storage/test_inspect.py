@@ -36,6 +36,7 @@ def test_a_torn_tail_is_reported_as_sound_and_left_alone() -> None:
     disk = asyncio.run(filled())
     last = disk.names("log/")[-1]
     disk.cut(last, len(disk.bytes_of(last)) - 3)
+    disk.remove("extent")  # it would show that the last block was synced
     before = disk.bytes_of(last)
     report = inspect(disk)
     assert report.cut is not None

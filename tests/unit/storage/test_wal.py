@@ -10,6 +10,7 @@ from quorate.kernel.errors import Corrupt, DiskFull, ForeignData, StorageError, 
 from quorate.storage import MemoryDisk, WriteAheadLog
 
 A, B = GroupId(1), GroupId(2)
+EMPTY_BYTES = 256 + 36  # a segment header and the extent
 FIRST, SECOND = "log/0000000000000001.wal", "log/0000000000000002.wal"
 
 
@@ -146,10 +147,12 @@ def test_a_hole_in_what_was_never_stable_is_cut_although_whole_bytes_follow() ->
         wal = await opened(disk)
         write(wal, A, b"kept")
         begin = len(disk.bytes_of(FIRST))
+        extent = disk.bytes_of("extent")
         wal.append(A, [b"p" * 3_000])
         wal.append(A, [b"q" * 3_000])
         wal.flush()
         disk.damage(FIRST, begin + 100, b"\0" * 2_000)
+        disk.damage("extent", 0, extent)  # the sync did not complete
         again = await opened(disk)
         assert again.recovered(A) == [(1, b"kept")]
         assert again.recovery.cut is not None
@@ -165,7 +168,9 @@ def test_a_copy_of_log_bytes_inside_a_record_is_not_taken_for_a_block() -> None:
         write(wal, A, b"two")
         stolen = disk.bytes_of(FIRST)[256:]
         begin = len(disk.bytes_of(FIRST))
+        extent = disk.bytes_of("extent")
         write(wal, A, stolen)
+        disk.damage("extent", 0, extent)  # the sync did not complete
         disk.cut(FIRST, len(disk.bytes_of(FIRST)) - 1)
         again = await opened(disk)
         assert again.recovery.cut is not None
@@ -251,13 +256,13 @@ def test_the_log_leaves_the_last_sixteenth_of_the_floor_to_checkpoints() -> None
 
 def test_unused_space_in_the_state_counts_up_to_as_much_as_is_free() -> None:
     async def main() -> None:
-        disk = MemoryDisk(capacity_bytes=256 + 600)
+        disk = MemoryDisk(capacity_bytes=EMPTY_BYTES + 600)
         wal = await WriteAheadLog.open(disk, node=NodeId(1), cluster="c", free_bytes_min=1_000)
         assert wal.is_short_of_space
         wal.reusable_bytes = 1 << 20
-        disk.capacity_bytes = 256 + 625
+        disk.capacity_bytes = EMPTY_BYTES + 625
         assert not wal.is_short_of_space
-        disk.capacity_bytes = 256 + 499
+        disk.capacity_bytes = EMPTY_BYTES + 499
         assert wal.is_short_of_space
 
     asyncio.run(main())
@@ -265,12 +270,12 @@ def test_unused_space_in_the_state_counts_up_to_as_much_as_is_free() -> None:
 
 def test_space_is_short_below_the_floor_and_only_ends_a_quarter_above_it() -> None:
     async def main() -> None:
-        disk = MemoryDisk(capacity_bytes=256 + 999)
+        disk = MemoryDisk(capacity_bytes=EMPTY_BYTES + 999)
         wal = await WriteAheadLog.open(disk, node=NodeId(1), cluster="c", free_bytes_min=1_000)
         assert wal.is_short_of_space
-        disk.capacity_bytes = 256 + 1_200
+        disk.capacity_bytes = EMPTY_BYTES + 1_200
         assert wal.is_short_of_space
-        disk.capacity_bytes = 256 + 1_250
+        disk.capacity_bytes = EMPTY_BYTES + 1_250
         assert not wal.is_short_of_space
 
     asyncio.run(main())
