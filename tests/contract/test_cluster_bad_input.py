@@ -190,9 +190,9 @@ def test_strangers_on_the_peer_port_are_refused_by_name_and_the_node_lives_on(sh
 def test_garbage_behind_a_good_greeting_ends_the_link_and_nothing_else(make_cluster: Any) -> None:
     """Somebody who greets as a member that is away, and then sends nonsense of every kind."""
     cluster = make_cluster()
-    for number in (1, 2):
-        cluster.nodes[number].start()
-    cluster.wait_for_leader()
+    cluster.start()
+    cluster.nodes[3].end()
+    cluster.wait_for_leader(but=3)
     node = cluster.nodes[1]
     for kind in range(10):
         for payload in (b"", b"\x00", b"\x00\x00\x00\x01", b"\x00\x00\x00\x01" + os.urandom(40), os.urandom(300)):
@@ -225,6 +225,8 @@ def test_nodes_and_clients_know_each_other_by_certificate(
         return "[tls]\nredis = true\n" + "\n".join(f'{key} = "{directory / name}"' for key, name in files.items())
 
     cluster = make_cluster()
+    cluster.start()  # the founding needs all three
+    cluster.stop()
     for number, directory in ((1, mine), (2, mine), (3, theirs)):
         cluster.write_config(cluster.nodes[number], extra=tls(directory, f"node-{number}"))
     for node in cluster.nodes.values():

@@ -188,7 +188,7 @@ def test_a_witness_and_a_stale_backup_explain_themselves(recover, caplog):
         image = bed.image(3)
         bed.host_of(1).disk.wipe()
         bed.crash(restart=[1])
-        assert "remove the old one (by" in caplog.text
+        assert "knows this cluster from before: the data directory of this node was replaced" in caplog.text
     with pytest.raises(UsageError, match="node 3 is a witness"):
         recover(bed, image)
 

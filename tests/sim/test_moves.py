@@ -208,7 +208,7 @@ async def test_changes_that_name_no_page_or_key_are_followed(bed):
 @simulated(shop("", database=3))
 async def test_a_move_ends_although_clients_write_faster_than_it_copies(bed):
     bed.patch(mover, "ROW_COUNT", 4)
-    bed.patch(mover, "FIRST_PAUSE_S", 0.05)
+    bed.patch(mover, "FIRST_PAUSE_S", 0.02)
     released_count = marks.counts["moves: the writers were released without a switch"]
     connection, wanted = await bed.connect(1), {}
     await connection.request(words("SELECT 3"))

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from quorate import __version__
 from quorate.api.config_file import load_config
+from quorate.api.later_members import LaterMembersNote, listening_span
 from quorate.api.lifecycle import Lifecycle, open_certificates
 from quorate.api.local_configs import (
     ADMIN_PASSWORD_FILE,
@@ -134,7 +135,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
         node = Node(
             env, config, tracer=tracer, make_base=make_base, server_tls=tls.get("peer"), client_tls=tls.get("dial")
         )
-        node.version = __version__
+        node.version, node.listening_span = __version__, listening_span(config)
         _keep_formats(node, directory)
         node.on_look.append(partial(_require_files, node))
         server = Server(node, tls=tls.get)
@@ -152,7 +153,10 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     """Return the exit status; None if the node must start again."""
     allow_all_clients(config)
     certificates = open_certificates(config)
+    note = LaterMembersNote(config, path)
+    note.require_data()
     server = await serve_real(config, certificates)
+    server.node.on_look.append(partial(note.look, server.node))
     # Exclude imported modules from garbage collection; scanning them takes some 25 ms per full collection.
     gc.freeze()
     lifecycle = Lifecycle(server, certificates, partial(_read_again, path))

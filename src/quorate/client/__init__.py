@@ -8,6 +8,7 @@ from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, back_off
 from quorate.client.database import CLOSE_GRACE_S, ClosedError, Database
 from quorate.client.direct import Route, direct_call
 from quorate.client.executor import Consistency, Executor, KeyChange
+from quorate.client.identity import cluster_id_in
 from quorate.client.items import Item, Siblings, Versioned
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level
 from quorate.client.local import LocalExecutor
@@ -73,6 +74,7 @@ __all__ = [
     "abandon",
     "add_command",
     "back_off",
+    "cluster_id_in",
     "direct_call",
     "enclosing_blocks",
     "encode_request",

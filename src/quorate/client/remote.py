@@ -20,6 +20,7 @@ import msgspec
 from quorate.client.binding import Binding, abandon
 from quorate.client.direct import Route, direct_connection, to_loop
 from quorate.client.executor import Consistency, KeyChange, check_lengths
+from quorate.client.identity import ClusterIdentity, cluster_id_in
 from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
 from quorate.client.wire import Connection, hello
@@ -125,6 +126,7 @@ class RemoteExecutor:
         self._password = password
         self._tls = tls
         self._database = 0
+        self._identity = ClusterIdentity()
         self._is_closed = False
         self._begin()
 
@@ -159,9 +161,11 @@ class RemoteExecutor:
             watches.leave_parent()
 
     def sibling(self, env: Env, timeout: Duration) -> "RemoteExecutor":
-        """Return an executor for the same cluster and user, which shares no state with this one."""
+        """Return an executor for the same cluster and user, which shares no connection with this one."""
         addresses = list(self._addresses)
-        return RemoteExecutor(env, addresses, user=self._user, password=self._password, timeout=timeout, tls=self._tls)
+        other = RemoteExecutor(env, addresses, user=self._user, password=self._password, timeout=timeout, tls=self._tls)
+        other._identity = self._identity
+        return other
 
     def in_database(self, number: int) -> "RemoteExecutor":
         """Return a sibling whose commands run in a numbered database. The caller closes it."""
@@ -297,7 +301,8 @@ class RemoteExecutor:
                 connection = await self._connected(deadline)
                 if longest > store_limits.OLD_ARGUMENT_BYTES_MAX:
                     return await self._ask_alone(args, deadline)
-                return await self._ask(connection, args, min(deadline, self.env.clock.now() + self.attempt_timeout))
+                ask = self._ask if connection.cluster_id else self._ask_new_node
+                return await ask(connection, args, min(deadline, self.env.clock.now() + self.attempt_timeout))
             except SessionForgotten as cause:
                 cause.is_in_doubt = doubt is not None
                 raise
@@ -318,9 +323,19 @@ class RemoteExecutor:
             if not isinstance(failure, NotLeader):
                 self._drop(connection)
             if self._is_closed or self.env.clock.now() + delay_s * 1e9 >= deadline:
-                raise doubt or failure
+                raise self._identity.explain(doubt or failure)
             await asyncio.sleep(delay_s * (0.5 + self.env.rng.random() / 2))
             delay_s = min(delay_s * 2, _DELAY_S_MAX)
+
+    async def _ask_new_node(self, connection: Connection, args: list[bytes], deadline: float) -> Any:
+        """Ask a node that was in no cluster when it greeted. The request waits until it is, so ask again for which."""
+        reply = await self._ask(connection, args, deadline)
+        try:
+            connection.cluster_id = cluster_id_in(await self._ask(connection, [b"HELLO"], deadline))
+            self._identity.check(connection.address, connection.cluster_id)
+        except QuorateError:
+            self._drop(connection)
+        return reply
 
     async def _ask_alone(self, args: list[bytes], deadline: Instant) -> Any:
         """Send a long request to the current node on a connection of its own.
@@ -408,11 +423,12 @@ class RemoteExecutor:
                 connection = await Connection.open(
                     self.env.streams, address, user=self._user, password=self._password, tls=self._tls
                 )
-                if self._database:
-                    with contextlib.ExitStack() as failed:
-                        failed.callback(connection.close)
+                with contextlib.ExitStack() as failed:
+                    failed.callback(connection.close)
+                    self._identity.check(address, connection.cluster_id)
+                    if self._database:
                         await connection.request([b"SELECT", b"%d" % self._database])
-                        failed.pop_all()
+                    failed.pop_all()
         except ConnectionLost:
             hint = "a valid client certificate" if self._tls else "TLS (give `authority`)"
             why = f"it may need {hint}, or not be a Redis port"

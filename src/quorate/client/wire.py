@@ -8,6 +8,7 @@ from typing import Any, Final, cast
 
 import hiredis
 
+from quorate.client.identity import cluster_id_in
 from quorate.client.tracing import request_span
 from quorate.deprecated import warn_deprecated
 from quorate.env import Address, Streams
@@ -54,6 +55,8 @@ class Connection(asyncio.Protocol):
         self.on_lost: Callable[[], None] | None = None
         self.on_push = on_push
         self.address: Address | None = None
+        # See `cluster_id_in`.
+        self.cluster_id = b"0"
         # The reply to the last QUORATE.TRACE.
         self._traced: asyncio.Future[Any] | None = None
         self._transport: asyncio.Transport | None = None
@@ -81,7 +84,7 @@ class Connection(asyncio.Protocol):
         except OSError as cause:
             raise Unreachable(f"no node answers at {address}: {cause}") from cause
         try:
-            await connection.request(hello(user, password))
+            connection.cluster_id = cluster_id_in(await connection.request(hello(user, password)))
         except BaseException as cause:
             connection.close()
             if isinstance(cause, Refused) and str(cause).startswith("HELLO must be called"):  # the text of Redis

@@ -3,6 +3,7 @@
 from quorate.replication.applying import TURN_TIME, Applying
 from quorate.replication.dirty_keys import DirtyKeys
 from quorate.replication.frames import FRAME_BYTES_MAX, PROTOCOL_VERSION, FrameReader, Kind, frame
+from quorate.replication.greeting import NOT_YET, Hello, Origin, Versions
 from quorate.replication.group import Group
 from quorate.replication.host import Host
 from quorate.replication.leaderless_node import (
@@ -12,9 +13,10 @@ from quorate.replication.leaderless_node import (
     LeaderlessNodeMessage,
     shared_ranges,
 )
-from quorate.replication.links import Links, LinksConfig, Versions
+from quorate.replication.links import Links, LinksConfig
 from quorate.replication.log_holds import PATIENCE, Hold, LogHolds
 from quorate.replication.pace import Pace
+from quorate.replication.reminders import remind
 from quorate.replication.requests import STAMP, Caller, Gathering, GroupConfig, Stamps, StateMachine, Vocabulary
 from quorate.replication.snapshots import PIECES, RESUMING_FORMAT, Sink, Snapshots, Source
 from quorate.replication.tentative import TentativeEntries
@@ -28,6 +30,7 @@ __all__ = [
     "BUCKETS_NS",
     "FRAME_BYTES_MAX",
     "LEADERLESS_MESSAGES",
+    "NOT_YET",
     "PATIENCE",
     "PIECES",
     "PROTOCOL_VERSION",
@@ -41,6 +44,7 @@ __all__ = [
     "Gathering",
     "Group",
     "GroupConfig",
+    "Hello",
     "Histogram",
     "Hold",
     "Host",
@@ -51,6 +55,7 @@ __all__ = [
     "Links",
     "LinksConfig",
     "LogHolds",
+    "Origin",
     "Pace",
     "Sink",
     "SlowBatch",
@@ -68,5 +73,6 @@ __all__ = [
     "Versions",
     "Vocabulary",
     "frame",
+    "remind",
     "shared_ranges",
 ]

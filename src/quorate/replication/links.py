@@ -18,12 +18,10 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, cast
-
-import msgspec
+from typing import cast
 
 from quorate.env import Address, Env, Listener, Timer
-from quorate.kernel import Codec, Duration, Instant, Malformed, NodeId, milliseconds, seconds
+from quorate.kernel import Duration, Instant, Malformed, NodeId, milliseconds, seconds
 from quorate.replication.frames import (
     LONG_FRAME_BYTES,
     PROTOCOL_VERSION,
@@ -34,33 +32,11 @@ from quorate.replication.frames import (
     frame,
     header_of,
 )
+from quorate.replication.greeting import HELLOS, NOT_YET, Hello, Origin, Versions
 from quorate.replication.turn import Turn
 
 log = logging.getLogger("quorate.links")
 
-
-class Versions(NamedTuple):
-    """The formats of a node; see `server/formats.py`. The defaults describe version 0.1.0, which sends none."""
-
-    newest: int = 1
-    initial: int = 1
-    required: int = 1
-
-
-class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """The first frame on a connection, from both sides. Older versions ignore fields that are added at the end."""
-
-    version: int
-    cluster: str
-    node: NodeId
-    # Random number of the sender's data directory; 0: unknown. Only the first release does not send it.
-    directory: int | None = None
-    versions: Versions = Versions()
-    # Settings that must be equal; see `server/formats.py`.
-    settings: dict[str, int] = {}
-
-
-_HELLO: Codec[Hello] = Codec(Hello)
 _PING_FRAME = frame(Kind.PING, b"")
 _BUSY_FRAME = frame(Kind.BUSY, b"")
 # More data than this is not worth a copy to save system calls, and is not compressed anyway.
@@ -144,6 +120,10 @@ class Links:
         # The same for settings that change what a command means.
         self.settings: Callable[[], dict[str, int]] = dict
         self.check_settings: Callable[[NodeId, dict[str, int]], str | None] = lambda _node, _settings: None
+        # The same for the cluster's id, which is checked first, for strangers too; and a call when all checks passed.
+        self.origin: Callable[[], Origin] = Origin
+        self.check_origin: Callable[[Hello], str | None] = lambda _hello: None
+        self.on_accepted: Callable[[Hello], None] = lambda _hello: None
         # Frames dropped because the peer was disconnected or too slow; refused greetings.
         self.dropped_count = 0
         self.refused_count = 0
@@ -195,6 +175,17 @@ class Links:
         connection = self._connections.get(node)
         if connection is not None:
             connection.close()
+
+    def hurry(self) -> None:
+        """Connect to the peers without a link at once, because this node's greeting has changed."""
+
+        def dial_again() -> None:
+            addresses = dict(self._addresses)
+            self.set_peers({node: address for node, address in addresses.items() if self.is_up(node)})
+            self.set_peers(addresses)
+
+        if self._dialers:
+            self.env.clock.call_soon(dial_again)  # the caller may be handling a greeting
 
     def set_isolated(self, *, is_isolated: bool) -> None:
         """Close all connections and refuse new ones, or allow them again."""
@@ -340,12 +331,13 @@ class Links:
 
     def hello(self) -> bytes:
         """Return the greeting of this node as a frame."""
-        hello = Hello(PROTOCOL_VERSION, self.cluster, self.env.node, self.directory, self.versions(), self.settings())
-        return frame(Kind.HELLO, _HELLO.encode(hello))
+        details = self.directory, self.versions(), self.settings(), self.origin()
+        hello = Hello(PROTOCOL_VERSION, self.cluster, self.env.node, *details)
+        return frame(Kind.HELLO, HELLOS.encode(hello))
 
     def greet(self, connection: "_Connection", payload: bytes) -> str | None:
         """Check a greeting; return the reason for a refusal, or None after registering the connection."""
-        hello = _HELLO.decode(payload)
+        hello = HELLOS.decode(payload)
         if hello.version != PROTOCOL_VERSION:
             return f"protocol version {hello.version} is not {PROTOCOL_VERSION}"
         if hello.cluster != self.cluster:
@@ -356,25 +348,28 @@ class Links:
             )
         if connection.expected is not None and hello.node != connection.expected:
             return f"node {hello.node} answered at the address of node {connection.expected}"
-        if hello.node not in self._addresses:
-            return f"node {hello.node} is not a member"
         if self._server_tls is not None and connection.certified_name() != f"node-{hello.node}":
             return (
                 f"the certificate of node {hello.node} has the common name {connection.certified_name()!r}; it must be "
                 f"'node-{hello.node}', so that clients and other nodes cannot act as this node"
             )
+        reason = self.check_origin(hello)
+        if hello.node not in self._addresses and reason != NOT_YET:
+            return f"node {hello.node} is not a member"
         if hello.directory is None:
             return (
                 f"node {hello.node} runs the first release, which gives some commands another meaning than node "
                 f"{self.env.node}; upgrade node {hello.node}"
             )
         reason = (
-            self.check_directory(hello.node, hello.directory)
+            reason
+            or self.check_directory(hello.node, hello.directory)
             or self.check_settings(hello.node, hello.settings)
             or self.check_versions(hello.node, hello.versions)
         )
         if reason is not None:
             return reason
+        self.on_accepted(hello)
         connection.node, connection.directory = hello.node, hello.directory
         connection.version = min(hello.versions.newest, self.versions().newest)
         old = self._connections.get(hello.node)
@@ -521,9 +516,10 @@ class _Connection(asyncio.Protocol):
         self.is_greeted = reason is None
         self.links.greeting_done(self)
         if reason is not None:
-            self.links.refused_count += 1
-            self.links.log_rarely(f"refused a peer: {reason}", f" (connected from {self._peer()})")
-            self.write(frame(Kind.REFUSAL, reason.encode()))
+            if reason != NOT_YET:
+                self.links.refused_count += 1
+                self.links.log_rarely(f"refused a peer: {reason}", f" (connected from {self._peer()})")
+                self.write(frame(Kind.REFUSAL, reason.encode()))
             self.close()
             return False
         self.greeted.set()

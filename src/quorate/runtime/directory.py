@@ -4,12 +4,15 @@ import fcntl
 import json
 import os
 import weakref
+import zlib
 from pathlib import Path
 
 from quorate.kernel import FORMAT, NodeId
-from quorate.kernel.errors import ForeignData, StorageError
+from quorate.kernel.errors import Corrupt, ForeignData, StorageError
 
 IDENTITY = "identity.json"
+_CHECKSUM_FORMAT = 4
+_REMEDY = "Copy the file from another node and correct its `node`, or restore a backup"
 
 
 class DirectoryLock:
@@ -64,6 +67,7 @@ def lock_directory(directory: Path, *, node: NodeId, cluster: str, is_joining: b
             raise ForeignData(f"{directory} is in use by another process; stop that process first") from cause
         found = read_identity(directory)
         if found is None:
+            _require_no_log(directory)
             initial, required = (0, 1) if is_joining else (FORMAT, FORMAT)
             write_identity(directory, node, cluster, initial, required)
         elif (found["node"], found["cluster"]) != (node, cluster):
@@ -78,11 +82,22 @@ def lock_directory(directory: Path, *, node: NodeId, cluster: str, is_joining: b
     return DirectoryLock(descriptor)
 
 
+def _require_no_log(directory: Path) -> None:
+    if any(directory.glob("log/*.wal")):
+        raise Corrupt(f"{directory / IDENTITY} is missing, so the format of the log is unknown. {_REMEDY}")
+
+
+def _checksum(initial_format: int, required_format: int) -> int:
+    return zlib.crc32(b"%d %d" % (initial_format, required_format))
+
+
 def write_identity(directory: Path, node: NodeId, cluster: str, initial_format: int, required_format: int) -> None:
     """Replace the identity file durably; raise StorageError if that fails."""
     identity = {"format": required_format, "cluster": cluster, "node": node}
     if initial_format != 1:  # version 0.1.0 refuses a file with further keys
         identity["initial_format"] = initial_format
+    if required_format >= _CHECKSUM_FORMAT:
+        identity["checksum"] = _checksum(initial_format, required_format)
     replace_file(directory / IDENTITY, json.dumps(identity).encode())
 
 
@@ -106,6 +121,8 @@ def read_formats(directory: Path) -> tuple[int, int]:
     initial, required = found.get("initial_format", 1), found.get("format", 1)
     if not isinstance(initial, int) or not isinstance(required, int) or required > FORMAT:
         raise ForeignData(f"{directory} has format {required}, but this version supports only {FORMAT}; upgrade it")
+    if found.get("checksum") not in (None, _checksum(initial, required)):
+        raise Corrupt(f"{directory / IDENTITY} is damaged: its formats do not match their checksum. {_REMEDY}")
     return initial, required
 
 
@@ -121,7 +138,7 @@ def sync_directory(directory: Path) -> None:
 def read_identity(directory: Path) -> dict[str, object] | None:
     """Return the content of the identity file; None if there is no such file."""
     try:
-        text = (directory / IDENTITY).read_text(encoding="utf-8")
+        text = (directory / IDENTITY).read_text(encoding="utf-8", errors="replace")
     except FileNotFoundError:
         return None
     try:

@@ -31,6 +31,7 @@ from quorate.server.config import (
     with_reloadable,
 )
 from quorate.server.event_log import EventLog
+from quorate.server.founding import FOUNDING_FILE, write_founding
 from quorate.server.journals import Logged, parse_label, replayable, written_by
 from quorate.server.leaderless.backup_shares import (
     Joined,
@@ -69,6 +70,7 @@ from quorate.server.status import design_of
 __all__ = [
     "AUDIT_GROUP",
     "EMBEDDED",
+    "FOUNDING_FILE",
     "RELOADABLE",
     "SYSTEM_DB",
     "Config",
@@ -138,6 +140,7 @@ __all__ = [
     "unresolved_writes",
     "users_in",
     "with_reloadable",
+    "write_founding",
     "write_record",
     "written_by",
 ]

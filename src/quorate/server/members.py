@@ -168,6 +168,15 @@ class Members:
         reply = self.query([b"HGET", _DIRECTORIES, str(node).encode()])
         return int(reply) if isinstance(reply, bytes) else self._logged_directories.get(node, 0)
 
+    def knows_directory(self, node: NodeId) -> bool:
+        """Return whether the directory of a connected node is recorded."""
+        return self._links.peer_directories().get(node) == self._directory_of(node)
+
+    def directories(self) -> dict[NodeId, int]:
+        """Return the recorded directory of each node that may hold votes."""
+        edges = self._edges()
+        return {node: found for node in self.addresses() if node not in edges and (found := self._directory_of(node))}
+
     def recover_directories(self) -> None:
         """Read the recorded directories in the recovered log, whether or not their entries are committed."""
         for command in self.first.logged_commands(_DIRECTORIES):

@@ -17,14 +17,16 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from quorate.env import Address, Background, Env, SupervisedClock, Tracer
-from quorate.kernel import Codec, GroupId, NodeId, milliseconds
+from quorate.kernel import Codec, Duration, GroupId, NodeId, milliseconds
 from quorate.kernel.errors import ForeignData, QuorateError
 from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
 from quorate.server.administration import Administration
 from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
+from quorate.server.early_requests import EarlyRequests
 from quorate.server.eviction_view import EvictionView
 from quorate.server.formats import Formats
+from quorate.server.founding import FOUNDING_FORMAT, Founding
 from quorate.server.handover import Handover
 from quorate.server.kinds import open_keyspaces, settle_undeclared
 from quorate.server.members import REPLACED, Members
@@ -113,6 +115,11 @@ class Node:
         self.formats.settings = {"audit": int(config.audit)}
         # The release, for the status.
         self.version = ""
+        # How long a founder with an empty directory listens for later members; see `founding.py`.
+        self.listening_span = Duration(0)
+        self._client_tls = client_tls
+        self._founding: Founding | None = None
+        self._early: EarlyRequests | None = None
         self._context: PartContext | None = None
         self._chooser: Chooser | Gate | None = None
         self.gate: Gate | None = None
@@ -181,8 +188,7 @@ class Node:
             self.links.on_frame(Kind.PUBLISH, self._on_published)
         self.links.on_lost(self._on_lost)
         self.links.on_found(self._on_found)
-        if self.config.listen.peer:  # an embedded store has no peers
-            self.peer_address = await self.links.start(parse_address(self.config.listen.peer, "listen.peer"))
+        await self._find_cluster()
         for part in self.parts.values():
             if self.audit in (None, part):  # the store trusts its peers, so it does not run beside an audit log
                 part.start()
@@ -194,6 +200,24 @@ class Node:
         self._watch_due_at: int = self.env.clock.now()
         self._repeat(self._watch_machine, "watch the disk")
         self.turn.ask()
+
+    async def _find_cluster(self) -> None:
+        """Listen for peers, and hold requests until this node belongs to a cluster."""
+        founding = self._founding = Founding(self.context, self.members, self.formats, self._client_tls)
+        if self.config.listen.peer:  # an embedded store has no peers
+            self.peer_address = await self.links.start(parse_address(self.config.listen.peer, "listen.peer"))
+            self.on_look.append(founding.look)
+        await founding.start(self.listening_span)
+        if founding.refusal is not None:
+            early = self._early = EarlyRequests(self.context, self._lanes, lambda: founding.refusal)
+            lanes, self._lanes = self._lanes, early.lanes
+
+            def serve() -> None:
+                early.release()
+                self._lanes = lanes
+
+            founding.on_entered = serve
+            self.on_look.append(early.look)
 
     def _open_keyspaces(self, stored: StoredKeys) -> None:
         """Open the keyspaces and the lanes to all parts. Raise ConfigError if that would hide stored keys."""
@@ -237,6 +261,7 @@ class Node:
             reserve_bytes=storage.reserve_bytes,
             inline_bytes_max=storage.inline_sync_bytes_max,
             directory=1 + self.env.rng.getrandbits(62),
+            may_record_start=lambda: self.formats.required >= FOUNDING_FORMAT,
         )
         self.links.directory = wal.directory
         self.links.check_directory = self.members.check_directory
@@ -293,6 +318,10 @@ class Node:
         if self.is_stopped:
             return
         self.is_stopped = self.env.background.is_stopped = True
+        if self._early is not None:
+            self._early.stop()
+        if self._founding is not None:
+            await self._founding.stop()
         await self._administration.stop()
         if self.moves is not None:
             await self.moves.stop()
@@ -318,6 +347,8 @@ class Node:
         """Refuse all requests and peers. This is for a failed node whose process does not exit."""
         if not self.is_stopped:
             self.links.set_isolated(is_isolated=True)
+            if self._early is not None:
+                self._early.stop()
             for part in self.parts.values():
                 part.stop()
             for replica in self.replicas.values():
@@ -508,6 +539,8 @@ class Node:
         if info.role not in ("witness", "edge"):  # they apply no entries
             info.counters["cluster_format_version"] = info.format
         self.time.describe(info)
+        if self._founding is not None:
+            self._founding.describe(info)
         info.keyspaces = keyspace_infos(self.config, self.keyspaces)
         if self.audit is not None:
             self.audit.describe(info)

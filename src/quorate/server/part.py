@@ -43,6 +43,9 @@ class Cluster(Protocol):
     def changed(self) -> None:
         """Handle that the members, or the state that stores them, may have changed."""
 
+    def knows_directory(self, node: NodeId) -> bool:
+        """Return whether the cluster would notice if a connected node came back with another data directory."""
+
     def query(self, args: list[bytes]) -> Reply:
         """Read the settings, as far as this node has applied them."""
 

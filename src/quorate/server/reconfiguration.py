@@ -35,7 +35,7 @@ class Reconfiguration:
             if node not in self._machine.witnesses:
                 await self._wait_for_learner(node)
             await self._context.until(
-                lambda: self._context.links.is_up(node),
+                lambda: self._context.cluster.knows_directory(node),  # before it has a vote that it could forget
                 f"node {node} is not reachable and is still a learner; start it, and run the command again",
             )
             # The machine refuses a change until the previous one is committed.

@@ -18,7 +18,8 @@ from quorate.storage.first_release import FIRST_STATE_FORMAT, first_state, state
 from quorate.storage.lmdbbase import LMDBBase
 from quorate.storage.lmdbfile import STATE_FILE_ADDRESS_BYTES, STATE_FILE_DESCRIPTOR_COUNT, can_map
 from quorate.storage.memorybase import MemoryBase
-from quorate.storage.scan import Cut, Log, Segment
+from quorate.storage.scan import Cut, Log, Segment, read_all
+from quorate.storage.small_files import replace_all
 from quorate.storage.table import Table
 from quorate.storage.volatile import MemoryDisk
 from quorate.storage.wal import WriteAheadLog
@@ -51,7 +52,9 @@ __all__ = [
     "inspect",
     "inspect_lmdb",
     "next_stream",
+    "read_all",
     "read_stream",
+    "replace_all",
     "restore_chunks",
     "split_chunks",
     "split_streams",

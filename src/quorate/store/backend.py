@@ -121,6 +121,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     recent_failures: list[str] = []
     # Whether the node cannot continue. Only a node inside an application keeps its ports open then.
     has_stopped: bool = False
+    # Chosen when the cluster was founded; "0" before format 4, and empty if the node is in no cluster yet.
+    cluster_id: str = "0"
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import hiredis
 
-from quorate.client import NO_REPLY, RemoteExecutor, Route, encode_request, new_reader
-from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut
+from quorate.client import NO_REPLY, RemoteExecutor, Route, cluster_id_in, encode_request, new_reader
+from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable
 
 log = logging.getLogger("quorate.client")
 
@@ -65,7 +65,9 @@ class Socket:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if route.tls is not None:
                 self._socket = route.tls.wrap_socket(self._socket, server_hostname=route.address.host)
-            self.request(route.hello, timeout_s)
+            cluster_id = cluster_id_in(self.request(route.hello, timeout_s))
+            if not cluster_id or cluster_id != route.connection.cluster_id:
+                raise Unreachable("the node does not belong to the cluster of this client")
         except BaseException:
             self.close()
             raise

@@ -5,13 +5,27 @@ from typing import Any
 
 from quorate.client import Connection, RemoteExecutor
 from quorate.env import Address, Env, Tracer
-from quorate.kernel import GroupId, NodeId
+from quorate.kernel import GroupId, NodeId, seconds
 from quorate.kernel.errors import QuorateError, StorageError, SyncFailed
 from quorate.protocols.ordering import Design
-from quorate.server import Config, Keyspace, Limits, Listen, Node, Replica, Server, Signing, Storage, Timing
+from quorate.replication import Origin
+from quorate.server import (
+    FOUNDING_FILE,
+    Config,
+    Keyspace,
+    Limits,
+    Listen,
+    Node,
+    Replica,
+    Server,
+    Signing,
+    Storage,
+    Timing,
+    write_founding,
+)
 from quorate.services import Client
 from quorate.sim import Host, World
-from quorate.storage import DiskBase
+from quorate.storage import DiskBase, WriteAheadLog
 
 PEER_PORT = 7100
 REDIS_PORT = 6379
@@ -51,6 +65,7 @@ class SimCluster:
         self.stopped: dict[NodeId, QuorateError] = {}
         # Whether a node's files were damaged on purpose, so that it may refuse to start.
         self.is_damaged: Callable[[NodeId], bool] = lambda _node: False
+        self.on_started: Callable[[Node], None] = lambda _node: None
         self.make_tracer: Callable[[Env], Tracer | None] = lambda _env: None
         self._replica_class = replica_class
         self._storage = storage or Storage(
@@ -66,6 +81,9 @@ class SimCluster:
         self._keyspaces = dict(keyspaces or {})
         # Nodes with higher numbers join the running cluster.
         self._founder_count = founder_count or node_count
+        # These founders get a directory that is already in the cluster, so that a fault at time 0 cannot prevent the
+        # founding, which needs all of them. Clear it before the start to simulate the founding too.
+        self.prefounded = nodes[: self._founder_count]
 
     def start(self) -> None:
         """Start every founding node of the cluster."""
@@ -103,6 +121,10 @@ class SimCluster:
         config, tracer = self.config(env.node), self.make_tracer(env)
         server = Server(Node(env, config, make_base=make_base, replica_class=self._replica_class, tracer=tracer))
         try:
+            if env.node in self.prefounded:
+                await self._prefound(env, config)
+            elif self._founder_count < len(self.hosts):
+                server.node.listening_span = seconds(2)
             await server.start()
         except StorageError as refusal:
             # Like a process that exits with an error. An exit without a reason fails the run.
@@ -111,10 +133,19 @@ class SimCluster:
             self._gone(env.node, refusal)
             return
         self.servers[env.node] = server
+        self.on_started(server.node)
         cause = await server.node.failed
         self.servers.pop(env.node, None)
         await server.stop()
         self._gone(env.node, cause)
+
+    async def _prefound(self, env: Env, config: Config) -> None:
+        directories = {host.node: host.number for host in self.hosts[: self._founder_count]}
+        if not config.join and FOUNDING_FILE not in env.disk.names():
+            own = directories[env.node]
+            await (await WriteAheadLog.open(env.disk, node=env.node, cluster=config.cluster, directory=own)).close()
+            write_founding(env.disk, own, Origin(directories[NodeId(1)], directories))
+        self.prefounded.remove(env.node)
 
     def _gone(self, node: NodeId, cause: QuorateError) -> None:
         """Record that a process exited by itself; the supervisor restarts it."""

@@ -9,6 +9,7 @@ from quorate.env import Disk
 from quorate.kernel import GroupId
 from quorate.kernel.errors import Corrupt, ForeignData
 from quorate.server.config import Keyspace, group_of
+from quorate.storage import replace_all
 
 RECORD_FILE: Final = "routing.json"
 EMBEDDED: Final = "embedded"
@@ -119,12 +120,4 @@ def read_record(disk: Disk) -> RoutingRecord:
 
 def write_record(disk: Disk, record: RoutingRecord) -> None:
     """Replace the record of a node, atomically and durably."""
-    file = disk.open(RECORD_FILE + ".new", create=True)
-    try:
-        file.truncate(0)
-        file.write(0, msgspec.json.encode(record))
-        file.sync_now()
-    finally:
-        file.close()
-    disk.rename(RECORD_FILE + ".new", RECORD_FILE)
-    disk.sync_names()
+    replace_all(disk, RECORD_FILE, msgspec.json.encode(record))

@@ -73,15 +73,16 @@ def _hello(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     if name is not None:
         connection.get_session().name = name
     connection.output.protocol = protocol
-    role = connection.server.backend.info().role
+    info = connection.server.backend.info()
     return {
         b"server": b"redis",
         b"version": REDIS_VERSION.encode(),
         b"proto": protocol,
         b"id": connection.id,
         b"mode": b"standalone",
-        b"role": b"master" if role == "leader" else b"replica",
+        b"role": b"master" if info.role == "leader" else b"replica",
         b"modules": [],
+        **({} if info.cluster_id == "0" else {b"cluster_id": info.cluster_id.encode()}),
     }
 
 

@@ -1,0 +1,47 @@
+"""The greeting that both ends of a connection between nodes send first."""
+
+from typing import Final, NamedTuple
+
+import msgspec
+
+from quorate.kernel import Codec, NodeId
+
+
+class Versions(NamedTuple):
+    """The formats of a node; see `server/formats.py`. The defaults describe version 0.1.0, which sends none."""
+
+    newest: int = 1
+    initial: int = 1
+    required: int = 1
+
+
+class Origin(msgspec.Struct, frozen=True, array_like=True):
+    """The cluster to which a node belongs; see `server/founding.py`. The defaults describe versions before 0.3.0."""
+
+    # None: it belongs to no cluster yet. 0: its cluster was founded before format 4.
+    cluster_id: int | None = 0
+    # The random numbers of the members' data directories, as far as the node knows them.
+    directories: dict[NodeId, int] = {}
+    # Whether the node has learned that it was a member with another directory.
+    has_lost_data: bool = False
+    # Whether the cluster begins or began with stored data, as after a restore.
+    is_restored: bool = False
+
+
+class Hello(msgspec.Struct, frozen=True, array_like=True):
+    """The first frame on a connection, from both sides. Older versions ignore fields that are added at the end."""
+
+    version: int
+    cluster: str
+    node: NodeId
+    # Random number of the sender's data directory; 0: unknown. Only the first release does not send it.
+    directory: int | None = None
+    versions: Versions = Versions()
+    # Settings that must be equal; see `server/formats.py`.
+    settings: dict[str, int] = {}
+    origin: Origin = Origin()
+
+
+HELLOS: Final[Codec[Hello]] = Codec(Hello)
+NOT_YET: Final = "neither node belongs to a cluster yet"
+"""A reason for a refusal that is expected, and therefore neither logged nor counted."""

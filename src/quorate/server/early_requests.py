@@ -1,0 +1,53 @@
+"""Requests that arrive before a node belongs to a cluster. They wait for that, as they would for a leader."""
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+
+from quorate.kernel import Instant
+from quorate.server.part import Lanes, PartContext, Send
+from quorate.store import Caller, Command, ReplyError
+
+
+class EarlyRequests:
+    """Holds requests in their order, until `release` or the request timeout.
+
+    Args:
+        lanes: Where the requests go in the end.
+        why: Returns the reason for the error of a request that has waited too long.
+    """
+
+    def __init__(self, context: PartContext, lanes: Lanes, why: Callable[[], str | None]) -> None:
+        self.lanes = Lanes(*(partial(self._hold, send) for send in lanes))
+        self._context = context
+        self._why = why
+        self._is_stopped = False
+        self._held: deque[tuple[Instant, Send, Command, Caller]] = deque()
+
+    def _hold(self, send: Send, command: Command, caller: Caller) -> None:
+        self._held.append((self._context.env.clock.now(), send, command, caller))
+        if self._is_stopped or len(self._held) > self._context.config.limits.pending_count_max:
+            self._refuse_oldest()
+
+    def _refuse_oldest(self) -> None:
+        *_, caller = self._held.popleft()
+        caller.complete(ReplyError("UNREACHABLE", f"nothing was done: {self._why()}"))
+        caller.flush()
+
+    def look(self) -> None:
+        """Refuse the requests that have waited too long."""
+        oldest = self._context.env.clock.now() - self._context.config.request_timeout
+        while self._held and self._held[0][0] < oldest:
+            self._refuse_oldest()
+
+    def release(self) -> None:
+        """Pass all requests on, with those that their replies cause."""
+        while self._held:
+            _at, send, command, caller = self._held.popleft()
+            send(command, caller)
+
+    def stop(self) -> None:
+        """Refuse all requests, also later ones."""
+        self._is_stopped = True
+        while self._held:
+            self._refuse_oldest()

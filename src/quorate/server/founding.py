@@ -1,0 +1,256 @@
+"""Founding: how a node with an empty directory learns whether its cluster is new, or its data is lost.
+
+The directory cannot tell, and neither can a majority of empty ones. So a cluster is founded only when *all* nodes under
+`[peers]` belong to none. The founder with the smallest id connects to all others. When each has greeted it as such a
+node, it stores the numbers of their directories, and its own number becomes the id of the cluster. Every greeting
+carries both. A node enters the cluster of a peer unless that peer knows it with another directory; then it has lost its
+data, remembers that, and never founds or enters a cluster. Until a founder is in a cluster, it has no links and serves
+no requests.
+
+Members that joined later are not under `[peers]` of the founders. They send the founders reminders
+(`replication/reminders.py`), and an empty founder listens for that before it starts.
+
+Invariants  A directory enters at most one cluster, and stores that before its first link.
+            Each founder knows the directories of all founders before it votes.
+Limits      If all members lose their directories together, only running clients notice (`client/identity.py`).
+            Clusters from before format 4 have the id 0, and know directories only from their log (`members.py`).
+"""
+
+import asyncio
+import contextlib
+import logging
+import ssl
+from collections.abc import Callable
+from typing import Final
+
+import google_crc32c
+import msgspec
+from msgspec.structs import replace
+
+from quorate.env import Disk
+from quorate.kernel import Duration, Instant, NodeId, marks, seconds
+from quorate.kernel.errors import Corrupt, DiskFull, ForeignData, StorageError
+from quorate.replication import NOT_YET, Hello, Origin, remind
+from quorate.server.formats import Formats
+from quorate.server.members import REPLACED, Members
+from quorate.server.part import PartContext
+from quorate.storage import REMEDY, read_all, replace_all
+from quorate.store import NodeInfo
+
+log = logging.getLogger("quorate.founding")
+
+FOUNDING_FILE: Final = "founding"
+FOUNDING_FORMAT: Final = 4
+"""The first cluster format whose clusters have an id."""
+_MAGIC: Final = b"QRFOUND1"
+_SIGHTING_SPAN: Final = seconds(5)
+"""A founder that greeted longer ago may have its own directory back."""
+_LOST: Final = (
+    f"{REPLACED}. A node that is new needs join = true. To begin a new cluster, stop all old nodes before you empty "
+    "their directories"
+)
+
+
+class _Record(msgspec.Struct, frozen=True):
+    """The content of the file, between the magic and a CRC-32C."""
+
+    directory: int
+    origin: Origin
+
+
+def _sealed(body: bytes) -> bytes:
+    checksum: int = google_crc32c.value(body)
+    return _MAGIC + body + checksum.to_bytes(4, "little")
+
+
+def write_founding(disk: Disk, directory: int, origin: Origin) -> None:
+    """Store durably to which cluster a directory belongs."""
+    replace_all(disk, FOUNDING_FILE, _sealed(msgspec.json.encode(_Record(directory, origin))))
+
+
+def _read_founding(disk: Disk) -> _Record | None:
+    with contextlib.suppress(FileNotFoundError):
+        data = read_all(disk, FOUNDING_FILE)
+        if data == _sealed(body := data[len(_MAGIC) : -4]):
+            return msgspec.json.decode(body, type=_Record)
+        log.warning("the file %r is damaged; the node learns its cluster from its peers again", FOUNDING_FILE)
+    return None
+
+
+class Founding:
+    """To which cluster a node belongs, and which peers belong to the same; see the module.
+
+    Raises:
+        Corrupt: The node has lost its whole log.
+    """
+
+    def __init__(self, context: PartContext, members: Members, formats: Formats, tls: ssl.SSLContext | None) -> None:
+        self.on_entered: Callable[[], None] = lambda: None
+        self._context = context
+        self._members = members
+        self._formats = formats
+        self._tls = tls
+        self._node, self._directory = context.env.node, context.wal.directory
+        empty = _Record(self._directory, Origin(None, is_restored=members.first.mark is not None))
+        self._record = _read_founding(context.env.disk) or empty
+        if self._record.directory != self._directory:
+            raise Corrupt(f"the log is not the one with which this node has run, so log files are missing. {REMEDY}")
+        # The directories of the founders that belong to no cluster, and when they last greeted.
+        self._sightings: dict[NodeId, tuple[int, Instant]] = {}
+        self._is_listening = True
+        self._reminders: dict[NodeId, asyncio.Task[None]] = {}
+        links = context.links
+        links.origin, links.check_origin, links.on_accepted = self._origin, self._check, self._on_accepted
+
+    @property
+    def cluster_id(self) -> int | None:
+        """See `Origin`. The nodes of an audit log do not trust each other's greetings, so it has no id either."""
+        has_none = 0 < self._formats.initial < FOUNDING_FORMAT or self._context.config.audit
+        return 0 if has_none else self._record.origin.cluster_id
+
+    @property
+    def refusal(self) -> str | None:
+        """Why this founder serves no requests; None if it does."""
+        if self._record.origin.has_lost_data:
+            return f"its peers refuse it, as after a lost disk: {_LOST}"
+        if self.cluster_id is not None or self._context.config.join:
+            return None
+        awaited = self._missing_founders() or [min(self._context.config.founders)]
+        return (
+            f"node {self._node} belongs to no cluster yet, and waits for nodes {awaited}, because a new cluster begins "
+            "only with all nodes under [peers]. If this node had data, check its data directory"
+        )
+
+    async def start(self, listening_span: Duration) -> None:
+        """Listen for later members if the directory is empty. Raise ForeignData if a sole founder has lost its data."""
+        config = self._context.config
+        if self.cluster_id is None and listening_span and not config.join and not self._record.origin.is_restored:
+            await asyncio.sleep(listening_span / 1e9)
+        self._is_listening = False
+        if self._record.origin.has_lost_data and config.founders == (self._node,):
+            raise ForeignData(_LOST)
+        self._maybe_found()
+        if self._context.failed.done():
+            raise self._context.failed.result()
+        if self.refusal is not None:
+            log.info("%s", self.refusal)
+
+    async def stop(self) -> None:
+        """End the reminders."""
+        for task in self._reminders.values():
+            task.cancel()
+        await asyncio.gather(*self._reminders.values(), return_exceptions=True)
+
+    def describe(self, info: NodeInfo) -> None:
+        """Add the cluster to a status."""
+        info.cluster_id = "" if self.cluster_id is None else f"{self.cluster_id:x}"
+        if (refusal := self.refusal) is not None:
+            info.leader, info.lacks_quorum, info.why_no_leader = None, False, refusal
+
+    def look(self) -> None:
+        """Remind the members that should connect to this node, unless they know it from their configuration."""
+        links, config = self._context.links, self._context.config
+        is_founder = self._node in self._record.origin.directories and not config.join
+        if self.cluster_id is None or is_founder or config.audit or links.is_isolated:
+            return
+        self._reminders = {node: task for node, task in self._reminders.items() if not task.done()}
+        for node, address in self._members.addresses().items():
+            if node < self._node and not links.is_up(node) and node not in self._reminders:
+                reminder = remind(links, address, self._tls, lambda hello: self._why_stray(hello) is not None)
+                self._reminders[node] = self._context.env.background.spawn(reminder, f"remind {node}")
+
+    # -- greetings --------
+
+    def _origin(self) -> Origin:
+        stored = self._record.origin
+        known = {} if self.cluster_id is None else self._members.directories() | stored.directories
+        return replace(stored, cluster_id=self.cluster_id, directories=known)
+
+    def _why_stray(self, hello: Hello) -> str | None:
+        """Return why a peer cannot be a member of this node's cluster."""
+        known = self._origin().directories.get(hello.node)
+        if hello.origin.has_lost_data or (hello.directory and known not in (None, hello.directory)):
+            return f"node {hello.node}: {REPLACED}"
+        # The formats of an id of 0 and of any other id differ too, and that check has the better advice.
+        if hello.origin.cluster_id and self.cluster_id and hello.origin.cluster_id != self.cluster_id:
+            return f"nodes {self._node} and {hello.node} belong to different clusters with the same name"
+        return None
+
+    def _check(self, hello: Hello) -> str | None:
+        """Handle a greeting, also that of a stranger, and return why the peer is refused."""
+        if self._context.config.audit:
+            return None
+        if self._shows_loss(hello):
+            self._note_loss(hello.node)
+        if self._record.origin.has_lost_data:
+            return f"node {self._node}: {_LOST}"
+        if self.cluster_id is not None:
+            return self._why_stray(hello)
+        self._sightings.pop(hello.node, None)
+        if hello.origin.has_lost_data:
+            return f"node {hello.node}: {_LOST}"
+        if hello.origin.cluster_id is not None:
+            return f"node {self._node}: {REPLACED}" if self._is_known_otherwise(hello) else None
+        if hello.node not in self._context.config.founders or not hello.directory:
+            return f"neither node {self._node} nor node {hello.node} has been added to the cluster yet"
+        has_witness = not {self._node, hello.node}.isdisjoint(self._members.first.machine.witnesses)
+        if hello.origin.is_restored != self._record.origin.is_restored and not has_witness:
+            return f"only one of the nodes {self._node} and {hello.node} has restored data; restore all founders"
+        self._sightings[hello.node] = (hello.directory, self._context.env.clock.now())
+        self._maybe_found()
+        return NOT_YET  # the peer must first get a greeting with the id
+
+    def _is_known_otherwise(self, hello: Hello) -> bool:
+        return hello.origin.directories.get(self._node, self._directory) != self._directory
+
+    def _shows_loss(self, hello: Hello) -> bool:
+        config, own = self._context.config, self._record.origin
+        # After a restore, nodes of the former cluster may still run.
+        if own.has_lost_data or own.is_restored or config.join or self.cluster_id == 0:
+            return False
+        if self.cluster_id is not None:  # a sole founder may have started while all later members were away
+            return self._is_known_otherwise(hello) and not self._members.peers()
+        # Earlier releases do not send the directories.
+        is_of_older_cluster = hello.origin.cluster_id == 0 and hello.versions.initial != 0
+        return self._is_known_otherwise(hello) or (is_of_older_cluster and hello.node in config.founders)
+
+    def _note_loss(self, peer: NodeId) -> None:
+        marks.hit("founding: a node learns that it has lost its data")
+        log.error("node %d knows this cluster from before: %s", peer, _LOST)
+        self._store(replace(self._record.origin, has_lost_data=True))
+        if self.cluster_id is not None:
+            self._context.fail(ForeignData(_LOST))
+
+    def _on_accepted(self, hello: Hello) -> None:
+        if self.cluster_id is None:
+            self._enter(hello.origin)
+
+    def _missing_founders(self) -> list[NodeId]:
+        now = self._context.env.clock.now()
+        seen = {self._node, *(node for node, (_, at) in self._sightings.items() if now - at < _SIGHTING_SPAN)}
+        return [node for node in self._context.config.founders if node not in seen]
+
+    def _maybe_found(self) -> None:
+        may_found = self.cluster_id is None and not self._record.origin.has_lost_data and not self._is_listening
+        if may_found and self._node == min(self._context.config.founders, default=0) and not self._missing_founders():
+            others = {node: directory for node, (directory, _at) in self._sightings.items()}
+            directories = {self._node: self._directory} | others
+            self._enter(replace(self._record.origin, cluster_id=self._directory, directories=directories))
+
+    def _enter(self, origin: Origin) -> None:
+        assert self.cluster_id is None, "a directory enters at most one cluster"
+        assert origin.cluster_id is not None, "only a founded cluster can be entered"
+        self._store(origin)
+        if not self._context.failed.done():
+            self._context.links.hurry()
+            self.on_entered()
+
+    def _store(self, origin: Origin) -> None:
+        """Change the record once that is durable; if the disk fails, stop the node instead."""
+        try:
+            if self._context.config.listen.peer:  # a store without peers finds the same id at each start
+                write_founding(self._context.env.disk, self._directory, origin)
+        except (StorageError, DiskFull) as cause:
+            self._context.fail(cause)
+        else:
+            self._record = replace(self._record, origin=origin)

@@ -1,0 +1,57 @@
+"""Real nodes that have lost their directory or their identity serve nothing."""
+
+import shutil
+
+import pytest
+
+import quorate.sync
+from quorate.kernel.errors import Corrupt, OperationError
+from quorate.runtime import lock_directory
+from tests.contract.conftest import ADMIN_PASSWORD
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+
+def test_the_emptied_founder_of_a_grown_cluster_does_not_start(make_cluster, quorate_command):
+    cluster = make_cluster(1)
+    cluster.start()
+    founder, later = cluster.nodes[1], cluster.add_node(2)
+    later.start()
+    cluster.wait(later.status, "second node")
+    login = "--at", founder.redis, "--admin-password", ADMIN_PASSWORD
+    assert quorate_command("members", "add", "2", later.peer, later.redis, *login).returncode == 0
+    note = founder.path.with_suffix(".toml.grown")
+    cluster.wait(note.exists, "note")
+    founder.end()
+    shutil.rmtree(founder.data)
+    for reason in (f"To found another cluster, delete {note}", "node 2 knows this cluster from before"):
+        founder.start()
+        assert founder.process.wait(60) == 1
+        assert reason in founder.text()
+        note.unlink(missing_ok=True)
+
+
+def test_a_synchronous_client_is_not_given_a_number_again(make_cluster):
+    cluster = make_cluster(1)
+    cluster.start()
+    with quorate.sync.connect(cluster.url, timeout=3) as db:
+        assert [db.increment("invoice") for _ in range(50)] == list(range(1, 51))
+        cluster.stop()
+        shutil.rmtree(cluster.nodes[1].data)
+        cluster.start()
+        with pytest.raises(OperationError, match="this client joined the cluster with the id"):
+            db.increment("invoice")
+    with quorate.sync.connect(cluster.url) as db:
+        assert db.get("invoice") is None
+
+
+def test_a_log_is_never_read_with_a_guessed_or_damaged_format(tmp_path):
+    with quorate.sync.open(tmp_path) as db:
+        db.put("k", 1)
+    path = tmp_path / "identity.json"
+    path.write_text(path.read_text().replace("initial_format", "initial_formau"))
+    with pytest.raises(Corrupt, match="do not match their checksum"):
+        lock_directory(tmp_path, node=1, cluster="embedded")
+    path.unlink()
+    with pytest.raises(Corrupt, match=r"identity\.json is missing"):
+        lock_directory(tmp_path, node=1, cluster="embedded")
