@@ -20,6 +20,7 @@ from quorate.sim.failures import (
 from quorate.sim.faults import (
     Clog,
     Crash,
+    Damage,
     Fault,
     FaultSchedule,
     Heal,
@@ -63,6 +64,7 @@ __all__ = [
     "CoreCluster",
     "CoreHost",
     "Crash",
+    "Damage",
     "Deadlock",
     "DiskPolicy",
     "Diverged",

@@ -6,7 +6,7 @@ the disk's point of view while the cache still shows them, as on Linux.
 """
 
 import errno
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -294,6 +294,33 @@ class SimDisk:
         if place < len(inode.durable):
             inode.durable[place] ^= bit
         return name
+
+    def damage(self, harm: Literal["bit", "tail", "file"]) -> str | None:
+        """Damage one file, and make all writes durable; return its name. No process has a file open."""
+        sizes = {name: len(inode.cache.rstrip(b"\0")) for name, inode in sorted(self._names.items())}
+        names = [name for name, size_bytes in sizes.items() if size_bytes]
+        if not names:
+            return None
+        name = names[self._dice.below(len(names))]
+        inode, size_bytes = self._names[name], sizes[name]
+        # Often near the end, where damage is hardest to tell from a torn write.
+        place = size_bytes - 1 - self._dice.below(min(size_bytes, 200) if self._dice.chance(0.5) else size_bytes)
+        if harm == "bit":
+            inode.cache[place] ^= 1 << self._dice.below(8)
+        elif harm == "file":
+            self.remove(name)
+        elif self._dice.chance(0.5):
+            self.truncate(inode, place)
+        else:
+            inode.cache[place:size_bytes] = bytes(size_bytes - place)
+        self._write_back()
+        return name
+
+    def _write_back(self) -> None:
+        self._durable_names, self._journal = dict(self._names), []
+        for inode in self._names.values():
+            inode.durable, inode.dirty, inode.is_size_dirty = bytearray(inode.cache), {}, False
+            inode.begun_count = inode.finished_number = inode.begun_count + 1
 
 
 def _apply(names: dict[str, Inode], changes: tuple[tuple[str, Inode | None], ...]) -> None:

@@ -1,7 +1,7 @@
 """Faults as data: a schedule can be printed, edited, replayed and shrunk."""
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -12,7 +12,14 @@ from quorate.sim.partitions import SHAPES, shape
 # In partitions: all hosts that are not targets of faults, such as clients and the test.
 OTHERS: Final = 0
 # The faults that a `Mix` draws. `Restart` and `Heal` only end one of them.
-KINDS: Final = ("crash", "tear", "pause", "partition", "clog", "skew", "rot", "stall", "wipe")
+KINDS: Final = ("crash", "tear", "pause", "partition", "clog", "skew", "rot", "stall", "wipe", "damage")
+Harm = Literal["bit", "tail", "file", "hang"]
+_HARMS: Final[dict[Harm, str]] = {
+    "bit": "crashes, and has a bit flipped on its disk",
+    "tail": "crashes, and loses the end of a file",
+    "file": "crashes, and loses a file",
+    "hang": "has a disk whose syncs no longer return",
+}
 
 
 class Crash(msgspec.Struct, frozen=True, tag="crash"):
@@ -79,6 +86,17 @@ class Rot(msgspec.Struct, frozen=True, tag="rot"):
     prefix: str = ""
 
 
+class Damage(msgspec.Struct, frozen=True, tag="damage"):
+    """Break the disk of a running node.
+
+    With `hang`, its syncs never return. Otherwise the process ends, its writes reach the disk, and then one of its
+    files has a `bit` flipped or loses its `tail`, or the whole `file` is removed.
+    """
+
+    node: int
+    harm: Harm
+
+
 class Stall(msgspec.Struct, frozen=True, tag="stall"):
     """Delay all syncs of a node's disk for a span."""
 
@@ -90,7 +108,7 @@ class Heal(msgspec.Struct, frozen=True, tag="heal"):
     """Restore all links."""
 
 
-Fault = Crash | Tear | Wipe | Restart | Pause | Partition | Clog | Skew | Rot | Stall | Heal
+Fault = Crash | Tear | Wipe | Restart | Pause | Partition | Clog | Skew | Rot | Damage | Stall | Heal
 
 
 class Planned(msgspec.Struct, frozen=True):
@@ -122,6 +140,8 @@ def describe(fault: Fault, name_of: Callable[[int], str]) -> str:
             text = f"has slow links for {span / SECOND:.3f} s: {latency / MILLISECOND:.0f} ms, {lose:.0%} lost"
         case Skew(_, drift_ppb, jump):
             text = f"has its clock moved by {jump / SECOND:+.3f} s, with a drift of {drift_ppb / 1000:+.0f} ppm"
+        case Damage(_, harm):
+            text = _HARMS[harm]
         case Rot():
             text = "has a bit flipped on its disk"
         case _:
@@ -141,6 +161,7 @@ class Mix(msgspec.Struct, frozen=True, kw_only=True):
     rot: int = 0
     stall: int = 1
     wipe: int = 0
+    damage: int = 0
     # Files that may be damaged, by prefix.
     rot_prefix: str = ""
     # Range of the pause between two faults, and of their duration; both are drawn uniformly.
@@ -208,7 +229,7 @@ class FaultSchedule(msgspec.Struct, frozen=True):
             if item in kept or item.fault in ends:
                 items.append(item)
                 ends.discard(item.fault)
-                if isinstance(item.fault, Crash | Tear | Wipe):
+                if isinstance(item.fault, Crash | Tear | Wipe | Damage):
                     ends.add(Restart(item.fault.node))
                 elif isinstance(item.fault, Partition):
                     ends.add(Heal())
@@ -254,6 +275,8 @@ def _drawn_harm(dice: Stream, nodes: Sequence[int], parted: Sequence[int], at: i
             return [Planned(at, Skew(node, drift, Duration(dice.between(-mix.jump_max, mix.jump_max))))]
         case "rot":
             return [Planned(at, Rot(node, mix.rot_prefix))]
+        case "damage":
+            return [Planned(at, Damage(node, list(_HARMS)[dice.below(len(_HARMS))])), Planned(at + span, Restart(node))]
         case "wipe":
             return [Planned(at, Wipe(node)), Planned(at + span, Restart(node))]
         case _:

@@ -8,11 +8,12 @@ from typing import Final, Protocol, assert_never
 
 import msgspec
 
-from quorate.kernel import Duration, seconds
+from quorate.kernel import Duration, marks, seconds
 from quorate.sim.faults import (
     OTHERS,
     Clog,
     Crash,
+    Damage,
     Fault,
     Heal,
     Partition,
@@ -33,6 +34,7 @@ from quorate.sim.world import World
 
 # The share of partitions that also cut off the name server.
 NAMES_CUT_SHARE: Final = 0.5
+_HANG: Final = seconds(86_400)
 
 
 class Target(Protocol):
@@ -127,6 +129,8 @@ class Nemesis:
         self.applied: list[Planned] = []
         self.aims: list[Aim] = []
         self.is_stopped = False
+        # Whether a node has recovered from its last crash. Until then, `Damage` could look like a torn write.
+        self.has_recovered: Callable[[int], bool] = lambda _node: True
         self._began_at = world.now
         self._dice = world.choices.stream("nemesis")
         self._damaged: dict[int, None] = {}
@@ -171,7 +175,7 @@ class Nemesis:
         if self.apply(fault):
             self.counts[f"aim: {aim.name}"] += 1
             aim.ready_at = self.world.now + aim.cooldown
-            if isinstance(fault, Crash | Tear | Wipe):
+            if isinstance(fault, Crash | Tear | Wipe | Damage):
                 after = self._dice.between(0, aim.restart_after)
                 restart = Restart(fault.node)
                 self.world.at(self.world.now + after, lambda: self._planned(restart))
@@ -196,6 +200,8 @@ class Nemesis:
                 return not self.targets[node].is_running
             case Wipe(node):
                 return self.targets[node].is_running and self._may_damage(node)
+            case Damage(node):
+                return self.targets[node].is_running and self.has_recovered(node) and self._may_damage(node)
             case Rot(node):
                 return self._may_damage(node)
             case Skew(_, drift_ppb, jump):
@@ -252,7 +258,7 @@ class Nemesis:
                 self._apply_to_machine(fault)
         return True
 
-    def _apply_to_machine(self, fault: Clog | Skew | Rot | Stall) -> None:
+    def _apply_to_machine(self, fault: Clog | Skew | Rot | Damage | Stall) -> None:
         host = self._host(fault.node)
         match fault:
             case Clog(_, latency, lose, span):
@@ -263,6 +269,14 @@ class Nemesis:
             case Rot(node, prefix):
                 if host.disk.rot(prefix) is not None:
                     self._damaged[node] = None
+            case Damage(node, harm):
+                self._damaged[node] = None
+                marks.hit(f"fault: damage: {harm}")
+                if harm == "hang":
+                    host.disk.stalled_until = self.world.now + _HANG
+                else:
+                    self.targets[node].crash()
+                    self.world.trace("nemesis", f"the damaged file is {host.disk.damage(harm)}")
             case Stall(_, span):
                 host.disk.stalled_until = self.world.now + span
             case _:

@@ -37,8 +37,7 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True):
     disk: DiskPolicy
     # Nodes that may be down at the same time; with all of them, the whole cluster may lose power at once.
     down_max: int
-    # Nodes whose saved state may be damaged (loop level). Not the log: damage in its last block cannot be distinguished
-    # from a torn write.
+    # Nodes whose files may be damaged or lost, or whose disk may hang (loop level).
     damaged_max: int = 0
     # Aim → share of its matches on which the fault is applied; 0: the aim is off.
     aims: dict[str, float]
@@ -71,6 +70,8 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True):
     liar_count: int = 0
     # Pages hold four elements, and a client checks its collections (loop level).
     has_tiny_pages: bool = False
+    # One node may lose a bit or the tail of any file, a file or its directory, or its syncs may hang (loop level).
+    has_disk_faults: bool = False
 
     @property
     def atlas(self) -> Atlas:
@@ -137,6 +138,8 @@ def draw_conditions(
         "has_tiny_pages": choices.stream("pages").chance(0.3)
         and not (promises.may_lose_writes or promises.has_stale_reads),
     }
+    if fixed.get("has_disk_faults") and promises.crash_count > 0 and not promises.has_views:
+        drawn |= {"damaged_max": 1, "mix": msgspec.structs.replace(mix, damage=10, wipe=2)}
     return _with_fixed(drawn, fixed, aims)
 
 

@@ -25,6 +25,11 @@ _LOOP: Final = (
     "snapshots: installed",
     "store: a repeated request was answered from its session",
     "wal: torn tail cut",
+    "founding: a node learns that it has lost its data",
+    "fault: damage: bit",
+    "fault: damage: tail",
+    "fault: damage: file",
+    "fault: damage: hang",
 )
 
 _CORE: Final = (

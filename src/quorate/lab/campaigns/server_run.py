@@ -16,6 +16,7 @@ from quorate.env import Address
 from quorate.kernel import MILLISECOND, SECOND, Duration, GroupId, NodeId, marks, milliseconds, seconds
 from quorate.kernel.errors import Corrupt, SyncFailed
 from quorate.lab.campaigns.aims import AIM_NAMES, Aimer
+from quorate.lab.campaigns.amnesia import AmnesiaCheck
 from quorate.lab.campaigns.clients import ShippedClient, do_chores, operate
 from quorate.lab.campaigns.cluster import SimClient, SimCluster
 from quorate.lab.campaigns.conditions import Conditions, draw_conditions
@@ -91,6 +92,8 @@ class LoopRun:
         self._data_count = len(hosts) - self.promises.witness_count
         self.nemesis = Nemesis(world, hosts, atlas=conditions.atlas)
         self.cluster.is_damaged = self.nemesis.is_damaged
+        self._amnesia = AmnesiaCheck(self.cluster)
+        self.nemesis.has_recovered = self._amnesia.has_recovered
         replayed = options.faults is not None
         self.aimer = Aimer(
             self.nemesis,
@@ -143,6 +146,7 @@ class LoopRun:
 
         Any other reason fails the run.
         """
+        self._amnesia.check_invariants()
         stopped = self.cluster.stopped
         for node, cause in list(stopped.items()):
             if isinstance(cause, Corrupt) and self.cluster.is_damaged(node):
@@ -308,7 +312,8 @@ def run_loop(
     lag = TURN_NS_MAX if options.has_turns else Duration(0)
     world = World(options.seed, tcp=TCPPolicy(retransmit_max=SECOND), trace=trace, buggify=True, lag=lag)
     # A run with fixed conditions looks for one thing, and another client would only slow it down.
-    fixed = {} if fixed is None else {"has_tiny_pages": False, **fixed}
+    drawn: dict[str, object] = {"has_disk_faults": world.choices.stream("disk faults").chance(0.25)}
+    fixed = drawn if fixed is None else {"has_tiny_pages": False, **fixed}
     conditions = draw_conditions(world.choices, AIM_NAMES, fixed, options.node_count, options.design)
     world.links.policy, world.disk_policy = conditions.link, conditions.disk
     with _silence(), _yields_take_time(world.choices.stream("yields")), world:

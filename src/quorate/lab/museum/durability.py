@@ -3,13 +3,17 @@
 import asyncio
 from typing import Any
 
-from quorate.kernel import LogIndex
+from quorate.kernel import LogIndex, NodeId
 from quorate.kernel.errors import StorageError
 from quorate.lab.museum.bug import Bug, add, exhibit
 from quorate.protocols.ordering import Compact
+from quorate.replication import Hello
 from quorate.server import Replica
+from quorate.server.founding import Founding
+from quorate.server.members import Members
 from quorate.storage import DiskBase, WriteAheadLog
 from quorate.storage.blocks import BLOCK_HEADER_BYTES, BlockHeader, content_of
+from quorate.storage.extent import ExtentFile
 
 BLACKOUTS = {
     "aims": {"black out": 0.6, "cut a follower, then isolate the leader": 0.6, "cut a voter, then its candidate": 0.4},
@@ -222,3 +226,52 @@ class _HastyFile:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._file, name)
+
+
+DISK_FAULTS = {"has_disk_faults": True, "node_count": 3, "aims": {}}
+
+
+@exhibit(
+    name="log-end-only-in-the-log",
+    story="""Only the log says where the log ends, so a lost tail looks like a torn write.
+The node votes without entries that it has acknowledged, and the new leader removes them from the intact disks.""",
+    source="Alagappan et al. 2018, Protocol-Aware Recovery for Consensus-Based Storage",
+    layer="storage",
+    caught_by=("lost write", "invariant"),
+    level="loop",
+    conditions=DISK_FAULTS,
+    first_seed=13,
+)
+class NoExtent(ExtentFile):
+    """Records nothing."""
+
+    def write(self, first_segment: int, last_segment: int, stable_ordinal: int) -> None:
+        """Do nothing."""
+
+
+class _TrustingFounding(Founding):
+    def _check(self, hello: Hello) -> None:
+        """Accept every peer."""
+
+
+class _TrustingMembers(Members):
+    def _directory_of(self, node: NodeId) -> int:
+        return self._links.peer_directories().get(node, self._links.directory)
+
+    def check_directory(self, node: NodeId, directory: int) -> None:
+        """Accept every directory."""
+
+
+add(
+    Bug(
+        name="emptied-node-votes",
+        story="""A node with an empty directory takes part under its old id, as if it were new.
+It has forgotten its votes and entries, so a majority with it may lack acknowledged writes.""",
+        source="Raft assumes that stable storage is never lost",
+        layer="server",
+        caught_by=("lost write", "invariant"),
+        level="loop",
+        plants=((Founding, _TrustingFounding), (Members, _TrustingMembers)),
+        conditions=DISK_FAULTS,
+    )
+)

@@ -219,7 +219,10 @@ class RangesRun(LoopRun):
             for range_id, replica in part.replicas.items():
                 where = f"the range at {replica.state.start!r} on node {node}"
                 members = replica.copy.applied.configuration.members
-                if range_id in part.shared.awake or not replica.is_idle or node not in members:
+                if any(map(self.nemesis.is_damaged, members)):
+                    # The range stays awake for its lost copy, and may be unable to finish a move.
+                    members = tuple(one for one in members if one in parts and node in members)
+                elif range_id in part.shared.awake or not replica.is_idle or node not in members:
                     return Failed("no progress", f"{where} is neither asleep nor removed")
                 for other in members:
                     if other not in parts or _content(parts[other], range_id) != _content(part, range_id):
@@ -250,8 +253,10 @@ def run_ranges(options: SimOptions, fixed: dict[str, object] | None = None, *, t
     """Make one run and return its outcome; see `run_loop`, and `run_targeted` for a `scope` or an `anomaly`."""
     if fixed and fixed.keys() & {"scope", "anomaly"}:
         return run_targeted(options, fixed)
+    has_disk_faults = not fixed and options.seed % 5 == 4
     always: dict[str, object] = {
-        "damaged_max": 0,
+        "has_disk_faults": has_disk_faults,
+        "damaged_max": int(has_disk_faults),
         "group_count": 1,
         "exercises": (),
         "node_count": (3, 4, 4, 3, 5, 4, 3)[options.seed % 7],
