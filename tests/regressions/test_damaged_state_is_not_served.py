@@ -53,8 +53,8 @@ def test_reading_a_changed_value_or_key_raises_and_names_the_file(
     file = state_of_a_stopped_node(tmp_path)
     change(file, old, new)
     base = LMDBBase(file.parent, ThreadPoolExecutor(1))
-    assert base.get(b"key-0499") == b"value-0499"
-    with pytest.raises(Corrupt, match=r"data\.mdb: the value stored under .* is damaged .*Remove this node"):
+    assert base.get(b"key-0099") == b"value-0099"
+    with pytest.raises(Corrupt, match=r"data\.mdb: page \d+ is damaged .*Remove this node"):
         read(base)
     base.close()
 
@@ -82,4 +82,4 @@ def test_the_doctor_survives_pages_that_make_lmdb_abort(tmp_path: Path) -> None:
     file.write_bytes(data)
     is_sound, text = examined(tmp_path)
     assert not is_sound
-    assert "so damaged that LMDB crashes" in text
+    assert f"{file}: page {leaves[2] // PAGE_BYTES}" in text

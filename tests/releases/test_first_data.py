@@ -143,6 +143,7 @@ def migrate(directory):
     for path in directory.glob("state/*"):
         with contextlib.closing(LMDBBase(path, worker("test"))) as base:
             found[f"state/{path.name}/data.mdb"] = (base.meta, list(base.scan(b"", None)))
+        del found[f"state/{path.name}/data.sums"]  # the scan has compared them
     return found
 
 

@@ -30,7 +30,7 @@ def test_it_is_read_changed_and_swept(tmp_path):
         changes = {b"d": b"D" * 300, b"x1": b"new" * 100}
         asyncio.run(base.checkpoint(changes, b"third"))
         assert dict(base.scan(b"", None)) == PAIRS | changes
-        assert base._file.read.stat(base._file.current.values)["entries"] == 4
+        assert base._file.latest.current.values.shape.row_count == 4
 
 
 if __name__ == "__main__":

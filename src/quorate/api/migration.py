@@ -174,8 +174,8 @@ def _remove_copies(paths: Iterable[Path]) -> None:
 
 def _move_copies(directory: Path) -> None:
     for copy in sorted(directory.glob(f"state/*/{_CONVERTED}")):
-        if (copy / "data.mdb").exists():
-            (copy / "data.mdb").replace(copy.parent / "data.mdb")
+        for file in sorted(copy.glob("data.*")):
+            file.replace(copy.parent / file.name)
         sync_directory(copy.parent)
         shutil.rmtree(copy)
 

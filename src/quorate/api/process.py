@@ -129,7 +129,12 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
             kind = "keyspace" if is_leaderless(group) else "ranges" if is_in_ranges(group) else "group"
             kind = "audit" if group == AUDIT_GROUP else kind
             path = directory / "state" / f"{kind}-{group}"
-            return LMDBBase(path, STATE_WORKERS.take(), may_raise_format=lambda: node.formats.required >= 3)
+            return LMDBBase(
+                path,
+                STATE_WORKERS.take(),
+                may_raise_format=lambda: node.formats.required >= 3,
+                is_final=lambda: node.formats.required >= 4,
+            )
 
         tracer = open_tracer(env, config, held)
         node = Node(

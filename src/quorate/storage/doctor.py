@@ -1,12 +1,15 @@
 """Read-only inspection of the files in a node's directory."""
 
+from contextlib import closing, suppress
 from pathlib import Path
 
 from quorate.env import Disk
-from quorate.kernel.errors import Corrupt, StorageError
-from quorate.storage.first_release import FIRST_STATE_FORMAT, first_state, read_only, state_format
-from quorate.storage.lmdbfile import FORMAT
-from quorate.storage.lmdbrows import open_tables, read_pair, unseal
+from quorate.kernel.errors import Corrupt, ForeignData, StorageError
+from quorate.storage.first_release import FIRST_STATE_FORMAT, first_state, state_format
+from quorate.storage.lmdbpages import PageFile
+from quorate.storage.lmdbstate import FORMAT, StoredState
+from quorate.storage.lmdbsums import PageSums
+from quorate.storage.lmdbwalks import check_structure
 from quorate.storage.scan import Log
 
 
@@ -23,13 +26,10 @@ def inspect(disk: Disk) -> Log:
 
 
 def inspect_lmdb(path: Path) -> str | None:
-    """Verify every value of a state file; return what is damaged or why it cannot be read, or None.
+    """Verify every page and value of a state file; return what is damaged or why it cannot be read, or None.
 
-    This only reads and takes no lock, so it works while the node is running. If LMDB's own pages are damaged, LMDB may
-    crash the process, so call this in a separate process.
+    This only reads and takes no lock. Checkpoints of a running node can make it report damage that does not exist.
     """
-    count = 0
-    problems: list[str] = []
     try:
         found = state_format(path)
         if found > int(FORMAT):
@@ -39,25 +39,26 @@ def inspect_lmdb(path: Path) -> str | None:
                 for _pair in pairs:
                     pass
             return None
-        with read_only(path) as (environment, transaction):
-            active = transaction.get(b"active")
-            if active is None:
-                raise Corrupt(f"{path}: there is no state in this directory")
-            meta = transaction.get(b"meta")
-            if meta is not None:
-                unseal(path, b"meta", meta)
-            tables = open_tables(environment, transaction, active, has_values=found == int(FORMAT))
-            for key, row in transaction.cursor(db=tables.keys):
-                count += 1
-                try:
-                    read_pair(path, transaction, tables, key, row)
-                except Corrupt as cause:
-                    problems.append(str(cause))
-            missing_count = transaction.stat(tables.keys)["entries"] - count
-            if missing_count:
-                problems.append(f"{path / 'data.mdb'}: {missing_count} keys are missing")
+        if not found:
+            raise Corrupt(f"{path}: there is no state in this directory")
+        with closing(PageFile(path)) as file:
+            _check(file)
     except (StorageError, OSError) as cause:
-        problems.append(str(cause))
-    if len(problems) > 1:
-        return f"{len(problems):,} of {count:,} values are damaged. The first: {problems[0]}"
-    return problems[0] if problems else None
+        return str(cause)
+    return None
+
+
+def _check(file: PageFile) -> None:
+    sums = PageSums(file)
+    if not sums.load():
+        StoredState(file, check_structure(file)).check_rows()
+        return
+    try:
+        sums.verify_all()
+    except Corrupt:
+        # If the damage is in rows, their number and their keys say more than the number of a page.
+        file.sums = None
+        with suppress(ForeignData):
+            StoredState(file, check_structure(file)).check_rows()
+        raise
+    StoredState(file, sums.last.commit).check_rows()

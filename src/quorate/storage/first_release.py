@@ -1,7 +1,7 @@
 """Reads the state files of the first release. They have the layout of `lmdbbase`, without checksums."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -9,18 +9,14 @@ import lmdb
 
 from quorate.kernel.errors import Corrupt, DiskError, ForeignData
 from quorate.storage.base import REMEDY
+from quorate.storage.lmdbfile import DAMAGE
+from quorate.storage.lmdbpages import MAIN, PageFile
+from quorate.storage.lmdbstate import format_of, is_unwritten
+from quorate.storage.lmdbsums import PageSums
+from quorate.storage.lmdbwalks import StructureCheck, check_structure
 
 FIRST_STATE_FORMAT: Final = 1
 _SHORT_KEY_BYTES_MAX: Final = 481
-_DAMAGE: Final = (
-    lmdb.BadTxnError,
-    lmdb.CorruptedError,
-    lmdb.IncompatibleError,
-    lmdb.InvalidError,
-    lmdb.NotFoundError,
-    lmdb.PageNotFoundError,
-    lmdb.PanicError,
-)
 
 
 @contextmanager
@@ -38,7 +34,7 @@ def read_only(path: Path) -> Iterator[tuple[lmdb.Environment, "lmdb.Transaction[
             environment.begin() as transaction,
         ):
             yield environment, transaction
-    except _DAMAGE as cause:
+    except DAMAGE as cause:
         raise Corrupt(f"{file}: {cause}. {REMEDY}") from cause
     except lmdb.VersionMismatchError as cause:
         raise ForeignData(f"{file}: was written by another version of LMDB: {cause}") from cause
@@ -48,19 +44,24 @@ def read_only(path: Path) -> Iterator[tuple[lmdb.Environment, "lmdb.Transaction[
 
 def state_format(path: Path) -> int:
     """Return the format of the state file in a directory; 0 if it has none yet. Raise like `read_only`."""
-    file = path / "data.mdb"
-    if not file.exists() or not file.stat().st_size:
-        return 0
-    with read_only(path) as (_environment, transaction):
-        found = transaction.get(b"format", b"0")
-    if not found.isdigit():
-        raise Corrupt(f"{file}: has the invalid format {found[:20]!r}. {REMEDY}")
-    return int(found)
+    try:
+        if is_unwritten(path):
+            return 0
+        with closing(PageFile(path)) as file, file.distrusted():
+            sums = PageSums(file)
+            commit = sums.last.commit if sums.load() else max(file.commits(), key=lambda one: one.number)
+            if file.sums is None:
+                StructureCheck(file, commit).check_tree(MAIN, commit.main)
+            return format_of(file.trees(commit))
+    except OSError as cause:
+        raise DiskError(f"{path / 'data.mdb'}: cannot be read: {cause}") from cause
 
 
 @contextmanager
 def first_state(path: Path) -> Iterator[tuple[bytes | None, Iterator[tuple[bytes, bytes]]]]:
     """Yield the metadata and the pairs of a state file of the first release. Raise like `read_only`."""
+    with closing(PageFile(path)) as file:
+        check_structure(file)
     with read_only(path) as (environment, transaction):
         table = environment.open_db(transaction.get(b"active", b"a"), txn=transaction, create=False)
 

@@ -10,8 +10,9 @@ checkpoint, it is replaced by a compacted copy. Open views and scans keep the ol
 grows with the file; see `lmdbfile`.
 
 Threads. LMDB binds a write transaction to the thread that began it, so one worker thread, which the caller provides,
-does all writing. Reads use one read transaction on the event loop's thread, which is renewed after each checkpoint, so
-they always see the last complete checkpoint.
+does all writing. Reads happen on the event loop's thread, and always see the last complete checkpoint.
+
+Damage. Every read and every commit verifies the pages that it depends on; see `lmdbpages` and `lmdbsums`.
 """
 
 import asyncio
@@ -29,11 +30,13 @@ import lmdb
 import msgspec
 
 from quorate.kernel import marks
-from quorate.kernel.errors import DiskFull, QuorateError
+from quorate.kernel.errors import Corrupt, DiskFull, QuorateError
 from quorate.storage.base import Changes, Erasure, Usage, pairs_of
 from quorate.storage.chunks import ChunkReader, chunks_of
-from quorate.storage.lmdbfile import FORMAT, LMDBFile, translate
-from quorate.storage.lmdbrows import Writer, encode_key, has_orphans, read_pair, scan_pairs, seal, unseal
+from quorate.storage.lmdbfile import LMDBFile, translate
+from quorate.storage.lmdbrows import Writer, encode_key, orphan_lists, read_pair, scan_pairs, seal
+from quorate.storage.lmdbstate import FORMAT
+from quorate.storage.lmdbwalks import read_tree
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor, Future
@@ -89,15 +92,21 @@ class _Snapshot:
 
     def __init__(self, base: "LMDBBase") -> None:
         self._base = base
-        self._held = contextlib.ExitStack()
-        self._transaction, self._tables = self._held.enter_context(base._file.view())
-        self.meta = base._read_meta(self._transaction)
+        with base._file.translated(), contextlib.ExitStack() as held:
+            self._state = held.enter_context(base._file.view())
+            self.meta = self._state.meta()
+            self._held = held.pop_all()
 
     def chunks(self, chunk_bytes: int) -> Iterator[bytes]:
         assert self in self._base._snapshots, "the view is closed"
-        return chunks_of(
-            self.meta, scan_pairs(self._base._path, self._transaction, self._tables, b"", None), chunk_bytes
-        )
+        return chunks_of(self.meta, self._pairs(), chunk_bytes)
+
+    def _pairs(self) -> Iterator[tuple[bytes, bytes]]:
+        with self._base._file.translated():
+            for pair in scan_pairs(self._base._path, self._state.current, b"", None):
+                yield pair
+                if self not in self._base._snapshots:  # its pages may have been reused
+                    raise lmdb.Error("the view is closed")
 
     def close(self) -> None:
         self._held.close()
@@ -164,13 +173,21 @@ class _Restorer:
 class LMDBBase:
     """State in an LMDB environment."""
 
-    def __init__(self, path: Path, executor: "Executor", *, may_raise_format: Callable[[], bool] = bool) -> None:
+    def __init__(
+        self,
+        path: Path,
+        executor: "Executor",
+        *,
+        may_raise_format: Callable[[], bool] = bool,
+        is_final: Callable[[], bool] = bool,
+    ) -> None:
         """Open the environment, or create it.
 
         Args:
             path: directory of the environment; created if missing.
             executor: runs all work in one thread; `close` or an error shuts it down.
             may_raise_format: returns whether older versions no longer need to read the file; called in that thread.
+            is_final: returns whether versions without checksums of pages can no longer open it; called in any thread.
 
         Raises:
             DiskFull, DiskError: the environment cannot be created or read.
@@ -187,54 +204,53 @@ class LMDBBase:
         self._is_closed = False
         with contextlib.ExitStack() as undo:
             undo.callback(executor.shutdown)
-            self._file = LMDBFile(path)
+            self._file = LMDBFile(path, is_final)
             undo.callback(self._file.close)
             with self._file.translated():
                 # The metadata that the last checkpoint stored with the data; None before the first checkpoint.
-                self.meta = self._read_meta(self._file.read)
+                self.meta = self._file.shown.meta()
             undo.pop_all()
-
-    def _read_meta(self, transaction: "lmdb.Transaction[bytes]") -> bytes | None:
-        sealed = transaction.get(b"meta")
-        return None if sealed is None else unseal(self._path, b"meta", sealed)
 
     # -- reading --------
 
     @property
     def usage(self) -> Usage:
         """How much disk space the base uses."""
-        return self._file.usage
+        return self._file.shown.usage
 
     @property
     def value_bytes(self) -> int:
         """The part of the used space that holds values apart from their keys."""
-        return self._file.value_bytes
+        return self._file.shown.current.values.size_bytes
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key as of the last checkpoint."""
         stored, file = encode_key(key), self._file
         try:
             with file.guard:
-                row: bytes | None = file.read.get(stored, None, file.current.keys)
-                return None if row is None else read_pair(self._path, file.read, file.current, stored, row)[1]
-        except lmdb.Error as cause:
+                trees = file.shown.current
+                row = trees.keys.get(stored)
+                return None if row is None else read_pair(self._path, trees, stored, row)[1]
+        except OSError as cause:
             raise translate(self._path, cause) from cause
 
     def scan(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs with start <= key < end, ordered by key."""
         # A separate transaction, because a checkpoint may renew the shared one during the scan.
-        with self._file.translated(), self._file.view() as (transaction, tables):
-            yield from scan_pairs(self._path, transaction, tables, start, end, is_reverse=reverse)
+        try:
+            with self._file.view() as state:
+                yield from scan_pairs(self._path, state.current, start, end, is_reverse=reverse)
+        except (lmdb.Error, OSError) as cause:
+            raise translate(self._path, cause) from cause
 
     def count(self) -> int:
         """Return the number of keys."""
-        with self._file.guard:
-            count: int = self._file.read.stat(self._file.current.keys)["entries"]
-        return count
+        return self._file.shown.current.keys.shape.row_count
 
     def _renew(self, meta: bytes | None) -> None:
         """Renew the read transaction, so that reads see the last commit."""
-        self._file.renew()
+        with self._file.translated():
+            self._file.renew()
         self.meta = meta
 
     # -- writing, in the worker thread --------
@@ -283,11 +299,12 @@ class LMDBBase:
         if self.usage.reusable_bytes > RECYCLED_BYTES_MIN:
             self._file.recycle()
         transaction = self._transaction = self._file.begin_write()
-        return self._writer(transaction, self._file.active(transaction))
+        return self._writer(transaction, self._file.latest.active)
 
     def _writer(self, transaction: "lmdb.Transaction[bytes]", name: bytes) -> Writer:
         keeps_apart = transaction.get(b"format") == FORMAT or self._may_raise_format()
-        return Writer(self._path, transaction, self._file.tables[name], keeps_apart=keeps_apart)
+        before = self._file.latest.tables(name)
+        return Writer(self._path, transaction, self._file.tables[name], before, keeps_apart=keeps_apart)
 
     def _commit(self, writer: Writer, meta: bytes) -> None:
         transaction = self._transaction
@@ -296,21 +313,21 @@ class LMDBBase:
         transaction.put(b"meta", seal(b"meta", meta))
         transaction.commit()
         self._transaction = None
+        self._file.seal()
 
     async def _sweep(self) -> None:
         """Remove the values of erased keys. What does not fit on the disk is left to the next checkpoint."""
         file = self._file
         try:
             while await self._work(self._has_orphans):
-                await self._work(file.write, lambda each: self._writer(each, file.active(each)).sweep())
-                file.renew()
+                await self._work(file.write, lambda each: self._writer(each, file.latest.active).sweep())
+                self._renew(self.meta)
         except DiskFull as cause:
             log.warning("could not free the space of removed values: %s", cause)
             self._executor.submit(file.trim)
 
     def _has_orphans(self) -> bool:
-        with self._file.view() as (transaction, tables):
-            return has_orphans(transaction, tables)
+        return any(orphan_lists(self._file.latest.current))
 
     def _abort(self) -> None:
         transaction, self._transaction = self._transaction, None
@@ -328,6 +345,8 @@ class LMDBBase:
     def _shrink(self) -> None:
         try:
             self._file.copy()
+        except Corrupt:
+            raise
         except (lmdb.Error, QuorateError, OSError) as cause:
             log.warning("could not compact %s: %s", self._path / "data.mdb", cause)
             return
@@ -340,22 +359,26 @@ class LMDBBase:
             self._file.trim()
 
     def _empty_spare(self, transaction: "lmdb.Transaction[bytes]") -> None:
-        for table in self._file.tables[_other(self._file.active(transaction))]:
-            if transaction.stat(table)["entries"]:
+        self._empty(transaction, _other(self._file.latest.active))
+
+    def _empty(self, transaction: "lmdb.Transaction[bytes]", name: bytes) -> None:
+        for table, tree in zip(self._file.tables[name], self._file.latest.tables(name), strict=True):
+            if tree.shape.row_count:
+                read_tree(name, tree.shape, tree.file.read)  # LMDB may crash on a damaged page
                 transaction.drop(table, delete=False)
 
     def _fill_spare(self, pairs: list[tuple[bytes, bytes]], transaction: "lmdb.Transaction[bytes]") -> None:
-        writer = self._writer(transaction, _other(self._file.active(transaction)))
+        writer = self._writer(transaction, _other(self._file.latest.active))
         writer.put_all(pairs)
         _finish(writer, transaction)
 
     def _swap(self, meta: bytes | None, transaction: "lmdb.Transaction[bytes]") -> None:
-        transaction.put(b"active", _other(self._file.active(transaction)))
+        transaction.put(b"active", _other(self._file.latest.active))
         if meta is None:
             transaction.delete(b"meta")
         else:
             transaction.put(b"meta", seal(b"meta", meta))
-        self._empty_spare(transaction)
+        self._empty(transaction, self._file.latest.active)
 
     # -- snapshots --------
 

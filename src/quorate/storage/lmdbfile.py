@@ -4,6 +4,8 @@ LMDB maps its whole file, and a write beyond the map fails. Address space is lim
 thousands of files, so a map is only a few times as large as its file. The worker thread enlarges it between write
 transactions.
 
+Reads do not go through LMDB (see `lmdbpages`); a read transaction only keeps it from reusing their pages.
+
 A new map ends all read transactions. That is harmless for the shared one, which is begun again while `guard` keeps the
 event loop's thread out. But a view (a scan or a snapshot) must keep showing an earlier state. So the map grows early,
 while no view is open. If it fills up during a view nevertheless, the file is replaced by a copy with a larger map, and
@@ -12,6 +14,7 @@ the view keeps the old file.
 
 import contextlib
 import errno
+import logging
 import mmap
 import os
 import shutil
@@ -20,22 +23,24 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import lmdb
 
 from quorate.kernel import marks
-from quorate.kernel.errors import Corrupt, DiskError, DiskFull, ForeignData, QuorateError, SyncFailed
+from quorate.kernel.errors import DiskError, DiskFull, QuorateError, SyncFailed
 from quorate.storage import readahead
-from quorate.storage.base import REMEDY, Usage
-from quorate.storage.lmdbrows import Tables, open_tables
+from quorate.storage.lmdbpages import PageFile, damaged
+from quorate.storage.lmdbrows import open_tables
+from quorate.storage.lmdbstate import INLINE_FORMAT, StoredState, is_unwritten
+from quorate.storage.lmdbsums import SUMS_NAME, PageSums, sync_path
+from quorate.storage.lmdbwalks import check_structure
 
-FORMAT: Final = b"3"
-INLINE_FORMAT: Final = b"2"
-"""The format of a file until a value is stored apart from its key."""
+log = logging.getLogger("quorate.state")
+
 MAP_BYTES_MIN: Final = 1 << 20
 """The size of the first map; all sizes are multiples of it."""
-STATE_FILE_DESCRIPTOR_COUNT: Final = 3
+STATE_FILE_DESCRIPTOR_COUNT: Final = 5
 STATE_FILE_ADDRESS_BYTES: Final = MAP_BYTES_MIN + (4 << 20)
 """The address space of an empty file: its map, and the lists of pages that LMDB allocates."""
 # With less than this free, an I/O error is reported as a full disk.
@@ -44,6 +49,17 @@ _GROWTH_FACTOR: Final = 4
 _FREED_BYTES_MAX: Final = 16 << 20
 # Most views are short scans. Waiting for them is cheaper than a copy.
 _VIEW_WAIT_COUNT, _VIEW_WAIT_S = 50, 0.002
+DAMAGE: Final = (
+    lmdb.BadTxnError,
+    lmdb.CorruptedError,
+    lmdb.IncompatibleError,
+    lmdb.InvalidError,
+    lmdb.MapResizedError,
+    lmdb.NotFoundError,
+    lmdb.PageFullError,
+    lmdb.PageNotFoundError,
+    lmdb.PanicError,
+)
 _NO_ADDRESS_SPACE: Final = "this process has no address space left for the state; raise ulimit -v or LimitAS"
 
 
@@ -86,8 +102,8 @@ def translate(path: Path, cause: Exception) -> QuorateError:
         return DiskFull(f"{path}: {_NO_ADDRESS_SPACE}")
     if isinstance(cause, lmdb.MemoryError):
         return DiskError(f"{path}: {_NO_ADDRESS_SPACE}")
-    if isinstance(cause, lmdb.CorruptedError | lmdb.PageNotFoundError | lmdb.InvalidError | lmdb.PanicError):
-        return Corrupt(f"{path / 'data.mdb'}: {cause}. {REMEDY}")
+    if isinstance(cause, DAMAGE):
+        return damaged(path, str(cause))
     if number == errno.EIO or "Input/output error" in str(cause):
         # LMDB also reports EIO when a full disk cuts a write short; nothing has been committed then.
         if _is_full(path):
@@ -104,16 +120,19 @@ class LMDBFile:
     Only the worker thread replaces the environment. Other threads hold `guard` while they use any attribute.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, is_final: Callable[[], bool]) -> None:
         self.guard = threading.Lock()
+        self._is_final = is_final
         self._path = path
         self._copy_path = path / "copy"
         path.mkdir(parents=True, exist_ok=True)
         shutil.rmtree(self._copy_path, ignore_errors=True)
-        data = path / "data.mdb"
         with self.translated():
-            self._open(_map_bytes_for(data.stat().st_size) if data.exists() else MAP_BYTES_MIN)
-            self._identities = [data.stat()]
+            if is_unwritten(path):
+                _create(path)
+            self._open_pages()
+            self._identities = [(path / "data.mdb").stat()]
+            self._open(_map_bytes_for(self._identities[0].st_size))
 
     def lost_files(self) -> list[Path]:
         """Return the file if another program has removed or replaced it. Any thread may call this."""
@@ -124,9 +143,25 @@ class LMDBFile:
             return [data]
         return [] if any(os.path.samestat(status, one) for one in earlier + self._identities) else [data]
 
+    def _open_pages(self) -> None:
+        pages = self._pages = PageFile(self._path)
+        sums = self._sums = PageSums(pages)
+        if sums.load():
+            sums.undo_unsealed()
+        else:
+            if (size_bytes := os.fstat(pages.descriptor).st_size) > MAP_BYTES_MIN:
+                log.info("checking all %d MiB of %s once, to compute its checksums", size_bytes >> 20, self._path)
+            commit = check_structure(pages)
+            StoredState(pages, commit).check_rows()
+            sums.create(commit, is_final=self._is_final())
+            marks.hit("lmdb: checksums were computed")
+        # The last sealed commit.
+        self.latest = StoredState(pages, sums.last.commit)
+
     def _open(self, map_bytes: int) -> None:
-        data = self._path / "data.mdb"
-        self._reads_ahead = readahead.pays(self._path, data.stat().st_size if data.exists() else 0)
+        self._sums.verify_roots()
+        self._reads_ahead = readahead.pays(self._path, self._file_bytes())
+        self._pages.set_readahead(is_on=self._reads_ahead)
         self.environment = lmdb.open(
             str(self._path), map_size=map_bytes, max_dbs=4, max_readers=1024, readahead=self._reads_ahead
         )
@@ -134,16 +169,9 @@ class LMDBFile:
         self._views: set[lmdb.Transaction[bytes]] = set()
         try:
             with self.environment.begin(write=True) as transaction:
-                found = transaction.get(b"format")
-                if found not in {None, INLINE_FORMAT, FORMAT}:
-                    raise ForeignData(
-                        f"{self._path}: has format {found!r}, but this version reads {FORMAT!r}. Start its node with "
-                        "the newest version, which converts older formats."
-                    )
-                if found is None:
-                    transaction.put(b"format", INLINE_FORMAT)
-                    transaction.put(b"active", b"a")
                 self.tables = {name: open_tables(self.environment, transaction, name) for name in (b"a", b"b")}
+            if b"a-values" not in self.latest.trees:
+                self.seal()
             self._begin_read()
         except BaseException:
             self.close()
@@ -152,6 +180,7 @@ class LMDBFile:
     def close(self) -> None:
         """Close the environment; the worker thread must be idle."""
         readahead.forget(self._path)
+        self._pages.close()
         self.environment.close()
 
     @contextlib.contextmanager
@@ -164,17 +193,10 @@ class LMDBFile:
 
     # -- reading --------
 
-    def active(self, transaction: "lmdb.Transaction[bytes]") -> bytes:
-        """Return the name of the current table."""
-        name: bytes = transaction.get(b"active", b"")
-        if name not in self.tables:
-            raise Corrupt(f"{self._path / 'data.mdb'}: the active table {name!r} does not exist. {REMEDY}")
-        return name
-
     def _begin_read(self) -> None:
-        # The shared read transaction, and its current tables.
+        # The shared read transaction, and the state whose pages it keeps.
         self.read = self.environment.begin()
-        self.current = self.tables[self.active(self.read)]
+        self.shown = self.latest
 
     def renew(self) -> None:
         """Renew the shared read transaction, so that it sees the last commit."""
@@ -183,47 +205,39 @@ class LMDBFile:
             self._begin_read()
 
     @contextlib.contextmanager
-    def view(self) -> Iterator[tuple["lmdb.Transaction[bytes]", Tables]]:
-        """Yield a read transaction that nothing but `close` disturbs, and its current tables."""
+    def view(self) -> Iterator[StoredState]:
+        """Yield the last sealed commit; nothing but `close` disturbs it."""
         with self.guard:
             views, transaction = self._views, self.environment.begin()
-            tables = self.tables[self.active(transaction)]
+            # The transaction may be one commit ahead. LMDB also keeps the pages of the commit before a reader's.
+            state = self.latest
             views.add(transaction)
         try:
-            yield transaction, tables
+            yield state
         finally:
             # Without the guard: the garbage collector may end an abandoned scan in a thread that holds it.
             transaction.abort()
             views.discard(transaction)
 
-    @property
-    def usage(self) -> Usage:
-        """How much disk space the file uses."""
-        with self.guard:
-            stats = [self.read.stat(), *(self.read.stat(table) for tables in self.tables.values() for table in tables)]
-            page_bytes, page_count = stats[0]["psize"], self.environment.info()["last_pgno"] + 1
-        used_count = 2 + sum(map(_page_count, stats))
-        return Usage(used_count * page_bytes, (page_count - used_count) * page_bytes)
-
-    @property
-    def value_bytes(self) -> int:
-        """The size of the current table of values."""
-        with self.guard:
-            stat = self.read.stat(self.current.values)
-        return int(stat["psize"]) * _page_count(stat)
-
     # -- in the worker thread, while no write transaction is open --------
 
     def begin_write(self) -> "lmdb.Transaction[bytes]":
         """Begin a write transaction, after enlarging a half-full map or ending readahead if no view is open."""
+        self._sums.verify_roots()
         if 2 * self._file_bytes() > self._map_bytes:
             self._maybe_remap()
         if not readahead.pays(self._path, self._file_bytes()) and self._reads_ahead:
             with self.guard:
-                if not self._views and not self.lost_files():
+                if not self._views:
                     self.environment.close()
                     self._open(self._map_bytes)
+        self._sums.reserve(min(self._map_bytes, self._file_bytes() + shutil.disk_usage(self._path).free))
         return self.environment.begin(write=True)
+
+    def seal(self) -> None:
+        """Complete the commit of a transaction that has changed something; see `PageSums.seal`."""
+        self._sums.seal(is_final=self._is_final())
+        self.latest = StoredState(self._pages, self._sums.last.commit)
 
     def write(self, change: Callable[["lmdb.Transaction[bytes]"], object]) -> None:
         """Commit a change, which is repeated if the map was too small."""
@@ -232,6 +246,9 @@ class LMDBFile:
                 with contextlib.suppress(lmdb.MapFullError):
                     with self.begin_write() as transaction:
                         change(transaction)
+                        # LMDB would skip a commit without changes.
+                        transaction.put(b"active", transaction.get(b"active", b""))
+                    self.seal()
                     return
                 self.grow()
 
@@ -254,8 +271,9 @@ class LMDBFile:
     def _maybe_remap(self) -> bool:
         with self.guard:
             old_bytes = self._map_bytes
-            if self._views or self.lost_files() or (new_bytes := _larger(old_bytes)) == old_bytes:
+            if self._views or (new_bytes := _larger(old_bytes)) == old_bytes:
                 return False
+            self._sums.verify_roots()
             # Not `set_mapsize`: if it fails, the environment has no map at all.
             self.environment.close()
             try:
@@ -267,28 +285,33 @@ class LMDBFile:
         return True
 
     def _file_bytes(self) -> int:
-        size_bytes: int = (self.environment.info()["last_pgno"] + 1) * self.environment.stat()["psize"]
-        return size_bytes
+        return sum(self.latest.usage)
 
     def trim(self) -> None:
         """Truncate the pages that a failed write added to the file, so that the next write may fit."""
+        self._sums.verify_roots()
         os.truncate(self._path / "data.mdb", self._file_bytes())
         self.recycle()
 
     def recycle(self) -> None:
         """Commit no change, because LMDB reuses the pages freed by a commit only after another commit."""
-        self.write(lambda transaction: transaction.put(b"active", self.active(transaction)))
+        self.write(lambda _transaction: None)
 
     def has_space_for_copy(self) -> bool:
         """Return whether a compacted copy leaves enough space for the log."""
-        return shutil.disk_usage(self._path).free >= 2 * self.usage.used_bytes
+        return shutil.disk_usage(self._path).free >= 2 * self.latest.usage.used_bytes
 
     def copy(self) -> None:
         """Write a compacted copy for `use_copy`. An error changes nothing."""
         self._copy_path.mkdir(exist_ok=True)
         try:
+            self._sums.verify_roots()
+            self._sums.verify_all()
             self.environment.copy(str(self._copy_path), compact=True)
-            _sync(self._copy_path / "data.mdb")
+            self._sums.verify_all()  # again, because a copy can take minutes
+            sync_path(self._copy_path / "data.mdb")
+            with contextlib.closing(PageFile(self._copy_path)) as pages:
+                PageSums(pages).create(pages.commits()[1], is_final=self._sums.last.is_final)
         except BaseException:
             shutil.rmtree(self._copy_path)
             raise
@@ -298,22 +321,34 @@ class LMDBFile:
         data = self._path / "data.mdb"
         with data.open("r+b") as old_file:
             self._identities = [*self._identities, (self._copy_path / "data.mdb").stat()]
-            os.replace(self._copy_path / "data.mdb", data)
+            # A crash may leave either file without checksums, but never with those of the other one.
+            (self._path / SUMS_NAME).unlink()
+            for name in ("data.mdb", SUMS_NAME):
+                sync_path(self._path)
+                os.replace(self._copy_path / name, self._path / name)
             self._identities = self._identities[-1:]
             # The old environment keeps its own lock file, and closes when its last view is released.
             (self._path / "lock.mdb").unlink()
             with self.guard:
                 self.read.abort()
                 old_environment, has_views = self.environment, bool(self._views)
+                self._open_pages()
                 self._open(map_bytes or _map_bytes_for(data.stat().st_size))
-            _sync(self._path)
+            sync_path(self._path)
             if not has_views:
                 _free_gradually(old_file.fileno())
                 old_environment.close()
 
 
-def _page_count(stat: Any) -> int:
-    return int(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"])
+def _create(path: Path) -> None:
+    with (
+        lmdb.open(str(path), map_size=MAP_BYTES_MIN, max_dbs=4, max_readers=1024, lib_version=0) as environment,
+        environment.begin(write=True) as transaction,
+    ):
+        transaction.put(b"format", INLINE_FORMAT)
+        transaction.put(b"active", b"a")
+        for name in (b"a", b"b"):
+            open_tables(environment, transaction, name)
 
 
 def _free_gradually(descriptor: int) -> None:
@@ -328,14 +363,3 @@ def _free_gradually(descriptor: int) -> None:
 def _map_bytes_for(file_bytes: int) -> int:
     size_bytes = (file_bytes // MAP_BYTES_MIN + 1) * MAP_BYTES_MIN
     return size_bytes if 2 * file_bytes <= size_bytes else _larger(size_bytes, extra_bytes=size_bytes)
-
-
-def _sync(path: Path) -> None:
-    """Make a file or the names in a directory durable."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    except OSError as cause:
-        raise SyncFailed(f"{path}: {cause}") from cause
-    finally:
-        os.close(descriptor)

@@ -5,7 +5,7 @@ and a key of more than 480 bytes is stored as its first 480 bytes and a digest, 
 Long keys that share their first 480 bytes are adjacent but not in order, so a scan sorts each such run in memory.
 
 Checksums. LMDB has none, so every stored value, and `meta`, ends in a CRC-32C of the stored key and the value. Every
-read verifies it.
+read verifies it. For the checksums of pages, see `lmdbsums`.
 
 Values apart (format 3). A checkpoint rewrites each page that gets a new key. So a value of more than 96 bytes is
 appended to a second table, and the row of its key has only its address, followed by the inverted checksum. Then a page
@@ -19,7 +19,7 @@ import hashlib
 import struct
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from itertools import islice, takewhile
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -28,7 +28,8 @@ import lmdb
 
 from quorate.kernel import marks
 from quorate.kernel.errors import Corrupt
-from quorate.storage.base import REMEDY, Erasure
+from quorate.storage.base import Erasure
+from quorate.storage.lmdbpages import PageTree, damaged
 
 PREFIX_BYTES: Final = 480
 CRC_BYTES: Final = 4
@@ -48,16 +49,23 @@ _LOW: Final = struct.Struct("<H")
 
 
 class Tables(NamedTuple):
-    """The two tables of one state."""
+    """The two tables of one state, for writing."""
 
     keys: Any
     values: Any
 
 
-def open_tables(environment: lmdb.Environment, transaction: Any, name: bytes, *, has_values: bool = True) -> Tables:
+class Trees(NamedTuple):
+    """The two tables of one state as of one commit, for reading."""
+
+    keys: PageTree
+    values: PageTree
+
+
+def open_tables(environment: lmdb.Environment, transaction: Any, name: bytes) -> Tables:
     """Return the tables with a name. A write transaction creates them."""
     keys = environment.open_db(name, txn=transaction)
-    return Tables(keys, environment.open_db(name + b"-values", txn=transaction) if has_values else None)
+    return Tables(keys, environment.open_db(name + b"-values", txn=transaction))
 
 
 def _is_long(stored: bytes) -> bool:
@@ -90,7 +98,7 @@ def seal(stored: bytes, data: bytes) -> bytes:
 
 
 def _damaged(path: Path, stored: bytes, how: str) -> Corrupt:
-    return Corrupt(f"{path / 'data.mdb'}: the value stored under {stored[:100]!r} is damaged ({how}). {REMEDY}")
+    return damaged(path, f"the value stored under {stored[:100]!r} is damaged ({how})")
 
 
 def unseal(path: Path, stored: bytes, sealed: bytes) -> bytes:
@@ -113,11 +121,11 @@ def _address_in(stored: bytes, row: bytes | None) -> bytes | None:
     return address if row == _reference(stored, address) else None
 
 
-def read_pair(path: Path, transaction: Any, tables: Tables, stored: bytes, row: bytes) -> tuple[bytes, bytes]:
+def read_pair(path: Path, trees: Trees, stored: bytes, row: bytes) -> tuple[bytes, bytes]:
     """Return the key and the value of a row. Raise Corrupt."""
     if len(row) == _REFERENCE_BYTES and (address := _address_in(stored, row)):
-        row = transaction.get(address, db=tables.values)
-        if row is None:
+        row = trees.values.get(address) or b""
+        if not row:
             raise _damaged(path, stored, "it is missing")
     data = unseal(path, stored, row)
     if len(stored) <= 1 + PREFIX_BYTES:
@@ -127,19 +135,22 @@ def read_pair(path: Path, transaction: Any, tables: Tables, stored: bytes, row: 
 
 
 def scan_pairs(
-    path: Path, transaction: Any, tables: Tables, start: bytes, end: bytes | None, *, is_reverse: bool = False
+    path: Path, trees: Trees, start: bytes, end: bytes | None, *, is_reverse: bool = False
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield the pairs with start <= key < end, ordered by key. Raise Corrupt."""
     if end is not None and end <= start:
         return
     run: list[tuple[bytes, bytes]] = []
     run_prefix = b""
-    for stored, row in _rows(transaction.cursor(db=tables.keys), start, end, is_reverse=is_reverse):
+    for stored, row in _rows(trees.keys, start, end, is_reverse=is_reverse):
+        if not run and len(stored) <= PREFIX_BYTES:  # shorter than any bound that was cut, so it is in the span
+            yield read_pair(path, trees, stored, row)
+            continue
         prefix = stored[: 1 + PREFIX_BYTES] if _is_long(stored) else b""
         if run and prefix != run_prefix:
             yield from sorted(run, reverse=is_reverse)
             run = []
-        key, value = read_pair(path, transaction, tables, stored, row)
+        key, value = read_pair(path, trees, stored, row)
         if key < start or (end is not None and key >= end):
             continue
         if prefix:
@@ -150,26 +161,14 @@ def scan_pairs(
     yield from sorted(run, reverse=is_reverse)
 
 
-def _rows(cursor: Any, start: bytes, end: bytes | None, *, is_reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+def _rows(keys: PageTree, start: bytes, end: bytes | None, *, is_reverse: bool) -> Iterator[tuple[bytes, bytes]]:
     """Yield the rows from `start` to at least `end`, or in reverse; runs of long keys are complete."""
     first = b"\1" + start[:PREFIX_BYTES]
-    beyond = None
+    beyond = b"\2"
     if end is not None:
         # All keys that share the first 480 bytes of a long `end` sort before this.
         beyond = b"\1" + (end if len(end) <= PREFIX_BYTES else end[:PREFIX_BYTES] + b"\xff" * 17)
-    if not is_reverse:
-        is_found = cursor.set_range(first)
-        for stored, data in cursor.iternext(keys=True, values=True) if is_found else ():
-            if beyond is not None and stored >= beyond:
-                return
-            yield stored, data
-        return
-    is_found = cursor.set_range(beyond) if beyond is not None else False
-    is_found = cursor.prev() if is_found else cursor.last()
-    for stored, data in cursor.iterprev(keys=True, values=True) if is_found else ():
-        if stored < first:
-            return
-        yield stored, data
+    return keys.rows(first, beyond, is_reverse=is_reverse)
 
 
 def _sealed_pairs(pairs: dict[bytes, bytes | None]) -> Iterator[tuple[bytes, bytes]]:
@@ -188,40 +187,55 @@ def _sealed_pairs(pairs: dict[bytes, bytes | None]) -> Iterator[tuple[bytes, byt
             yield stored, seal(stored, _encode_value(key, value))
 
 
-def has_orphans(transaction: Any, tables: Tables) -> bool:
-    """Return whether `Writer.sweep` has work."""
-    with transaction.cursor(tables.values) as cursor:
-        return bool(cursor.first()) and int.from_bytes(cursor.key()) < _FIRST_ADDRESS
+def orphan_lists(trees: Trees) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the rows that are the work of `Writer.sweep`."""
+    return trees.values.rows(b"", _ADDRESS.pack(_FIRST_ADDRESS))
 
 
 class Writer:
-    """Changes the pairs of one state, within one write transaction."""
+    """Changes the pairs of one state, within one write transaction.
 
-    def __init__(self, path: Path, transaction: Any, tables: Tables, *, keeps_apart: bool) -> None:
-        """Begin. `keeps_apart` must be true if any value is apart."""
+    In a damaged tree, LMDB may miss a key and change nothing, which no later check would notice. So the pages on the
+    way to each key are verified first, and spans are listed from the verified trees.
+    """
+
+    def __init__(self, path: Path, transaction: Any, tables: Tables, before: Trees, *, keeps_apart: bool) -> None:
+        """Begin. `before` has the same tables as of the last commit."""
         self._path = path
         self._transaction = transaction
         self._tables = tables
-        self._keeps_apart = keeps_apart
+        self._before = before
+        before.values.verify_paths([b"", b"\xff"])
         with transaction.cursor(tables.values) as cursor:
             # Whether a row of a key may have an address.
             self.has_addresses = bool(cursor.last())
             # Orphans keep their rows until they are swept, so their addresses are not used again before.
             self._next_address = max(_FIRST_ADDRESS, int.from_bytes(cursor.key()) + 1)
+        self._keeps_apart = keeps_apart or self.has_addresses
         self._orphans: defaultdict[int, bytearray] = defaultdict(bytearray)
 
     def put_all(self, pairs: Iterable[tuple[bytes, bytes | None]]) -> None:
         """Store pairs. None removes the key; the last pair of a key wins."""
         # Sorted, so that adjacent keys use the same pages; `putmulti` loops in C.
         latest = dict(pairs)
-        for key in sorted(key for key, value in latest.items() if value is None):
-            if address := self._remove(encode_key(key)):
-                self._transaction.delete(address, db=self._tables.values)
+        self._before.keys.verify_paths(sorted(map(encode_key, latest)))
+        removed = sorted(key for key, value in latest.items() if value is None)
+        self._put_values({address: None for key in removed if (address := self._remove(encode_key(key)))})
         with self._transaction.cursor(self._tables.keys) as cursor:
             if self._keeps_apart:
                 self._put_apart(cursor, _sealed_pairs(latest))
             else:
                 cursor.putmulti(_sealed_pairs(latest))
+
+    def _put_values(self, values: dict[bytes, bytes | None]) -> None:
+        """Replace or remove values by their addresses."""
+        addresses = sorted(values)
+        self._before.values.verify_paths(addresses)
+        for address in addresses:
+            if (sealed := values[address]) is None:
+                self._transaction.delete(address, db=self._tables.values)
+            else:
+                self._transaction.put(address, sealed, db=self._tables.values)
 
     def _put_apart(self, cursor: Any, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         """Store pairs as if all keys were new, which needs no lookups. Then handle the keys that were not."""
@@ -244,16 +258,18 @@ class Writer:
     def _replace(self, rows: list[tuple[bytes, bytes]], values: dict[bytes, bytes]) -> None:
         """Store the rows whose keys exist. A long value that replaces another one is taken from `values`."""
         transaction, tables = self._transaction, self._tables
+        replaced: dict[bytes, bytes | None] = {}
         for stored, row in rows:
             if (old_row := transaction.get(stored, None, tables.keys)) == row:
                 continue
             old_address = _address_in(stored, old_row)
             if old_address and (address := _address_in(stored, row)):
-                transaction.put(old_address, values.pop(address), db=tables.values)
+                replaced[old_address] = values.pop(address)
                 continue
             transaction.put(stored, row, db=tables.keys)
             if old_address:
-                transaction.delete(old_address, db=tables.values)
+                replaced[old_address] = None
+        self._put_values(replaced)
 
     def _remove(self, stored: bytes) -> bytes | None:
         """Remove the row of a key, and return the address of its value if that is apart."""
@@ -263,19 +279,19 @@ class Writer:
         return None
 
     def erase(self, span: Erasure, count: int) -> Erasure | None:
-        """Erase the first keys of a span, and return its rest. `finish` must follow."""
-        with self._transaction.cursor(self._tables.keys) as cursor:
-            found = cursor.iternext(keys=True, values=False) if cursor.set_range(b"\1" + span.start) else iter(())
-            end = b"\2" if span.end is None else b"\1" + span.end
-            keys: list[bytes] = list(islice(takewhile(end.__gt__, found), count + 1))
-        for stored in keys[:count]:
-            if span.covers is not None and not span.covers(stored[1:]):
+        """Erase the first keys of a span, and return its rest. This precedes `put_all`, and `finish` must follow."""
+        keys, erased = [], []
+        for stored, row in islice(_rows(self._before.keys, span.start, span.end, is_reverse=False), count + 1):
+            keys.append(stored)
+            if len(keys) > count or (span.covers is not None and not span.covers(stored[1:])):
                 continue
+            erased.append(stored)
             if span.dependent is not None:
-                row = self._transaction.get(stored, b"", db=self._tables.keys)
-                other = span.dependent(*read_pair(self._path, self._transaction, self._tables, stored, row))
+                other = span.dependent(*read_pair(self._path, self._before, stored, row))
                 if other is not None:
-                    self._orphan(encode_key(other))
+                    erased.append(encode_key(other))
+        self._before.keys.verify_paths(sorted(erased))
+        for stored in erased:
             self._orphan(stored)
         return span._replace(start=keys[count][1:]) if len(keys) > count else None
 
@@ -291,17 +307,17 @@ class Writer:
             self._transaction.put(name, seal(name, self._pop_list(name) + lows), db=self._tables.values)
 
     def _pop_list(self, name: bytes) -> bytes:
+        self._before.values.verify_paths([name])
         sealed = self._transaction.pop(name, db=self._tables.values)
         return b"" if sealed is None else unseal(self._path, name, sealed)
 
     def sweep(self) -> None:
         """Remove some orphans."""
         marks.hit("lmdb: orphans were swept")
-        count, values = 0, self._tables.values
-        while count < SWEEP_COUNT and has_orphans(self._transaction, self._tables):
-            with self._transaction.cursor(values) as cursor:
-                name = next(cursor.iternext(keys=True, values=False))
-            first = int.from_bytes(name) << _LOW_BIT_COUNT
-            for (low,) in sorted(_LOW.iter_unpack(self._pop_list(name))):
-                self._transaction.delete(_ADDRESS.pack(first + low), db=values)
-                count += 1
+        addresses: list[bytes] = []
+        for name, sealed in orphan_lists(self._before):
+            first, lows = int.from_bytes(name) << _LOW_BIT_COUNT, unseal(self._path, name, sealed)
+            addresses += [name, *(_ADDRESS.pack(first + low) for (low,) in _LOW.iter_unpack(lows))]
+            if len(addresses) >= SWEEP_COUNT:
+                break
+        self._put_values(dict.fromkeys(addresses))

@@ -20,8 +20,7 @@ def opened(path, *, may_raise=True):
 
 
 def value_counts(base):
-    with base._file.view() as (transaction, _tables):
-        return sorted(transaction.stat(tables.values)["entries"] for tables in base._file.tables.values())
+    return sorted(base._file.latest.tables(name).values.shape.row_count for name in (b"a", b"b"))
 
 
 def require_equal(base, model):
@@ -120,7 +119,7 @@ def test_an_erasure_passes_the_value_to_its_dependent(tmp_path):
 @pytest.mark.parametrize("damage", ["address", "swapped", "missing", "value"])
 def test_damage_is_never_served(tmp_path, damage):
     def harm(transaction):
-        keys, values = base._file.current
+        keys, values = base._file.tables[b"a"]
         row, other = (transaction.get(key, db=keys) for key in (b"\1a", b"\1b"))
         if damage == "address":
             transaction.put(b"\1a", other[:8] + row[8:], db=keys)
