@@ -56,4 +56,4 @@ if __name__ == "__main__":
             closing(LMDBBase(Path(name), ThreadPoolExecutor(1), may_raise_format=lambda: True)) as opened,
         ):
             found = measure(opened, int(sys.argv[1]) if sys.argv[1:] else 300_000, size_bytes)
-        print(f"values of {size_bytes} bytes:", ", ".join(f"{what} {cost:.1f}" for what, cost in found.items()))
+        print(f"values of {size_bytes} bytes:", ", ".join(f"{what} {cost:.1f}" for what, cost in found.items()))  # noqa: T201

@@ -57,7 +57,7 @@ def test_a_group_count_beyond_the_limits_is_refused_and_a_smaller_one_then_works
         tmp_path,
         """
         limit_address_space(2 << 30)
-        for file_count in (4_000, 1_024):
+        for file_count in (6_000, 1_024):
             resource.setrlimit(resource.RLIMIT_NOFILE, (1_024, file_count))
             try:
                 await node("n", group_count=1_024)

@@ -38,6 +38,7 @@ from quorate.storage import (
     MemoryBase,
     first_state,
     inspect_lmdb,
+    require_states,
     state_format,
 )
 from quorate.store import page_audit
@@ -108,6 +109,11 @@ def examine(directory: Path, console: Console) -> bool:
         except StorageError as cause:
             is_sound = False
             console.print(f"log: {cause}", style="red", markup=False, soft_wrap=True)
+        try:
+            require_states(directory)
+        except Corrupt as cause:
+            is_sound = False
+            console.print(str(cause), style="red", markup=False, soft_wrap=True)
         for group, path in groups_of(directory):
             try:
                 _require_sound(path)

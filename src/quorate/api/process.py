@@ -50,7 +50,7 @@ from quorate.runtime import (
     write_identity,
 )
 from quorate.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
-from quorate.storage import LMDBBase
+from quorate.storage import LMDBBase, note_state, require_states
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -89,16 +89,18 @@ def _keep_formats(node: Node, directory: Path) -> None:
 
 
 def _require_files(node: Node) -> None:
-    """Raise DiskError if a restart would not find the files to which a node writes."""
+    """Raise DiskError if a restart would not find the files to which a node writes, Corrupt if one is damaged."""
     assert isinstance(node.env.disk, RealDisk), "the environment is real"
     lost = node.env.disk.lost_files("log/")
-    for part in node.parts.values():
-        lost += part.base.lost_files() if isinstance(part.base, LMDBBase) else []
+    bases = [part.base for part in node.parts.values() if isinstance(part.base, LMDBBase)]
+    lost += [file for base in bases for file in base.lost_files()]
     if lost:
         raise DiskError(
             f"{lost[0]} was deleted, moved or replaced while the node ran. Put it back and start the node again; "
             "if it is gone, replace the node or restore a backup"
         )
+    for base in bases:
+        base.require_undamaged()
 
 
 async def serve_real(config: Config, certificates: Certificates | None = None) -> Server:
@@ -120,6 +122,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
         total_bytes = shutil.disk_usage(directory).total
         if config.storage.free_bytes_min >= total_bytes:
             raise ConfigError(f"storage.free_bytes_min: the disk of {directory} has only {total_bytes} bytes")
+        require_states(directory)
         _check_group_count(directory, config)
         config = await migrate(config)
         certificates = certificates or open_certificates(config)
@@ -129,12 +132,14 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
             kind = "keyspace" if is_leaderless(group) else "ranges" if is_in_ranges(group) else "group"
             kind = "audit" if group == AUDIT_GROUP else kind
             path = directory / "state" / f"{kind}-{group}"
-            return LMDBBase(
+            base = LMDBBase(
                 path,
                 STATE_WORKERS.take(),
                 may_raise_format=lambda: node.formats.required >= 3,
                 is_final=lambda: node.formats.required >= 4,
             )
+            note_state(directory, path.name)
+            return base
 
         tracer = open_tracer(env, config, held)
         node = Node(

@@ -15,6 +15,7 @@ from quorate.storage.chunks import ChunkReader, chunks_of, next_stream, read_str
 from quorate.storage.diskbase import DiskBase
 from quorate.storage.doctor import inspect, inspect_lmdb
 from quorate.storage.first_release import FIRST_STATE_FORMAT, first_state, state_format
+from quorate.storage.inventory import note_state, require_states
 from quorate.storage.lmdbbase import LMDBBase
 from quorate.storage.lmdbfile import STATE_FILE_ADDRESS_BYTES, STATE_FILE_DESCRIPTOR_COUNT, can_map
 from quorate.storage.memorybase import MemoryBase
@@ -52,9 +53,11 @@ __all__ = [
     "inspect",
     "inspect_lmdb",
     "next_stream",
+    "note_state",
     "read_all",
     "read_stream",
     "replace_all",
+    "require_states",
     "restore_chunks",
     "split_chunks",
     "split_streams",

@@ -5,12 +5,14 @@ needs no recovery at startup: an image is complete or damaged, never torn.
 """
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from quorate.env import Disk
 from quorate.kernel.errors import Corrupt, DiskFull
 from quorate.storage.base import REMEDY, Usage
 from quorate.storage.chunks import chunks_of, read_stream, split_chunks
+from quorate.storage.inventory import MARKER_PREFIX
 from quorate.storage.memorybase import MemoryBase
 from quorate.storage.scan import read_all
 
@@ -31,17 +33,20 @@ class DiskBase(MemoryBase):
             name: file name of the image; a checkpoint first writes NAME.new.
 
         Raises:
-            Corrupt: the image is damaged.
+            Corrupt: the image is damaged, or has been lost.
         """
         self._disk = disk
         self._name = name
         self._disk_bytes = 0
+        self._is_noted = MARKER_PREFIX + name in disk.names(MARKER_PREFIX)
         super().__init__(*self._read())
 
     def _read(self) -> tuple[bytes | None, list[tuple[bytes, bytes]]]:
         try:
             data = read_all(self._disk, self._name)
         except FileNotFoundError:
+            if self._is_noted:
+                raise Corrupt(f"{self._name}: the image is missing. {REMEDY}") from None
             return None, []
         self._disk_bytes = len(data)
         try:
@@ -72,5 +77,10 @@ class DiskBase(MemoryBase):
             file.close()
         self._disk.rename(partial, self._name)
         self._disk.sync_names()
+        if not self._is_noted:
+            with suppress(DiskFull):
+                self._disk.open(MARKER_PREFIX + self._name, create=True).close()
+                self._disk.sync_names()
+                self._is_noted = True
         self._disk_bytes = offset
         await super()._write(meta, pairs)

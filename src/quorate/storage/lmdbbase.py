@@ -33,7 +33,7 @@ from quorate.kernel import marks
 from quorate.kernel.errors import Corrupt, DiskFull, QuorateError
 from quorate.storage.base import Changes, Erasure, Usage, pairs_of
 from quorate.storage.chunks import ChunkReader, chunks_of
-from quorate.storage.lmdbfile import LMDBFile, translate
+from quorate.storage.lmdbfile import FAILURES, LMDBFile
 from quorate.storage.lmdbrows import Writer, encode_key, orphan_lists, read_pair, scan_pairs, seal
 from quorate.storage.lmdbstate import FORMAT
 from quorate.storage.lmdbwalks import read_tree
@@ -231,8 +231,8 @@ class LMDBBase:
                 trees = file.shown.current
                 row = trees.keys.get(stored)
                 return None if row is None else read_pair(self._path, trees, stored, row)[1]
-        except OSError as cause:
-            raise translate(self._path, cause) from cause
+        except FAILURES as cause:
+            self._file.reraise(cause)
 
     def scan(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs with start <= key < end, ordered by key."""
@@ -240,8 +240,8 @@ class LMDBBase:
         try:
             with self._file.view() as state:
                 yield from scan_pairs(self._path, state.current, start, end, is_reverse=reverse)
-        except (lmdb.Error, OSError) as cause:
-            raise translate(self._path, cause) from cause
+        except FAILURES as cause:
+            self._file.reraise(cause)
 
     def count(self) -> int:
         """Return the number of keys."""
@@ -381,6 +381,11 @@ class LMDBBase:
         self._empty(transaction, self._file.latest.active)
 
     # -- snapshots --------
+
+    def require_undamaged(self) -> None:
+        """Raise Corrupt if any operation has met damage, even if its caller only reported that to a client or peer."""
+        if self._file.damage is not None:
+            raise Corrupt(self._file.damage)
 
     def lost_files(self) -> list[Path]:
         """Return the file if another program has removed or replaced it."""

@@ -23,12 +23,12 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 import lmdb
 
 from quorate.kernel import marks
-from quorate.kernel.errors import DiskError, DiskFull, QuorateError, SyncFailed
+from quorate.kernel.errors import Corrupt, DiskError, DiskFull, QuorateError, SyncFailed
 from quorate.storage import readahead
 from quorate.storage.lmdbpages import PageFile, damaged
 from quorate.storage.lmdbrows import open_tables
@@ -49,6 +49,7 @@ _GROWTH_FACTOR: Final = 4
 _FREED_BYTES_MAX: Final = 16 << 20
 # Most views are short scans. Waiting for them is cheaper than a copy.
 _VIEW_WAIT_COUNT, _VIEW_WAIT_S = 50, 0.002
+FAILURES: Final = (Corrupt, lmdb.Error, OSError)
 DAMAGE: Final = (
     lmdb.BadTxnError,
     lmdb.CorruptedError,
@@ -123,6 +124,8 @@ class LMDBFile:
     def __init__(self, path: Path, is_final: Callable[[], bool]) -> None:
         self.guard = threading.Lock()
         self._is_final = is_final
+        # The first damage that any operation has met.
+        self.damage: str | None = None
         self._path = path
         self._copy_path = path / "copy"
         path.mkdir(parents=True, exist_ok=True)
@@ -188,8 +191,18 @@ class LMDBFile:
         """Raise the errors of LMDB and of the operating system as storage errors."""
         try:
             yield
-        except (lmdb.Error, OSError) as cause:
-            raise translate(self._path, cause) from cause
+        except FAILURES as cause:
+            self.reraise(cause)
+
+    def reraise(self, cause: Exception) -> NoReturn:
+        """Raise one of `FAILURES` as a storage error, and remember damage."""
+        if isinstance(cause, Corrupt):
+            self.damage = self.damage or str(cause)
+            raise cause
+        error = translate(self._path, cause)
+        if isinstance(error, Corrupt):
+            self.damage = self.damage or str(error)
+        raise error from cause
 
     # -- reading --------
 

@@ -281,7 +281,8 @@ class Writer:
     def erase(self, span: Erasure, count: int) -> Erasure | None:
         """Erase the first keys of a span, and return its rest. This precedes `put_all`, and `finish` must follow."""
         keys, erased = [], []
-        for stored, row in islice(_rows(self._before.keys, span.start, span.end, is_reverse=False), count + 1):
+        end = b"\2" if span.end is None else b"\1" + span.end
+        for stored, row in islice(self._before.keys.rows(b"\1" + span.start, end), count + 1):
             keys.append(stored)
             if len(keys) > count or (span.covers is not None and not span.covers(stored[1:])):
                 continue

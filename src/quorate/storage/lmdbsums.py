@@ -116,7 +116,7 @@ class PageSums:
         file, commit = self._file, self.last.commit
         data = file.path / "data.mdb"
         if not (data.exists() and os.path.samestat(data.stat(), os.fstat(file.descriptor))):
-            raise damaged(file.path, "the file was removed or replaced")
+            raise damaged(file.path, "the file was deleted, moved or replaced while the node ran")
         same, other = self._commits()
         if same != commit or other.number >= commit.number or other.free.flags != commit.free.flags:
             raise damaged(file.path, "page 0 or 1 is damaged")

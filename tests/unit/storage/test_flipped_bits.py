@@ -154,7 +154,7 @@ def forked(trial, harm, **options):
         outcome = NOTICED if trial.is_noticed else HARMLESS
     except ForeignData:  # without checksums, a flipped number of the format looks like a newer one
         outcome = WRONG if (trial.path / "data.sums").exists() else NOTICED
-    except BaseException:  # noqa: BLE001
+    except BaseException:
         os.write(2, traceback.format_exc().encode())
     finally:
         os._exit(outcome)

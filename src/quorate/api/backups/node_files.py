@@ -55,6 +55,7 @@ from quorate.storage import (
     MemoryBase,
     chunks_of,
     next_stream,
+    require_states,
     restore_chunks,
     state_format,
 )
@@ -159,6 +160,7 @@ def save_node(directory: Path, file: Path) -> list[str]:
         Corrupt: Data in the directory is damaged.
     """
     with owned(directory) as identity, created(file) as target, ExitStack() as stack:
+        require_states(directory)
         groups, disk, lines = groups_of(directory), real_env(NodeId(0), directory).disk, list[str]()
         if any((directory / "state").glob("audit-*")):
             raise UsageError("a snapshot cannot hold an audit log; copy the directory of the stopped node instead")
