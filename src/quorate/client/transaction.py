@@ -215,10 +215,10 @@ class Transaction:
         return inner
 
     def enlist(self, name: object, participant: Participant) -> None:
-        """Add a participant, which adds its commands at the commit."""
+        """Add a participant, which adds its commands at the commit. The first one of a name stays."""
         if self._has_ended or self._is_left:
             raise UsageError("the transaction has ended; write to it inside its block or handler")
-        self.participants[name] = participant
+        self.participants.setdefault(name, participant)
 
     def leave(self) -> None:
         """Release what the participants hold. The owner of a transaction calls it when it will send no more commits."""

@@ -11,6 +11,7 @@ from quorate.client import Database, InnerTransaction, RangeKeyspace, RangeTrans
 from quorate.kernel.errors import Refused, UsageError
 from quorate.services import Client
 from quorate.sql import databases, dbapi
+from quorate.sql.databases.joined_connection import JoinedDatabase
 
 
 class AsyncDatabase(dbapi.AsyncConnection):
@@ -35,27 +36,43 @@ class _JoinedDatabase(AsyncDatabase):
 
 
 class _Thread:
-    """The participant that makes a transaction wait for the thread of its connection, and then ends that thread."""
-
-    opening: asyncio.Future[None]
+    """The participant that makes a transaction wait for the thread of its connections, and then ends that thread."""
 
     def __init__(self, db: Database) -> None:
         self._db = db
         self._failure: Exception | None = None
-        self.connection = _JoinedDatabase()
+        self._connections: list[_JoinedDatabase] = []
+        # The task that has opened the latest connection, and its options.
+        self._opener: object = None
+
+    async def open(self, connect: Callable[..., dbapi.Connection], options: dict[str, Any]) -> AsyncDatabase:
+        opener, opened = (asyncio.current_task(), options), self._connections
+        if opened and opened[0]._worker.is_stopped:
+            raise UsageError("the transaction has ended; write to it inside its block or handler")
+        if opener == self._opener and opened[-1]._worker.is_open and not opened[-1]._worker.is_used:
+            # As released, two calls in a row return one object. Its rollback could then mean the rows of either caller.
+            cast("JoinedDatabase", opened[-1]._worker.connection)._is_given_twice = True
+            return opened[-1]
+        opened.append(connection := _JoinedDatabase(opened[0] if opened else None))
+        self._opener = opener
+        await connection._open(functools.partial(connect, **options))
+        connection._worker.is_used = False
+        return connection
 
     async def prepare(self) -> Transaction:
-        if not self.connection._worker.is_stopped and self.connection._worker.is_open:
-            try:
-                await self.connection.close()
-            except sqlite3.Error as cause:
-                self._failure = cause
+        for connection in self._connections:
+            if not connection._worker.is_stopped and connection._worker.is_open:
+                try:
+                    await connection.close()
+                except sqlite3.Error as cause:
+                    self._failure = cause
         if self._failure is not None:
             raise Refused(f"the SQL transaction failed: {self._failure}; nothing was applied") from self._failure
         return self._db.transaction()
 
     def finish(self, *, is_applied: bool) -> None:
-        self.connection._stop()
+        for connection in reversed(self._connections):
+            connection._stop()
 
 
 async def open_async(
@@ -75,13 +92,11 @@ async def open_async(
     if isinstance(tx, Transaction) and tx.db is not None:
         key = (_Thread, keyspace, name)
         if not isinstance(thread := tx.participants.get(key), _Thread):
-            outer = SyncTransaction(BorrowedLoop(loop), tx)
-            joined = outer.tx_in(keyspace) if keyspace else outer
             # Before the participant of the database, which the thread adds, so that it is prepared first.
             tx.enlist(key, thread := _Thread(tx.db))
-            thread.opening = thread.connection._open(functools.partial(databases.open, joined, name, **options))
-        await asyncio.shield(thread.opening)
-        return thread.connection
+        outer = SyncTransaction(BorrowedLoop(loop), tx)
+        joined = outer.tx_in(keyspace) if keyspace else outer
+        return await thread.open(functools.partial(databases.open, joined, name), options)
     if isinstance(source, Client):
         source = BorrowedDatabase(source, loop)
     elif isinstance(source, RangeKeyspace):

@@ -92,6 +92,7 @@ class Connection:
             if autocommit:
                 raise errors.unsupported("autocommit inside the transaction of a handler")
             if self._joined.connection is self:
+                self._joined.connect_mark = self._joined.work.mark()
                 return
             keyspace = self._joined.blocking_keyspace
         if not isinstance(keyspace, SyncRangeKeyspace):
@@ -139,6 +140,7 @@ class Connection:
         """Discard the open transaction, if there is one. It holds nothing on the nodes."""
         self._require_own_thread()
         if self._joined is not None and self._work is not None:
+            self._joined.has_failed |= self._savepoints[0][1] < self._joined.connect_mark
             self._work.undo(self._savepoints[0][1])
         self._work = None
 
@@ -268,6 +270,8 @@ class Connection:
         if verb == "ROLLBACK":
             self._work.undo(self._savepoints[place][1])
             del self._savepoints[place + 1 :]
+            if self._joined is not None:
+                self._joined.connect_mark = min(self._joined.connect_mark, self._work.mark())
         elif place:
             del self._savepoints[place:]
         else:

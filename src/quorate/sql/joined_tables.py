@@ -1,11 +1,13 @@
 """Tables in ranges inside the transaction of a job, a step, an event or `db.transaction()`."""
 
-from typing import Any
+from typing import Any, cast
 
 from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.client import InnerTransaction, Transaction
+from quorate.kernel.errors import Refused
 from quorate.services import run_function
 from quorate.sql.commits import hand_over
+from quorate.sql.databases.shared_transaction import ENTANGLED
 from quorate.sql.work import Work
 
 
@@ -18,9 +20,14 @@ class JoinedTables(InnerTransaction):
         self.blocking_keyspace = SyncRangeKeyspace(beside._loop, self.db.ranges(self.keyspace))
         self.work = Work(SyncRangeTransaction(beside._loop, self))
         self.connection: Any = None
+        # All callers get that connection. So a rollback beyond the latest `connect` may take the rows of another one.
+        self.connect_mark = 0
+        self.has_failed = False
 
     async def prepare(self) -> Transaction:
         """Add the writes of the statements, and return the commit."""
+        if self.has_failed:
+            raise Refused(f"{ENTANGLED}; nothing was applied")
         if self._stage == "open":
             await run_function(hand_over, self.blocking_keyspace, self.work)
         return await super().prepare()
@@ -31,6 +38,6 @@ def joined_tables(source: object) -> JoinedTables | None:
     if not isinstance(source, SyncRangeTransaction) or not isinstance(inner := source._inner, InnerTransaction):
         return None
     name = (JoinedTables, inner.keyspace)
-    if not isinstance(tables := inner.store_transaction.participants.get(name), JoinedTables):
-        inner.store_transaction.enlist(name, tables := JoinedTables(source, inner))
-    return tables
+    if name not in inner.store_transaction.participants:
+        inner.store_transaction.enlist(name, JoinedTables(source, inner))
+    return cast("JoinedTables", inner.store_transaction.participants[name])

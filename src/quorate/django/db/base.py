@@ -19,6 +19,13 @@ _TIMEOUT_S: Final = 30
 class Cursor(sqlite.SQLiteCursorWrapper, dbapi.Cursor):
     """Converts Django's placeholders, and passes the statement to the cursor of Quorate."""
 
+    def execute(self, query: str, params: Any = None) -> Any:
+        """Run one statement."""
+        super().execute(query, params)
+        if self._confirm is not None:  # Django would not wrap an error of `rowcount`
+            self._confirm()
+        return self
+
 
 class DatabaseFeatures(SQLiteFeatures):
     """Django asks the standard library for the version of SQLite, but the one in apsw runs the statements."""
@@ -73,6 +80,13 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Return a new cursor."""
         cursor: Cursor = self.connection.cursor(factory=Cursor)
         return cursor
+
+    def disable_constraint_checking(self) -> bool:
+        """Return whether foreign keys are now off. Django expects a transaction to prevent it, so log nothing."""
+        if self.connection is not None and self.connection.in_transaction:
+            with self.cursor() as cursor:
+                return not cursor.execute("PRAGMA foreign_keys").fetchone()[0]
+        return bool(super().disable_constraint_checking())
 
     def _forget_tasks(self) -> None:
         self.uncommitted_tasks.clear()

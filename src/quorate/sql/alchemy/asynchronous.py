@@ -94,6 +94,14 @@ class _Connection(AdaptedConnection):
     def isolation_level(self, level: str | None) -> None:
         self.run(setattr, "isolation_level", level)
 
+    @property
+    def autocommit(self) -> Any:
+        return self._connection._worker.connection._autocommit
+
+    @autocommit.setter
+    def autocommit(self, mode: int) -> None:
+        self.run(setattr, "autocommit", mode)
+
 
 class _ExecutionContext(SQLiteExecutionContext):
     def create_server_side_cursor(self) -> Any:

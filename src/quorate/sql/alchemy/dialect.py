@@ -59,6 +59,10 @@ class Dialect(SQLiteDialect_pysqlite):
         dialect = engine.dialect
         assert isinstance(dialect, Dialect), "the engine has this dialect"
 
+        @event.listens_for(engine, "connect", insert=True)
+        def mark(connection: Any, *_: object) -> None:
+            dialect._database_of(connection)._is_pooled = True
+
         @event.listens_for(engine, "checkout")
         def check(connection: Any, *_: object) -> None:
             if getattr(dialect._database_of(connection), "_has_old_client", False):
@@ -93,6 +97,7 @@ class Dialect(SQLiteDialect_pysqlite):
         def run(inner: Any) -> None:
             prepare_for(inner.connection, statement, self._levels.get(inner.connection, LEVELS[0]))
             execute(inner)
+            inner.connection._confirm_base()  # SQLAlchemy would not wrap an error of `rowcount`
 
         self._start(cursor, run)
 

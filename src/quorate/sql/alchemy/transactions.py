@@ -35,8 +35,8 @@ def _begin(connection: Database, statement: str, level: str) -> None:
     if verb in _OUTSIDE and not (verb == "PRAGMA" and second in _PRAGMAS_INSIDE):
         return
     if level == "IMMEDIATE" or FOR_UPDATE in statement:
-        connection._run("BEGIN IMMEDIATE")
+        connection._begin_for_caller("BEGIN IMMEDIATE")
     elif level != "READ COMMITTED":
-        connection._run("BEGIN")
+        connection._begin_for_caller("BEGIN")
     elif verb not in _QUERIES and not (verb == "WITH" and connection(statement).is_readonly):
-        connection._run("BEGIN IMMEDIATE")
+        connection._begin_for_caller("BEGIN IMMEDIATE")

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from quorate.sql.databases.layout import BLOCK_BYTES, FANOUT, NO_TAG, SCHEMA_COOKIE, Head, block_count
+from quorate.sql.dbapi.errors import temporary_failure
 
 ZEROS: Final = bytes(BLOCK_BYTES)
 MEMORY_BLOCK_COUNT_MAX: Final = 2_048
@@ -59,7 +60,10 @@ class Changes:
         self.written[run] = self.written.get(run, 0) | 1 << place
         self._blocks[number] = block
         if len(self._blocks) > MEMORY_BLOCK_COUNT_MAX:
-            self._spill()
+            try:
+                self._spill()
+            except OSError as cause:
+                raise temporary_failure(cause) from cause
 
     def _spill(self) -> None:
         if self._descriptor is None:
@@ -68,7 +72,7 @@ class Changes:
             weakref.finalize(self, os.close, self._descriptor)
         for number, block in self._blocks.items():
             if os.pwrite(self._descriptor, block, number * BLOCK_BYTES) != BLOCK_BYTES:
-                raise OSError(f"there is no space for a large transaction in {tempfile.gettempdir()}")
+                raise OSError("there is no space for a large transaction")
         self._blocks.clear()
 
     def truncate(self, size_bytes: int) -> None:

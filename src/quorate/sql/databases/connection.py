@@ -1,42 +1,34 @@
-"""Opens, lists and drops databases."""
+"""A connection to a database: it takes the turn before writes, and records what queries have shown."""
 
-import re
 import weakref
-from collections.abc import Callable, Coroutine
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+from typing import Any, Final
 
 import apsw
 
-from quorate import client
 from quorate.api import (
     App,
-    SyncDatabase,
-    SyncRangeKeyspace,
-    SyncRangeTransaction,
-    SyncTransaction,
-    parse_url,
-    shared_client,
 )
-from quorate.kernel import TimeSpan, parse_span
-from quorate.kernel.errors import OperationError, QuorateError, UsageError
+from quorate.kernel.errors import Conflict, QuorateError
 from quorate.sql import dbapi
-from quorate.sql.databases.errors import stale_snapshot, to_sqlite
-from quorate.sql.databases.file import UNREPEATABLE, DatabaseFile
-from quorate.sql.databases.joined import JoinedSession, Participant
+from quorate.sql.databases.errors import new_encoding, to_sqlite
+from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.outbox import ADD, Outbox
-from quorate.sql.databases.reads import catch_up
-from quorate.sql.databases.sessions import Runner, Session
-from quorate.sql.databases.store import cache_of, list_names, store_of
+from quorate.sql.databases.reads import catch_up, run_outside
+from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.vfs import open_engine
-from quorate.sql.dbapi.statements import Statement
-
-T = TypeVar("T")
-Source: TypeAlias = App | SyncDatabase | SyncRangeKeyspace | SyncTransaction | SyncRangeTransaction | str
+from quorate.sql.databases.writers import EARLIER_FAILED, Ticket
+from quorate.sql.dbapi.results import SeenResult
+from quorate.sql.dbapi.statements import Statement, words_of
 
 # For statements that SQLite has marked as not read-only.
-_WRITE: Final = re.compile(r"\s*(?:begin|with)\b", re.IGNORECASE)
-_SCHEMA_CHANGE: Final = re.compile(r"\s*(?:create(?!\s+temp)|drop|alter)\b", re.IGNORECASE)
+_SCHEMA_VERBS: Final = ("create", "drop", "alter", "analyze", "reindex")
+_JOURNAL_PRAGMAS: Final = ("journal_mode", "wal_checkpoint")
+# Inside a transaction, SQLite ignores or refuses a new value for these.
+_OUTSIDE_PRAGMAS: Final = ("page_size", "synchronous", "temp_store")
 _TEMPORARY: Final = "SELECT 1 FROM temp.sqlite_schema LIMIT 1"
 
 
@@ -44,12 +36,14 @@ class Database(dbapi.Connection):
     """A connection to a database in the cluster. It behaves as `sqlite3.Connection`."""
 
     _app: App | None = None
+    # Whether SQLAlchemy has it, which rolls back without being asked to.
+    _is_pooled = False
 
     def __init__(self, session: Session, *, cached_statements: int = 128, **options: Any) -> None:
-        self.name = session.store.name
+        self.name, self._cached_statement_count = session.store.name, cached_statements
         self._file = DatabaseFile(session)
         self._outbox: Outbox | None = None
-        self._reads, self._unfinished = self._file.reads, weakref.WeakSet()
+        self._unfinished = weakref.WeakSet()
         # The session waits for other writers. SQLite's own timeout only has to allow one more attempt.
         super().__init__(open_engine(self._file, cached_statements), timeout=max(session.timeout_s, 0.001), **options)
 
@@ -60,47 +54,158 @@ class Database(dbapi.Connection):
         return self._app is not None and (db.is_closed or self._app.sync._inner is not db)
 
     def _translated(self, error: Exception) -> Exception:
+        if self._has_old_encoding(error):
+            return new_encoding(is_renewed=self._renew_engine())
         failure = self._file.take_failure()
-        if isinstance(error, apsw.ConstraintError):
-            self._file.session.settle()  # a caller may now look for the row that was in the way
-        if self._has_lost_reads():
-            return stale_snapshot()
+        self._file.reads.depends_on_schema |= isinstance(error, apsw.SQLError) and failure is None
         if failure is None:
-            return super()._translated(error)
+            # An error is a result too: a caller may now rely on the row that was in the way.
+            return self._lost_base() or super()._translated(error)
+        if self._file.level == apsw.SQLITE_LOCK_NONE:
+            self._file.session.unconfirmed = None
         if not isinstance(failure, Exception):
             raise failure
         return failure
 
-    def _has_lost_reads(self) -> bool:
-        """Handle a write that did not begin, so no commit will confirm the version that it has moved to."""
-        session = self._file.session
-        if self._file.level != apsw.SQLITE_LOCK_SHARED or (ticket := session.ticket) is None:
+    # An engine of SQLite keeps the first text encoding that it has read. An import or a restore can bring another.
+
+    def _has_old_encoding(self, error: BaseException) -> bool:
+        return len(self._file.encodings) > 1 and isinstance(error, apsw.SQLError) and "text encoding" in str(error)
+
+    def _may_repeat(self, error: BaseException) -> bool:
+        if not self._has_old_encoding(error):
             return False
-        session.settle()
-        is_lost = session.store.writers.has_failed_since(ticket)
-        if is_lost and self.engine.in_transaction:
-            self.engine.execute("ROLLBACK")
-        return is_lost
+        log, is_implied = self._file.reads, self._file.pragmas.is_transaction_implied
+        controls = log.controls if self.engine.in_transaction else []
+        if (controls and not log.is_repeatable) or self._file.steps or not self._renew_engine(begins=False):
+            return False
+        for text in controls:
+            self._run(text)
+        self._file.pragmas.is_transaction_implied = is_implied
+        return True
+
+    def _renew_engine(self, *, begins: bool = True) -> bool:
+        """Continue on a new engine with the same settings. Return False if that would lose local tables."""
+        old = self._file
+        old.take_failure()
+        if old.session.is_joined or len(self.engine.db_names()) > 2 or self.engine.db_filename("temp") is not None:
+            return False
+        settings = old.pragmas.settings | {"foreign_keys": self.engine.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, -1)}
+        self.engine.close()
+        self._file, self._outbox = DatabaseFile(old.session), None
+        engine = open_engine(self._file, self._cached_statement_count)
+        engine.set_busy_timeout(int(min(max(old.session.timeout_s * 1000, 1), 2**31 - 1)))
+        for name, value in settings.items():
+            engine.pragma(name, value)
+        self._replace_engine(engine)
+        if begins and self._autocommit is False:
+            self._run("BEGIN")
+        return True
+
+    # A writer may begin on top of commits that are in progress. It can write and commit without waiting for them,
+    # because it fails if they do. But the application gets no row, count or error before they have happened.
+
+    def _lost_base(self) -> Exception | None:
+        """Wait for those commits. If one has failed, return an error, and do so until the transaction has ended."""
+        session = self._file.session
+        if session.unconfirmed is None or session.has_committed_base(session.unconfirmed):
+            session.unconfirmed = None
+            return None
+        if self._file.level <= apsw.SQLITE_LOCK_SHARED:  # no commit would notice it
+            if self.engine.in_transaction:
+                self.engine.execute("ROLLBACK")
+            session.unconfirmed = None
+        return _base_failure()
+
+    def _confirm_base(self) -> None:
+        if (error := self._lost_base()) is not None:
+            raise error
+
+    def _confirm_counts(self, ticket: Ticket) -> None:
+        if not self._file.session.has_committed_base(ticket):
+            raise _base_failure()
+
+    def _after_write(self, statement: Statement) -> Callable[[], None] | None:
+        if (ticket := self._file.session.unconfirmed) is None or statement.is_control:
+            return None
+        if statement.changes_rows and not statement.columns:
+            return partial(self._confirm_counts, ticket)
+        self._confirm_base()
+        return None
 
     def _after_many(self) -> None:
         self._file.expects_write = False  # there may have been no item
-        if self._has_lost_reads():
-            raise stale_snapshot()
+        self._confirm_base()
+
+    @property
+    def total_changes(self) -> int:
+        """The number of rows that this connection has inserted, updated or deleted."""
+        count = super().total_changes
+        self._confirm_base()
+        return count
+
+    def _statement(self, sql: str) -> Statement:
+        statement = super()._statement(sql)
+        if statement.pragma not in _OUTSIDE_PRAGMAS:
+            return statement
+        engine, file = self.engine, self._file
+        is_implied = file.pragmas.is_transaction_implied and engine.in_transaction
+        if is_implied or statement.pragma == "page_size":  # SQLite expects to have read it when it opened the file
+            engine.pragma("schema_version")
+        if is_implied and engine.txn_state() == apsw.SQLITE_TXN_READ:
+            self._finish_cursors()
+            if run_outside(engine, file, statement.text):
+                return super()._statement("")
+        return statement
 
     def _run(self, sql: str) -> None:
         if sql in ("BEGIN IMMEDIATE", "BEGIN EXCLUSIVE"):
             self._expect_write(is_certain=True)
-        else:
-            self._file.reads.append((sql, ()))
+        self._before_control(sql)
         super()._run(sql)
 
+    def _begin_for_caller(self, sql: str) -> None:
+        """Begin a transaction that the application has not asked SQLite for, so that it must not disable pragmas."""
+        self._run(sql)
+        self._file.pragmas.is_transaction_implied = True
+
+    def _before_control(self, sql: str) -> None:
+        file = self._file
+        if not self.engine.in_transaction:
+            file.reads.controls.clear()
+            file.pragmas.is_transaction_implied = False
+            if file.level == apsw.SQLITE_LOCK_NONE and not file.session.is_joined:
+                file.reads.clear()
+        elif file.session.unconfirmed is not None:
+            words = list(words_of(sql))
+            if words[0] == "rollback" and "to" not in words:
+                file.session.unconfirmed = None
+        file.reads.add_control(sql)
+
+    def _before_query(self, statement: Statement, parameters: Any) -> SeenResult | None:
+        file = self._file
+        if statement.is_control:
+            self._before_control(statement.text)
+            return None
+        if file.session.unconfirmed is not None:
+            self._confirm_base()
+        if statement.reads_content and file.level <= apsw.SQLITE_LOCK_SHARED:
+            return file.reads.add_query(statement.text, parameters)
+        return None
+
+    def _volatile(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        return self._file.reads.recorded(name, function)
+
     def _before_write(self, statement: Statement) -> None:
-        if statement.changes_rows or _WRITE.match(statement.text):
+        if statement.changes_rows or statement.verb in ("begin", "with"):
             self._expect_write(is_certain=True)
-        elif _SCHEMA_CHANGE.match(statement.text):  # with IF EXISTS, it may only read
+        elif _changes_schema(statement):
             self._expect_write(is_certain=False)
-        else:
-            self._file.reads.append(UNREPEATABLE)
+            self._file.reads.depends_on_schema = True  # with IF EXISTS, it may only read
+        elif statement.pragma not in _JOURNAL_PRAGMAS:
+            self._file.reads.is_repeatable = False
+        if statement.is_control:
+            self._before_control(statement.text)
         super()._before_write(statement)
 
     def _expect_write(self, *, is_certain: bool) -> None:
@@ -108,11 +213,12 @@ class Database(dbapi.Connection):
         if file.level > apsw.SQLITE_LOCK_SHARED:
             return
         if self._has_local_tables():
-            file.reads.append(UNREPEATABLE)  # the statement may write only an attached or temporary table
+            file.reads.is_repeatable = False  # the statement may write only an attached or temporary table
             return
-        if file.level == apsw.SQLITE_LOCK_SHARED or (
-            file.session.is_joined and file.has_read and not file.session.ticket
-        ):
+        if file.session.is_joined:
+            if file.has_read and not file.session.ticket:
+                self._catch_up()
+        elif file.level == apsw.SQLITE_LOCK_SHARED:
             self._catch_up()
         file.expects_write = is_certain and file.level == apsw.SQLITE_LOCK_NONE
 
@@ -125,29 +231,35 @@ class Database(dbapi.Connection):
         except apsw.Error:  # an authorizer may refuse it
             return True
 
-    def _catch_up(self) -> None:
-        def finish_cursors() -> None:
-            for cursor in list(self._unfinished or ()):
-                cursor._buffer()
+    def _finish_cursors(self) -> None:
+        for cursor in list(self._unfinished or ()):
+            cursor._buffer()
 
+    def _catch_up(self) -> None:
         try:
-            catch_up(self.engine, self._file, finish_cursors)
+            catch_up(self.engine, self._file, self._finish_cursors)
         except QuorateError as cause:
             raise to_sqlite(cause) from cause
 
-    def _commit_before_script(self) -> None:
-        super()._commit_before_script()
-        if self._file.session.is_joined:
-            self._expect_write(is_certain=False)
+    def _run_script(self, script: str) -> None:
+        try:
+            super()._run_script(script)
+        finally:
+            if self.engine.in_transaction:
+                self._file.reads.is_repeatable = False
+        if self._file.level == apsw.SQLITE_LOCK_NONE:
+            self._file.session.unconfirmed = None
 
-    def _after_script(self) -> None:
-        if self.engine.in_transaction:
-            self._file.reads.append(UNREPEATABLE)
+    def _before_reading_pages(self) -> None:
+        with self._using():
+            self._confirm_base()
+            self._file.reads.is_repeatable = False
 
     def blobopen(self, table: str, column: str, row: int, /, *, readonly: bool = False, name: str = "main") -> Any:
         """Open one value, to read or write it in pieces."""
-        self._file.reads.append(UNREPEATABLE)
-        return super().blobopen(table, column, row, readonly=readonly, name=name)
+        blob = super().blobopen(table, column, row, readonly=readonly, name=name)
+        self._before_reading_pages()
+        return blob
 
     def _join(self, step: Step) -> None:
         """Add the commands of a service to the open transaction, as an INSERT would add a row."""
@@ -162,118 +274,13 @@ class Database(dbapi.Connection):
                 self._outbox.waiting.clear()
 
 
-class _JoinedDatabase(Database):
-    """A connection that a transaction of the store owns."""
-
-    def close(self) -> None:
-        """Do nothing. The connection ends with its transaction, which also commits what is still open."""
-
-    def _end_with_transaction(self) -> None:
-        with self._using() as engine:
-            if self._file.session.ticket is None and self._file.has_read:
-                self._catch_up()
-            if engine.in_transaction:
-                engine.execute("COMMIT")
+def _changes_schema(statement: Statement) -> bool:
+    if statement.verb in _SCHEMA_VERBS:
+        return not {"temp", "temporary"}.intersection(islice(words_of(statement.text), 2))
+    return bool(statement.pragma) and statement.reads_content
 
 
-class _Place(NamedTuple):
-    runner: Runner
-    db: client.Database
-    keyspace: str
-    name: str
-    # The transaction that commits the rows.
-    tx: client.Transaction | None = None
-
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
-        try:
-            return self.runner.run(work)
-        except OperationError as cause:
-            raise to_sqlite(cause) from cause
-
-
-def _place_of(source: Source, name: str | None) -> _Place:
-    if isinstance(source, str):
-        location, shared = parse_url(source), shared_client(source)
-        return _Place(shared._loop, shared._inner, location.keyspace, location.name if name is None else name)
-    if isinstance(source, App):
-        source = source.sync
-    if isinstance(source, SyncDatabase):
-        return _Place(source._loop, source._inner, "", name or "")
-    if isinstance(source, SyncRangeKeyspace) and (db := source._inner.db) is not None:
-        return _Place(source._loop, db, source._inner.name, name or "")
-    if isinstance(source, SyncTransaction) and (db := source._inner.db) is not None:
-        return _Place(source._loop, db, "", name or "", source._inner)
-    if isinstance(source, SyncRangeTransaction):
-        if not isinstance(inner := source._inner, client.InnerTransaction) or inner.db is None:
-            raise UsageError("a database cannot join the transaction of a keyspace; use db.transaction().tx_in(…)")
-        return _Place(source._loop, inner.db, inner.keyspace, name or "", inner.store_transaction)
-    raise UsageError(
-        "a database needs a client of quorate.sync, its db.ranges(…), a transaction such as job.tx, or a URL; got "
-        f"{type(source).__name__}. In asyncio programs, use quorate.sql.open_async"
-    )
-
-
-def open_(  # noqa: D417  (the other keywords are those of sqlite3)
-    source: Source,
-    name: str | None = None,
-    *,
-    timeout: TimeSpan = 5.0,
-    detect_types: int = 0,
-    isolation_level: str | None = "",
-    check_same_thread: bool = True,
-    factory: Callable[..., Database] = Database,
-    cached_statements: int = 128,
-    uri: bool = False,
-    autocommit: bool | int = dbapi.LEGACY_TRANSACTION_CONTROL,
-    cache_bytes: int | None = None,
-) -> Database:
-    """Open a database. It is created by its first write. The other keywords are those of `sqlite3.connect`.
-
-    Args:
-        source: A client, an app, a keyspace in ranges, a URL, or a transaction that commits the rows, such as `job.tx`
-            or `job.tx_in(keyspace)`.
-        name: The name of the database; by default the one in the URL.
-        timeout: Time for which a write waits for other writers.
-        factory: A subclass of `Database`.
-        cache_bytes: Sets the size of the cache that all databases of the client share. It begins as 64 MiB.
-    """
-    place = _place_of(source, name)
-    try:
-        timeout = parse_span(timeout, "timeout")
-    except UsageError as cause:  # as in sqlite3
-        raise TypeError(str(cause)) from None
-    if cache_bytes is not None:
-        if not isinstance(cache_bytes, int) or cache_bytes < 1 << 20:
-            raise UsageError(f"cache_bytes must be at least {1 << 20}, got {cache_bytes!r}")
-        cache_of(place.db).size_bytes = cache_bytes
-    store = store_of(place.db, place.keyspace, place.name)
-    options: dict[str, Any] = {"detect_types": detect_types, "isolation_level": isolation_level}
-    options |= {"cached_statements": cached_statements, "autocommit": autocommit}
-    if place.tx is not None:
-        joined = place.tx.participants.get(store)
-        if not isinstance(joined, Participant):
-            session = JoinedSession(place.runner, store, timeout)
-            connection = _JoinedDatabase(session, check_same_thread=False, **options)
-            joined = Participant(connection, session, connection._end_with_transaction)
-            place.tx.enlist(store, joined)
-        assert isinstance(joined.connection, Database), "it was opened here"
-        return joined.connection
-    if not store.is_checked:
-        place.run(store.check())
-    opened = factory(Session(place.runner, store, timeout), check_same_thread=check_same_thread, **options)
-    if isinstance(source, App):
-        opened._app = source
-    return opened
-
-
-def names(source: Source) -> list[str]:
-    """Return the names of the databases of a client, a keyspace in ranges or a URL."""
-    place = _place_of(source, None)
-    return place.run(list_names(place.db, place.keyspace))
-
-
-def drop(source: Source, name: str | None = None, *, timeout: TimeSpan = 5.0) -> None:
-    """Remove a database, if it exists. Open connections then see an empty one. After an error, call it again."""
-    if (place := _place_of(source, name)).tx is not None:
-        raise UsageError("a database cannot be dropped inside a transaction")
-    place.run(store_of(place.db, place.keyspace, place.name).drop(parse_span(timeout, "timeout")))
+def _base_failure() -> Exception:
+    error = to_sqlite(Conflict(EARLIER_FAILED), is_commit=True)
+    assert isinstance(error, Exception), "a conflict stays an ordinary error"
+    return error

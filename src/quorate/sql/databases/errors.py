@@ -31,6 +31,13 @@ def stale_snapshot() -> Exception:
     return with_code(SerializationFailure(text), apsw.SQLITE_BUSY_SNAPSHOT)
 
 
+def new_encoding(*, is_renewed: bool) -> Exception:
+    """Return the error for a connection whose database was replaced by one with another text encoding."""
+    advice = "run the transaction again" if is_renewed else "open a new connection"
+    text = f"the database was replaced by one with another text encoding; {advice}"
+    return with_code((SerializationFailure if is_renewed else sqlite3.OperationalError)(text), apsw.SQLITE_SCHEMA)
+
+
 def to_sqlite(cause: BaseException, *, is_commit: bool = False) -> BaseException:
     """Return the error to raise for one of the store. Others, such as KeyboardInterrupt, stay as they are."""
     if not isinstance(cause, QuorateError | OSError) or isinstance(cause, sqlite3.Error):

@@ -12,7 +12,7 @@ can mean other content. So each connection shows SQLite counters of its own, whi
 
 import sqlite3
 import threading
-from collections import deque
+import weakref
 from typing import Any, Final, NoReturn
 
 import apsw
@@ -21,20 +21,23 @@ from quorate.sql.databases.changes import Changes, View
 from quorate.sql.databases.errors import stale_snapshot, to_sqlite
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.layout import BLOCK_BYTES, HEADER_BYTES, SCHEMA_COOKIE, Head
+from quorate.sql.databases.pragmas import Pragmas
+from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.databases.sessions import Session
 
 _COUNTER: Final = slice(24, 28)
 _COUNTER_COPY: Final = slice(92, 96)
 _JOURNAL_VERSIONS: Final = slice(18, 20)
+_ENCODING: Final = slice(56, 60)
 _NO_WAL: Final = b"\1\1"
 _NO_HEADER: Final = bytes(HEADER_BYTES)
 _MASK: Final = 0xFFFFFFFF
-_READ_COUNT_MAX: Final = 1_000
-UNREPEATABLE: Final = ("", None)
-"""In `DatabaseFile.reads`: something was read that cannot be read again."""
+NOT_ATOMIC: Final = "a transaction cannot commit to the database and to local files atomically"
 
 retrying: Final = threading.local()
 """`is_set` while SQLite's busy handler need not sleep, because the thread has the turn already."""
+committing: Final = threading.local()
+"""`file` is a weak reference to the main file of the latest commit of the thread."""
 
 
 class Plain:
@@ -63,8 +66,10 @@ class DatabaseFile(Plain):
         self.expects_write = False
         # A weak proxy, because the garbage collector cannot see that the engine refers to this file.
         self.engine: Any = None
-        # The statements, with their parameters, that have read the current version; see `reads.py`.
-        self.reads: deque[tuple[str, Any]] = deque(maxlen=_READ_COUNT_MAX)
+        self.reads = ReadLog()
+        self.pragmas = Pragmas(session)
+        # The text encodings of the versions that SQLite has seen.
+        self.encodings: set[bytes] = set()
         self.keeps_turn = False
         self.forced: View | None = None
         # Commands of services that belong to the open transaction.
@@ -72,7 +77,7 @@ class DatabaseFile(Plain):
         self.level = apsw.SQLITE_LOCK_NONE
         self.view = View(Head())
         self._changes: Changes | None = None
-        self._is_retrying = self._was_stale = False
+        self._is_retrying = self._was_stale = self._is_committing = False
         # The header that SQLite sees, and the tags of the content and the schema that it has in memory.
         self._header = _NO_HEADER
         self._tag: bytes | None = None
@@ -138,6 +143,8 @@ class DatabaseFile(Plain):
         """End a transaction. What it has not committed is dropped."""
         if self.level > apsw.SQLITE_LOCK_SHARED:
             self.steps.clear()
+            self.reads.clear()
+            self._is_committing = False
         if self._changes is not None:
             self._changes = None
             self._header = self._shown_header(self.view.top.header)
@@ -146,7 +153,8 @@ class DatabaseFile(Plain):
         if level == apsw.SQLITE_LOCK_NONE and not self.session.is_joined:
             self.session.stop_reading()
             self.view = View(self.view.head)
-            if self.reads and not self._is_in_transaction():  # it also unlocks after it has only read the schema
+            # It also unlocks after it has only read the schema.
+            if not self.keeps_turn and not self._is_in_transaction():
                 self.reads.clear()
         self.level = min(level, self.level)
 
@@ -173,6 +181,7 @@ class DatabaseFile(Plain):
         self.session.keep(view.head)
         if top.tag == self._tag:
             return
+        self._note_encoding()
         cookie = int.from_bytes(top.header[SCHEMA_COOKIE])
         if not top.size_bytes:
             self._cookie_offset = 0
@@ -181,6 +190,10 @@ class DatabaseFile(Plain):
         self._cookie_max = max(self._cookie_max, cookie + self._cookie_offset) if top.size_bytes else 0
         self._tag, self._schema, self._counter = top.tag, view.head.schema, self._counter + 2
         self._header = self._shown_header(top.header)
+
+    def _note_encoding(self) -> None:
+        if any(encoding := self.view.top.header[_ENCODING]):
+            self.encodings.add(encoding)
 
     def _shown_header(self, stored: bytes) -> bytes:
         header = bytearray(stored or _NO_HEADER)
@@ -261,10 +274,35 @@ class DatabaseFile(Plain):
         if operation == apsw.SQLITE_FCNTL_PRAGMA:
             pragma = apsw.VFSFcntlPragma(pointer)
             if pragma.value is not None:
-                self._check_pragma(pragma.name.lower(), pragma.value.lower())
+                try:
+                    result = self.pragmas.apply(self.engine, pragma.name.lower(), pragma.value.lower())
+                except sqlite3.Error as cause:
+                    self.fail(cause, apsw.SQLError)
+                if result is not None:
+                    pragma.result = result
+                    return True
         return False
 
+    def begin_commit(self) -> bool:
+        """Note that SQLite is about to write all files of a transaction, this one first. False lets it go on."""
+        self._is_committing = self.level > apsw.SQLITE_LOCK_SHARED
+        committing.file = weakref.ref(self)
+        return False
+
+    def before_local_write(self) -> None:
+        """Refuse to write an attached file as a part of a commit that the cluster may still refuse.
+
+        SQLite commits several files atomically only in some journal modes. In WAL mode, or without a journal, the
+        first phase is final for the local file (sqlite.org/lang_attach.html).
+        """
+        if self._is_committing:
+            self._is_committing = False
+            if self._changes is not None or self.steps:
+                self.fail(sqlite3.NotSupportedError(NOT_ATOMIC), apsw.IOError)
+            self._commit()  # BEGIN IMMEDIATE has locked this file, so its reads are still to be confirmed
+
     def _commit(self) -> None:
+        self._is_committing = False
         changes, steps = self._changes, self.steps[:]
         self.steps.clear()
         try:
@@ -273,14 +311,8 @@ class DatabaseFile(Plain):
             self._tag = None
             self.fail(cause, apsw.IOError, is_commit=True)
         self._changes, self._tag, self._schema = None, self.view.top.tag, self.view.head.schema
+        self._note_encoding()
         if self._header[_JOURNAL_VERSIONS] != _NO_WAL:  # SQLite must read the header as it was stored
             self._tag = None
         self._counter = max(self._counter, int.from_bytes(self._header[_COUNTER]))
         self._cookie_max = max(self._cookie_max, int.from_bytes(self._header[SCHEMA_COOKIE]))
-
-    def _check_pragma(self, name: str, value: str) -> None:
-        if name == "busy_timeout":
-            self.session.timeout_s = int(value) / 1000 if value.isdecimal() else 0.0
-        elif name == "locking_mode" and value == "exclusive":
-            text = "locking_mode = EXCLUSIVE is not supported, because other clients share the database"
-            self.fail(sqlite3.NotSupportedError(text), apsw.SQLError)

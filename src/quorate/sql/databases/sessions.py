@@ -41,6 +41,8 @@ class Session:
         self.store = store
         self.timeout_s = timeout_s
         self.ticket: Ticket | None = None
+        # The ticket of the current transaction, while the version that it began on is not known to be committed.
+        self.unconfirmed: Ticket | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._earlier: asyncio.Event | None = None
         # The block after the last ones that were fetched, and how many were fetched ahead.
@@ -48,7 +50,7 @@ class Session:
 
     def _leave_parent(self) -> None:
         pages = self.store.pages
-        self._earlier = None
+        self._earlier = self.unconfirmed = None
         if self.ticket is not None:
             raise UsageError("this transaction began before fork(), and belongs to the parent process")
         self.store = store_of(pages.db, pages.keys.name, self.store.name)
@@ -58,6 +60,7 @@ class Session:
         if self.store.fork_count != fork_count():
             self._leave_parent()
         self.settle()
+        self.unconfirmed = None
         pages = self.store.pages
         run = self.runner.run if pages.keys.name else self.runner.run_direct  # the client of ranges needs the loop
         return View(run(pages.read_head()))
@@ -76,6 +79,14 @@ class Session:
             if not earlier.is_set() and self.store.fork_count == fork_count():
                 self.runner.run(self.store.writers.wait_for(earlier))
 
+    def has_committed_base(self, ticket: Ticket) -> bool:
+        """Wait for the commits on top of which a transaction began, and return whether they have happened."""
+        if (after := ticket.after) is None:
+            return True
+        if not after.done.is_set() and self.store.fork_count == fork_count():
+            self.runner.run(self.store.writers.wait_for(after.done))
+        return after.is_committed
+
     def write_view(self) -> View:
         """Wait for the turn, and return the state that a writer must begin with."""
         if self.store.fork_count != fork_count():
@@ -93,6 +104,7 @@ class Session:
         self._loop = asyncio.get_running_loop()
         self.ticket = await self.store.writers.begin(self.timeout_s, is_alone=is_alone)
         self._earlier = None if self.ticket.after is None else self.ticket.after.done
+        self.unconfirmed = None if self.ticket.after is None else self.ticket
         return self.ticket
 
     def keep(self, head: Head) -> None:
@@ -122,14 +134,17 @@ class Session:
         if self.store.fork_count != fork_count():
             self._leave_parent()
         ticket, writers = self.ticket, self.store.writers
+        if ticket is None and changes is None and not steps:  # it was confirmed before a local file was written
+            return view
         assert ticket is not None, "SQLite locks a file before it commits"
+        self.unconfirmed = None  # the commit fails if its base does
         if changes is None and not steps:
             self.runner.run(writers.confirm(ticket))
             self.ticket = None
             return view
         changes = changes or Changes(view.top.size_bytes, view.top.header)
         head = self.runner.run(writers.commit(ticket, changes, steps))
-        self.ticket = None
+        self.ticket = ticket.after = None
         return View(head) if head.tag == changes.tag else View(view.head, (changes, *view.layers))
 
     def stop_writing(self) -> None:

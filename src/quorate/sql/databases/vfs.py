@@ -3,7 +3,9 @@
 # The names of the methods are those of SQLite.
 # ruff: noqa: N802
 
+import contextlib
 import itertools
+import os
 import re
 import sqlite3
 import tempfile
@@ -12,7 +14,8 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.sql.databases.file import DatabaseFile, Plain, retrying
+from quorate.sql.databases.file import NOT_ATOMIC, DatabaseFile, Plain, committing, retrying
+from quorate.sql.dbapi.errors import temporary_failure
 
 _NAME: Final = "quorate"
 _ROOT: Final = "/quorate-database/"
@@ -38,8 +41,9 @@ class _Journal(Plain):
         try:
             self._file.seek(offset)
             self._file.write(data)
+            self._file.flush()
         except OSError as cause:
-            self._main.fail(cause, apsw.IOError)
+            self._main.fail(temporary_failure(cause), apsw.IOError)
 
     def xTruncate(self, size_bytes: int) -> None:
         self._file.truncate(size_bytes)
@@ -51,7 +55,43 @@ class _Journal(Plain):
         return False
 
     def xClose(self) -> None:
-        self._file.close()
+        with contextlib.suppress(OSError):  # it repeats a write that has failed
+            self._file.close()
+
+
+class _AttachedFile(apsw.VFSFile):
+    """A local database, or its write-ahead log."""
+
+    def __init__(self, vfs: str, name: Any, flags: list[int]) -> None:
+        super().__init__(vfs, name, flags)
+        # With a rollback journal, SQLite takes the writes back if the cluster refuses the commit.
+        self._has_journal = not flags[0] & apsw.SQLITE_OPEN_WAL
+
+    def xFileControl(self, op: int, ptr: int) -> bool:
+        if op == apsw.SQLITE_FCNTL_PRAGMA:
+            pragma = apsw.VFSFcntlPragma(ptr)
+            if pragma.name.lower() == "journal_mode" and pragma.value:
+                self._has_journal = not "off".startswith(pragma.value.lower())
+        return super().xFileControl(op, ptr)
+
+    def xWrite(self, data: Any, offset: int) -> None:
+        if not self._has_journal and hasattr(committing, "file") and (main := committing.file()) is not None:
+            main.before_local_write()
+        super().xWrite(data, offset)
+
+
+class _TemporaryFile(apsw.VFSFile):
+    """A file of SQLite for a sort, a temporary table or VACUUM."""
+
+    def xWrite(self, data: Any, offset: int) -> None:
+        try:
+            super().xWrite(data, offset)
+        except (apsw.FullError, apsw.IOError) as cause:
+            # SQLite takes the first of these that it may write (sqlite.org/tempfiles.html).
+            choices = (os.environ.get("SQLITE_TMPDIR"), os.environ.get("TMPDIR"), "/var/tmp", "/usr/tmp", "/tmp")
+            directory = next((one for one in choices if one and os.access(one, os.W_OK | os.X_OK)), ".")
+            cause.args = temporary_failure(cause, directory).args
+            raise
 
 
 class _Vfs(apsw.VFS):
@@ -70,14 +110,15 @@ class _Vfs(apsw.VFS):
     def xOpen(self, name: Any, flags: list[int]) -> Any:
         path = name.filename() if isinstance(name, apsw.URIFilename) else name or ""
         if not path.startswith(_ROOT):
-            return apsw.VFSFile("", name, flags)
+            is_attached = flags[0] & (apsw.SQLITE_OPEN_MAIN_DB | apsw.SQLITE_OPEN_WAL)
+            return (_TemporaryFile if not path else _AttachedFile if is_attached else apsw.VFSFile)("", name, flags)
         flags[1] = flags[0]
         if flags[0] & apsw.SQLITE_OPEN_MAIN_JOURNAL:
             return _Journal(_files[path.removesuffix("-journal")])
         if flags[0] & apsw.SQLITE_OPEN_MAIN_DB:
             return _files[path]
         # With a super-journal, SQLite would ignore an error of the commit.
-        raise sqlite3.NotSupportedError("a transaction cannot commit to the database and to local files atomically")
+        raise sqlite3.NotSupportedError(NOT_ATOMIC)
 
     def xAccess(self, pathname: str, flags: int) -> bool:
         return not pathname.startswith(_ROOT) and super().xAccess(pathname, flags)
@@ -103,4 +144,5 @@ def open_engine(file: DatabaseFile, cached_statement_count: int) -> apsw.Connect
     flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE | apsw.SQLITE_OPEN_URI
     engine = apsw.Connection(path, flags, _NAME, cached_statement_count)
     file.engine = weakref.proxy(engine)
+    engine.set_commit_hook(file.begin_commit, id=_Vfs)
     return engine

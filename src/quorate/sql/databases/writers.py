@@ -34,7 +34,7 @@ _SHORT_NS: Final = 10_000_000_000
 _SHARING_COUNT_MAX: Final = 32
 # What passing a turn directly takes of its time.
 _PASS_NS: Final = 500_000
-_EARLIER_FAILED: Final = "it was built on an earlier transaction, whose commit has failed"
+EARLIER_FAILED: Final = "it was built on an earlier transaction, whose commit has failed"
 LOST_TURN: Final = (
     "another client has written the database, because this one did not renew its turn for some seconds, or the "
     "database was restored"
@@ -63,6 +63,10 @@ class _Batch:
     is_open: bool
     done: asyncio.Event = field(default_factory=asyncio.Event)
     outcome: Head | Exception | None = None
+
+    @property
+    def is_committed(self) -> bool:
+        return isinstance(self.outcome, Head)
 
     def finish(self, outcome: Head | Exception) -> None:
         self.outcome = outcome
@@ -291,7 +295,7 @@ class Writers:
 
     def _check(self, ticket: Ticket) -> None:
         if self.has_failed_since(ticket):
-            raise Conflict(_EARLIER_FAILED)
+            raise Conflict(EARLIER_FAILED)
 
     async def commit(self, ticket: Ticket, changes: Changes, steps: Sequence[Step] = ()) -> Head:
         """Commit a transaction, and return a version that includes it. The class of an error tells the outcome."""
@@ -346,7 +350,7 @@ class Writers:
         self._drop_turn()
         while self._batches:
             self._batches.popleft().finish(error)
-            error = Conflict(_EARLIER_FAILED)
+            error = Conflict(EARLIER_FAILED)
 
     async def _send(self, batch: _Batch) -> Head:
         waiting_count = 0 if batch.is_open else 1  # the writer of a commit that is not shared is still a user

@@ -36,15 +36,19 @@ class _Worker:
 
     connection: Connection
 
-    def __init__(self) -> None:
+    def __init__(self, beside: _Worker | None = None) -> None:
+        """Start a thread, or use that of another worker, which must stop last."""
         self.in_transaction = False
+        self.is_used = False
         self.is_stopped = False
         self._fork_count = fork_count()
         self.cursor: Cursor | None = None  # the one that the current call uses, if known
         self._deferred_error: Exception | None = None
         self._waiter: asyncio.Future[Any] | None = None
-        self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
-        threading.Thread(target=self._work, name="quorate sql", daemon=True).start()
+        self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue() if beside is None else beside._calls
+        self._has_thread = beside is None
+        if self._has_thread:
+            threading.Thread(target=self._work, name="quorate sql", daemon=True).start()
 
     def _work(self) -> None:
         while call := self._calls.get():
@@ -60,7 +64,12 @@ class _Worker:
 
     def open(self, connect: Callable[[], Connection]) -> None:
         self.connection = connect()
-        self.connection.engine.set_progress_handler(self._is_unwanted_query, _CANCEL_CHECK_STEP_COUNT, id=_Worker)
+
+    def watch(self, cursor: Cursor) -> None:
+        """Interrupt the query of a cursor if the current call is cancelled. Other workers may use the same engine."""
+        self.cursor = cursor
+        with self.connection._lock:
+            self.connection.engine.set_progress_handler(self._is_unwanted_query, _CANCEL_CHECK_STEP_COUNT, id=_Worker)
 
     def _is_unwanted_query(self) -> bool:
         # An interrupted write would roll back the whole transaction, and its owner would not know.
@@ -73,6 +82,7 @@ class _Worker:
             raise sqlite3.ProgrammingError(CLOSED)
         if self._fork_count != fork_count():
             raise sqlite3.ProgrammingError("the thread of this connection stayed in the parent process; open a new one")
+        self.is_used = True
 
     def submit(self, function: Callable[[], T]) -> asyncio.Future[T]:
         self._check()
@@ -128,7 +138,8 @@ class _Worker:
     def stop(self) -> None:
         self.is_stopped = True
         self._calls.put(self.close)
-        self._calls.put(None)
+        if self._has_thread:
+            self._calls.put(None)
 
 
 def _settle(waiter: asyncio.Future[Any], result: object, error: BaseException | None) -> None:
@@ -157,8 +168,8 @@ class AsyncConnection:
     If a task is cancelled, its query is interrupted. Its write or commit runs to the end.
     """
 
-    def __init__(self) -> None:
-        self._worker = _Worker()
+    def __init__(self, _beside: AsyncConnection | None = None) -> None:
+        self._worker: _Worker = _Worker(None if _beside is None else _beside._worker)
         self._stop = weakref.finalize(self, self._worker.stop)
 
     @classmethod
@@ -262,7 +273,7 @@ class AsyncCursor:
 
     async def _start(self, execute: Callable[[Cursor], object], row_count: int = _AHEAD_ROW_COUNT) -> Self:
         def start(connection: Connection) -> None:
-            cursor = self.connection._worker.cursor = connection.cursor()
+            self.connection._worker.watch(cursor := connection.cursor())
             execute(cursor)
             self.description, self.lastrowid = cursor.description, cursor.lastrowid
             self._read(cursor, row_count)
@@ -271,7 +282,7 @@ class AsyncCursor:
         return self
 
     def _read(self, cursor: Cursor, count: int) -> None:
-        self.connection._worker.cursor = cursor
+        self.connection._worker.watch(cursor)
         try:
             self._rows.extend(cursor.fetchmany(count))
         except BaseException:

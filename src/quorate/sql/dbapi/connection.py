@@ -1,13 +1,12 @@
 """A connection with the interface and the transactions of `sqlite3.Connection`."""
 
 import sqlite3
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import partial, wraps
 from threading import RLock, get_ident
 from types import TracebackType
-from typing import Any, Literal, NoReturn, Self
+from typing import Any, Literal, NoReturn, Self, TypeVar, cast
 from weakref import WeakSet
 
 import apsw
@@ -17,6 +16,7 @@ from quorate.sql.dbapi.blob import Blob
 from quorate.sql.dbapi.callbacks import Function
 from quorate.sql.dbapi.cursor import Cursor
 from quorate.sql.dbapi.errors import CLOSED, translated
+from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.rows import Scratch
 from quorate.sql.dbapi.statements import Columns, Statement
 
@@ -26,6 +26,25 @@ _LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 _REMEMBERED_COUNT = 512
 _REMEMBERED_LENGTH_MAX = 16384
 _new_cursor = partial(Cursor.__new__, Cursor)
+
+
+_Method = TypeVar("_Method", bound=Callable[..., Any])
+
+
+def _setting(name_count: int) -> Callable[[_Method], _Method]:
+    """Keep the latest calls of a method for `_replace_engine`. This many of its arguments say what it sets."""
+
+    def decorate(method: _Method) -> _Method:
+        @wraps(method)
+        def call(self: "Connection", /, *args: Any, **options: Any) -> Any:
+            result = method(self, *args, **options)
+            self._settings.pop(key := (method, *(*args, *options.values())[:name_count]), None)
+            self._settings[key] = lambda connection: method(connection, *args, **options)
+            return result
+
+        return cast("_Method", call)
+
+    return decorate
 
 
 class Connection(sqlite3.Connection):
@@ -42,8 +61,7 @@ class Connection(sqlite3.Connection):
     row_factory: Any = None
     text_factory: Any = str
     _thread: int | None = None  # the thread that may use the connection without further checks
-    # A subclass sets these to get the statements that only read, and the cursors that have rows left.
-    _reads: deque[tuple[str, Any]] | None = None
+    # A subclass sets this to get the cursors that may have rows left.
     _unfinished: WeakSet[Cursor] | None = None
     _refusal: str | None = "Base Connection.__init__ not called."
 
@@ -65,6 +83,7 @@ class Connection(sqlite3.Connection):
         self._check_same_thread = check_same_thread
         self._lock = RLock()  # apsw refuses a second thread, where sqlite3 makes it wait
         self._statements: dict[str, Statement] = {}
+        self._settings: dict[object, Callable[[Connection], object]] = {}
         self._idle: list[apsw.Cursor] = []
         self._tracer: Callable[[apsw.Cursor, str, Any], bool] | None = None
         self._scratch_database: Scratch | None = None
@@ -79,6 +98,17 @@ class Connection(sqlite3.Connection):
     def _translated(self, error: Exception) -> Exception:
         """Return the error to raise for one that came out of the engine. A subclass can add what its VFS knows."""
         return translated(error)
+
+    def _may_repeat(self, error: BaseException) -> bool:
+        """Return False. A subclass can remove the cause for which a statement has not begun, and return True."""
+        return False
+
+    def _replace_engine(self, engine: apsw.Connection) -> None:
+        self.engine = engine
+        self._idle.clear()
+        self._statements.clear()
+        for apply in self._settings.values():
+            apply(self)
 
     def _raise(self, error: BaseException) -> NoReturn:
         replacement = self._translated(error) if isinstance(error, Exception) else error
@@ -109,7 +139,7 @@ class Connection(sqlite3.Connection):
 
     def _statement(self, sql: str) -> Statement:
         statement = Statement(self.engine, sql)
-        if len(sql) <= _REMEMBERED_LENGTH_MAX:
+        if len(sql) <= _REMEMBERED_LENGTH_MAX and not statement.pragma:  # a pragma acts while it is compiled
             if len(self._statements) >= _REMEMBERED_COUNT:
                 del self._statements[next(iter(self._statements))]
             self._statements[sql] = statement
@@ -132,6 +162,18 @@ class Connection(sqlite3.Connection):
             except Exception as error:  # noqa: BLE001
                 self._raise(error)
 
+    def _before_query(self, statement: Statement, parameters: Any) -> SeenResult | None:
+        """Prepare for a compiled statement that does not write. A subclass can return a record for its rows."""
+        return None
+
+    def _volatile(self, name: str, function: Function) -> Function:
+        """Return what SQLite is to call for a function that is not deterministic."""
+        return function
+
+    def _after_write(self, statement: Statement) -> Callable[[], None] | None:
+        """Return None. A subclass can return a check that must pass before the counts of the statement are shown."""
+        return None
+
     def _before_write(self, statement: Statement) -> None:
         """Prepare for a compiled statement that may write."""
         if statement.changes_rows:
@@ -140,18 +182,22 @@ class Connection(sqlite3.Connection):
     def _begin_implicitly(self) -> None:
         """Begin a transaction if `sqlite3` would before an INSERT."""
         level = self._isolation_level
-        if level is not None and self._autocommit == LEGACY_TRANSACTION_CONTROL and not self.engine.in_transaction:
+        if level is not None and self._autocommit == LEGACY_TRANSACTION_CONTROL and not self.in_transaction:
             self._run(f"BEGIN {level}")
 
     def _commit_before_script(self) -> None:
-        if self._autocommit == LEGACY_TRANSACTION_CONTROL and self.engine.in_transaction:
+        if self._autocommit == LEGACY_TRANSACTION_CONTROL and self.in_transaction:
             self.commit()
 
     def _after_many(self) -> None:
         """Do nothing. It is called when `executemany` has run all its items."""
 
-    def _after_script(self) -> None:
-        """Note that statements have run which are not in `_reads`."""
+    def _before_reading_pages(self) -> None:
+        """Do nothing. It is called before content is read without a query."""
+
+    def _run_script(self, script: str) -> None:
+        for _ in self._engine_cursor().execute(script, can_cache=False):
+            pass
 
     # Statements
 
@@ -230,9 +276,9 @@ class Connection(sqlite3.Connection):
     def autocommit(self, mode: int) -> None:
         self._check()
         self._autocommit = _checked_autocommit(mode)
-        if mode is True and self.engine.in_transaction:
+        if mode is True and self.in_transaction:
             self._run("COMMIT")
-        elif mode is False and not self.engine.in_transaction:
+        elif mode is False and not self.in_transaction:
             self._run("BEGIN")
 
     def commit(self) -> None:
@@ -249,11 +295,11 @@ class Connection(sqlite3.Connection):
             return
         with self._lock:
             try:
-                if self.engine.in_transaction:
+                if self.in_transaction:
                     self._run(how)
             finally:
                 # Also after a commit that failed and rolled back: later statements must not commit one by one.
-                if self._autocommit is False and not self.engine.in_transaction:
+                if self._autocommit is False and not self.in_transaction:
                     self._run("BEGIN")
 
     def __enter__(self) -> Self:
@@ -286,25 +332,31 @@ class Connection(sqlite3.Connection):
 
     # Callbacks
 
+    @_setting(2)
     def create_function(self, name: str, narg: int, func: Function | None, *, deterministic: bool = False) -> None:
         """Add a function, or remove it with None. `narg` is the number of its arguments, or -1 for any."""
         with self._using() as engine:
             _check_argument_count(engine, narg, sqlite3.OperationalError)
             wrapped = None if func is None else callbacks.scalar(func)
+            if wrapped is not None and not deterministic:
+                wrapped = self._volatile(name, wrapped)
             engine.create_scalar_function(name, wrapped, narg, deterministic=bool(deterministic))
 
+    @_setting(2)
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Function | None) -> None:
         """Add an aggregate function: a class with `step` and `finalize`."""
         with self._using() as engine:
             _check_argument_count(engine, n_arg, sqlite3.OperationalError)
             engine.create_aggregate_function(name, _aggregates(aggregate_class), n_arg)
 
+    @_setting(2)
     def create_window_function(self, name: str, num_params: int, aggregate_class: Function | None, /) -> None:
         """Add a window function: a class with `step`, `inverse`, `value` and `finalize`."""
         with self._using() as engine:
             _check_argument_count(engine, num_params, sqlite3.ProgrammingError)
             engine.create_window_function(name, _aggregates(aggregate_class), num_params)
 
+    @_setting(1)
     def create_collation(self, name: str, compare: Function | None, /) -> None:
         """Add an order of texts."""
         with self._using() as engine:
@@ -312,11 +364,13 @@ class Connection(sqlite3.Connection):
                 raise TypeError("parameter must be callable")
             engine.create_collation(name, None if compare is None else callbacks.collation(compare))
 
+    @_setting(0)
     def set_authorizer(self, authorizer_callback: Function | None) -> None:
         """Ask a function about each access while a statement is compiled."""
         with self._using() as engine:
             engine.authorizer = None if authorizer_callback is None else callbacks.authorizer(authorizer_callback)
 
+    @_setting(0)
     def set_progress_handler(self, progress_handler: Function | None, n: int) -> None:
         """Call a function after every `n` instructions. If it returns true, the statement is interrupted."""
         with self._using() as engine:
@@ -335,6 +389,7 @@ class Connection(sqlite3.Connection):
         """Return one of SQLite's limits."""
         return self.setlimit(category, -1)
 
+    @_setting(2)
     def setlimit(self, category: int, limit: int, /) -> int:
         """Set one of SQLite's limits, and return its previous value."""
         with self._using() as engine:
@@ -350,16 +405,19 @@ class Connection(sqlite3.Connection):
         with self._using() as engine:
             return bool(engine.config(op, -1))
 
+    @_setting(1)
     def setconfig(self, op: int, enable: bool = True, /) -> None:  # noqa: FBT001, FBT002  (as in sqlite3)
         """Set one of the switches `SQLITE_DBCONFIG_*`."""
         with self._using() as engine:
             engine.config(op, int(enable))
 
+    @_setting(1)
     def enable_load_extension(self, enable: bool, /) -> None:  # noqa: FBT001  (as in sqlite3)
         """Allow or forbid `load_extension`."""
         with self._using() as engine:
             engine.enable_load_extension(bool(enable))
 
+    @_setting(1)
     def load_extension(self, path: str, /, *, entrypoint: str | None = None) -> None:
         """Load an extension of SQLite into this connection."""
         with self._using() as engine:
@@ -389,6 +447,7 @@ class Connection(sqlite3.Connection):
         if progress is not None and not callable(progress):
             raise TypeError("progress argument must be a callable")
         with self._using() as engine:
+            self._before_reading_pages()
             if isinstance(target, Connection):
                 with target._using() as other:
                     backup.copy(engine, name, other, pages, progress, sleep)
@@ -405,6 +464,7 @@ class Connection(sqlite3.Connection):
     def serialize(self, *, name: str = "main") -> bytes:
         """Return the database as the bytes of an SQLite file."""
         with self._using() as engine:
+            self._before_reading_pages()
             data: bytes | None = engine.serialize(name)
             if data is None:
                 raise sqlite3.OperationalError(f"unable to serialize '{name}'")

@@ -7,7 +7,7 @@ twenty calls of a Python function.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from threading import get_ident
@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 import apsw
 
-from quorate.sql.dbapi.parameters import ADAPTER_KEYS, ADAPTERS, bindable, kept
+from quorate.sql.dbapi.parameters import ADAPTER_KEYS, ADAPTERS, bindable
+from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.rows import Converters, Description, Spool, converted, converters_of, described
 from quorate.sql.dbapi.statements import Columns, Statement, check_text
 
@@ -37,23 +38,24 @@ class Cursor(sqlite3.Cursor):
     __slots__ = (
         "_closed",
         "_columns",
+        "_confirm",
         "_converters",
-        "_is_listed",
         "_is_named",
+        "_lastrowid",
         "_next_row",
         "_ready",
+        "_rowcount",
         "_rows",
+        "_seen",
         "_statement",
         "arraysize",
         "connection",
-        "lastrowid",
         "row_factory",
-        "rowcount",
     )
 
     connection: Connection
-    lastrowid: int | None
-    rowcount: int
+    _lastrowid: int | None
+    _rowcount: int
     row_factory: Any
     _ready: Connection | None  # None while the cursor is closed or one of its methods runs
     _statement: Statement
@@ -61,7 +63,8 @@ class Cursor(sqlite3.Cursor):
     _next_row: Any  # None after the last row; otherwise `_rows` has those that follow
     _rows: Iterator[Any]
     _converters: Converters
-    _is_listed: bool  # whether it is in `Connection._unfinished`
+    _seen: SeenResult | None  # gets the rows that the application gets
+    _confirm: Callable[[], None] | None  # see `Connection._after_write`
     _is_named: bool  # whether a row factory can pass this cursor to `sqlite3.Row`
 
     def __init__(self, connection: Connection, /) -> None:
@@ -75,8 +78,8 @@ class Cursor(sqlite3.Cursor):
         self.connection = self._ready = connection
         self.row_factory = row_factory
         self.arraysize = 1
-        self.rowcount = -1
-        self.lastrowid = self._next_row = None
+        self._rowcount = -1
+        self._lastrowid = self._next_row = self._seen = self._confirm = None
         self._columns = ()
         self._closed = False
         return self
@@ -90,6 +93,20 @@ class Cursor(sqlite3.Cursor):
         if self._ready is None:
             raise sqlite3.ProgrammingError("Recursive use of cursors not allowed.")
         return self._ready
+
+    @property
+    def rowcount(self) -> int:
+        """The number of rows that the last statement has changed, or -1."""
+        if self._confirm is not None:
+            self._confirm()
+        return self._rowcount
+
+    @property
+    def lastrowid(self) -> int | None:
+        """The id of the last row that was inserted."""
+        if self._confirm is not None:
+            self._confirm()
+        return self._lastrowid
 
     @property
     def description(self) -> Description | None:
@@ -111,12 +128,13 @@ class Cursor(sqlite3.Cursor):
             connection = None
         if connection is None or connection._thread != get_ident():
             connection = self._check()
-        self._ready = None
+        self._ready, given = None, parameters
         connection._lock.acquire()
         try:
             if self._next_row is not None:
                 self._abandon()
-            self.rowcount = -1
+            self._rowcount = -1
+            self._seen = self._confirm = None
             statement = self._statement = connection._statements.get(sql) or connection._statement(sql)
             if type(parameters) is tuple or type(parameters) is list:
                 for value in parameters:
@@ -133,15 +151,15 @@ class Cursor(sqlite3.Cursor):
             else:
                 if not statement.is_readonly:
                     connection._before_write(statement)
-                elif connection._reads is not None:
-                    connection._reads.append(
-                        (statement.text, parameters if type(parameters) is tuple else kept(parameters))
-                    )
+                else:
+                    self._seen = connection._before_query(statement, parameters)
                 rows.execute(statement.text, parameters)
             row = self._next_row = next(rows, None)
             if row is None:
                 self._columns = None
                 self._finish()
+                if self._seen is not None:
+                    self._seen.add((), is_complete=True)
             else:
                 columns = self._columns = rows.get_description()
                 detect_types = connection._detect_types
@@ -149,15 +167,21 @@ class Cursor(sqlite3.Cursor):
                 self._is_named = False
                 if not statement.is_readonly:
                     self._finish_write(rows)
-            self._is_listed = False
-            self.lastrowid = connection.engine.last_insert_rowid()
+                elif connection._unfinished is not None:
+                    connection._unfinished.add(self)
+            if not statement.is_readonly:
+                self._confirm = connection._after_write(statement)
+            self._lastrowid = connection.engine.last_insert_rowid()
         except BaseException as error:  # noqa: BLE001
             self._columns = ()
-            self._fail(error, parameters)
+            if not connection._may_repeat(error):
+                self._fail(error, parameters)
+        else:
+            return self
         finally:
             self._ready = connection
             connection._lock.release()
-        return self
+        return Cursor.execute(self, sql, given)
 
     def _run_first_time(self, rows: apsw.Cursor, statement: Statement, parameters: Any) -> None:
         """Record the columns between compilation and the first step. A syntax error begins no transaction."""
@@ -168,8 +192,8 @@ class Cursor(sqlite3.Cursor):
             statement.is_prepared = True
             if not statement.is_readonly:
                 connection._before_write(statement)
-            elif connection._reads is not None:
-                connection._reads.append((statement.text, kept(parameters)))
+            else:
+                self._seen = connection._before_query(statement, parameters)
             return tracer is None or tracer(cursor, text, values)
 
         rows.exec_trace = learn
@@ -182,30 +206,26 @@ class Cursor(sqlite3.Cursor):
         if not engine.in_transaction:
             self._rows = iter(rows.fetchall())
             if self._statement.changes_rows:
-                self.rowcount = engine.changes()
+                self._rowcount = engine.changes()
         elif self._statement.changes_rows:
-            self.rowcount = 0
+            self._rowcount = 0
 
     def _finish(self) -> None:
         """Count the changes of a statement that has ended, and give its cursor to the next statement."""
         rows, connection = self._rows, self.connection
         if type(rows) is apsw.Cursor:
             if self._statement.changes_rows:
-                self.rowcount = connection.engine.changes()
+                self._rowcount = connection.engine.changes()
             if rows.exec_trace is connection._tracer:
                 connection._idle.append(rows)
         self._rows = _NO_ROWS
 
-    def _list(self) -> None:
-        self._is_listed = True
-        if self.connection._unfinished is not None:
-            self.connection._unfinished.add(self)
-
     def _buffer(self) -> None:
-        """Read the remaining rows ahead, which ends the statement."""
-        if self._ready is not None and type(rows := self._rows) is apsw.Cursor:
+        """Read the remaining rows ahead, which ends the statement. They count as seen, since they will not change."""
+        if self._ready is not None and self._next_row is not None and type(rows := self._rows) is apsw.Cursor:
+            seen, self._seen = self._seen, None
             spool = self._rows = Spool()
-            spool.fill(rows)
+            spool.fill(rows if seen is None else _noted(seen, self._next_row, rows))
 
     def _abandon(self) -> None:
         rows, self._rows, self._next_row = getattr(self, "_rows", None), _NO_ROWS, None
@@ -215,7 +235,9 @@ class Cursor(sqlite3.Cursor):
     def _fail(self, error: BaseException, parameters: Any = ()) -> NoReturn:
         """End the statement and raise the error that `sqlite3` would."""
         self._abandon()
-        self.rowcount = -1
+        self._rowcount = -1
+        if self._seen is not None:
+            self._seen.has_failed = True
         if isinstance(error, KeyError) and hasattr(parameters, "keys") and error.args[0] not in parameters:
             raise sqlite3.ProgrammingError(
                 f"You did not supply a value for binding parameter :{error.args[0]}."
@@ -239,6 +261,7 @@ class Cursor(sqlite3.Cursor):
         try:
             self._abandon()
             self._columns, engine = (), connection.engine
+            self._seen = self._confirm = None
             statement = self._statement = connection._statements.get(sql) or connection._statement(sql)
             if not statement.is_prepared:
                 statement.prepare(engine)
@@ -253,7 +276,7 @@ class Cursor(sqlite3.Cursor):
                 values = ()
             connection._after_many()
             self._columns = None
-            self.rowcount = count if statement.changes_rows else -1
+            self._rowcount = count if statement.changes_rows else -1
         except BaseException as error:  # noqa: BLE001
             self._fail(error, values)
         finally:
@@ -268,9 +291,7 @@ class Cursor(sqlite3.Cursor):
             check_text(engine, sql_script, ValueError)
             self._abandon()
             connection._commit_before_script()
-            for _ in connection._engine_cursor().execute(sql_script, can_cache=False):
-                pass
-            connection._after_script()
+            connection._run_script(sql_script)
         return self
 
     def fetchone(self) -> Any:
@@ -287,8 +308,8 @@ class Cursor(sqlite3.Cursor):
             following = self._next_row = next(self._rows, None)
             if following is None:
                 self._finish()
-            elif not self._is_listed:
-                self._list()
+            if self._seen is not None:
+                self._seen.add((row,), following is None)
         except BaseException as error:  # noqa: BLE001
             self._fail(error)
         finally:
@@ -313,6 +334,8 @@ class Cursor(sqlite3.Cursor):
             rows = [self._next_row, *self._rows]
             self._next_row = None
             self._finish()
+            if self._seen is not None:
+                self._seen.add(rows, is_complete=True)
         except BaseException as error:  # noqa: BLE001
             self._fail(error)
         finally:
@@ -337,8 +360,8 @@ class Cursor(sqlite3.Cursor):
             self._next_row = rows.pop() if len(rows) > size else None
             if self._next_row is None:
                 self._finish()
-            elif not self._is_listed:
-                self._list()
+            if self._seen is not None:
+                self._seen.add(rows, self._next_row is None)
         except BaseException as error:  # noqa: BLE001
             self._fail(error)
         finally:
@@ -391,3 +414,10 @@ class Cursor(sqlite3.Cursor):
                 if self._next_row is not None:
                     self._abandon()
                 self._closed, self._ready = True, None
+
+
+def _noted(seen: SeenResult, first: Any, rest: Iterator[Any]) -> Iterator[Any]:
+    seen.add((first,), is_complete=True)
+    for row in rest:
+        seen.add((row,), is_complete=True)
+        yield row

@@ -5,9 +5,11 @@ import re
 import sqlite3
 import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
+from quorate.sql.dbapi.errors import temporary_failure
 from quorate.sql.dbapi.statements import Columns
 
 Description = tuple[tuple[str, None, None, None, None, None, None], ...]
@@ -95,22 +97,31 @@ class Spool:
             for row in rows:
                 data = marshal.dumps(row)
                 self._file.write(len(data).to_bytes(8) + data)
+            self._file.flush()
+        except OSError as cause:
+            self._close()
+            self._error = temporary_failure(cause)
+            raise self._error from cause
         except BaseException as error:
             self._error = error  # The reader must not take the rows so far for all of them.
             raise
         finally:
-            self._file.seek(0)
+            if not self._file.closed:
+                self._file.seek(0)
 
     def __iter__(self) -> Iterator[Any]:
         return self
 
     def __next__(self) -> Any:
-        if length := self._file.read(8):
+        if not self._file.closed and (length := self._file.read(8)):
             return marshal.loads(self._file.read(int.from_bytes(length)))
         raise self._error or StopIteration
 
-    def __del__(self) -> None:
-        self._file.close()
+    def _close(self) -> None:
+        with suppress(OSError):  # it repeats a write that has failed
+            self._file.close()
+
+    __del__ = _close
 
 
 def converted(

@@ -2,6 +2,7 @@
 
 import re
 import sqlite3
+from collections.abc import Iterator
 
 import apsw
 
@@ -10,7 +11,14 @@ Columns = tuple[tuple[str, str | None], ...]
 
 _BLANK = r"(?:[ \t\n\r\f]+|--[^\n]*|/\*.*?(?:\*/|\Z))*+"
 _ONLY_BLANK = re.compile(_BLANK, re.DOTALL)
-_CHANGES_ROWS = re.compile(_BLANK + "(?:insert|update|delete|replace)", re.DOTALL | re.IGNORECASE)
+_WORD = re.compile(_BLANK + r"""(?:([\w$]+|\.)|(["'`])((?:(?!\2).|\2\2)*+)\2|\[([^\]]*)\])""", re.DOTALL)
+_ROW_VERBS = frozenset(["insert", "update", "delete", "replace"])
+_CONTROL_VERBS = frozenset(["begin", "commit", "end", "rollback", "savepoint", "release"])
+_NAMES_TABLE = re.compile(r"\b(?:from|in)\b", re.IGNORECASE)
+# All other pragmas are about the connection.
+_CONTENT_PRAGMAS = re.compile(
+    r"(?:table|index|foreign_key)_\w+|\w+_(?:check|count)(?<!max_page_count)|(?:user|schema)_version|application_id"
+)
 _QUOTED_OR_END = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]?|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
 _ALL_COLUMNS = re.compile(r"(?<![(/])\*(?!/)")
 
@@ -18,12 +26,30 @@ _ALL_COLUMNS = re.compile(r"(?<![(/])\*(?!/)")
 class Statement:
     """Holds one statement, without the comments after it."""
 
-    __slots__ = ("changes_rows", "columns", "is_prepared", "is_readonly", "text")
+    __slots__ = (
+        "changes_rows",
+        "columns",
+        "is_control",
+        "is_prepared",
+        "is_readonly",
+        "pragma",
+        "reads_content",
+        "text",
+        "verb",
+    )
 
     def __init__(self, engine: apsw.Connection, sql: str) -> None:
         check_text(engine, sql, sqlite3.ProgrammingError)
         self.text = _only_statement(sql) if ";" in sql else sql
-        self.changes_rows = _CHANGES_ROWS.match(sql) is not None
+        words = words_of(sql)
+        self.verb = next(words, "")
+        self.changes_rows = self.verb in _ROW_VERBS
+        self.is_control = self.verb in _CONTROL_VERBS
+        self.pragma = ""
+        if self.verb == "pragma":
+            self.pragma = ["", *words][-1]
+        # Whether its rows can depend on what the database contains, if it is a query.
+        self.reads_content = bool(_CONTENT_PRAGMAS.fullmatch(self.pragma) if self.pragma else _NAMES_TABLE.search(sql))
         self.is_prepared = False
         self.is_readonly = False
         self.columns: Columns = ()
@@ -50,11 +76,27 @@ def check_text(engine: apsw.Connection, sql: str, null_error: type[Exception]) -
         raise null_error("the query contains a null character")
 
 
-def _only_statement(sql: str) -> str:
+def words_of(sql: str) -> Iterator[str]:
+    """Yield the keywords, names and dots at the start of a statement, in lower case and without quotes."""
+    offset = 0
+    while found := _WORD.match(sql, offset):
+        yield (found[1] or found[3] or found[4] or "").lower()
+        offset = found.end()
+
+
+def statements_in(script: str) -> Iterator[str]:
+    """Yield the statements of a script, and then the text after the last semicolon."""
+    start = 0
     # The body of a trigger contains semicolons, so SQLite decides which one ends the statement.
-    for found in _QUOTED_OR_END.finditer(sql):
-        if found[0] == ";" and apsw.complete(sql[: found.end()]):
-            if not _ONLY_BLANK.fullmatch(sql, found.end()):
-                raise sqlite3.ProgrammingError("You can only execute one statement at a time.")
-            return sql[: found.end()]
-    return sql
+    for found in _QUOTED_OR_END.finditer(script):
+        if found[0] == ";" and apsw.complete(text := script[start : found.end()]):
+            yield text
+            start = found.end()
+    yield script[start:]
+
+
+def _only_statement(sql: str) -> str:
+    first = next(statements_in(sql))
+    if not _ONLY_BLANK.fullmatch(sql, len(first)):
+        raise sqlite3.ProgrammingError("You can only execute one statement at a time.")
+    return first

@@ -1,0 +1,131 @@
+"""Opens, lists and drops databases."""
+
+from collections.abc import Callable, Coroutine
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+from quorate import client
+from quorate.api import (
+    App,
+    SyncDatabase,
+    SyncRangeKeyspace,
+    SyncRangeTransaction,
+    SyncTransaction,
+    parse_url,
+    shared_client,
+)
+from quorate.kernel import TimeSpan, parse_span
+from quorate.kernel.errors import OperationError, UsageError
+from quorate.sql import dbapi
+from quorate.sql.databases.connection import Database
+from quorate.sql.databases.errors import to_sqlite
+from quorate.sql.databases.joined import JoinedSession, Participant
+from quorate.sql.databases.joined_connection import EngineOwner, JoinedDatabase
+from quorate.sql.databases.sessions import Runner, Session
+from quorate.sql.databases.store import cache_of, list_names, store_of
+
+T = TypeVar("T")
+Source: TypeAlias = App | SyncDatabase | SyncRangeKeyspace | SyncTransaction | SyncRangeTransaction | str
+
+
+class _Place(NamedTuple):
+    runner: Runner
+    db: client.Database
+    keyspace: str
+    name: str
+    # The transaction that commits the rows.
+    tx: client.Transaction | None = None
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        try:
+            return self.runner.run(work)
+        except OperationError as cause:
+            raise to_sqlite(cause) from cause
+
+
+def _place_of(source: Source, name: str | None) -> _Place:
+    if isinstance(source, str):
+        location, shared = parse_url(source), shared_client(source)
+        return _Place(shared._loop, shared._inner, location.keyspace, location.name if name is None else name)
+    if isinstance(source, App):
+        source = source.sync
+    if isinstance(source, SyncDatabase):
+        return _Place(source._loop, source._inner, "", name or "")
+    if isinstance(source, SyncRangeKeyspace) and (db := source._inner.db) is not None:
+        return _Place(source._loop, db, source._inner.name, name or "")
+    if isinstance(source, SyncTransaction) and (db := source._inner.db) is not None:
+        return _Place(source._loop, db, "", name or "", source._inner)
+    if isinstance(source, SyncRangeTransaction):
+        if not isinstance(inner := source._inner, client.InnerTransaction) or inner.db is None:
+            raise UsageError("a database cannot join the transaction of a keyspace; use db.transaction().tx_in(…)")
+        return _Place(source._loop, inner.db, inner.keyspace, name or "", inner.store_transaction)
+    raise UsageError(
+        "a database needs a client of quorate.sync, its db.ranges(…), a transaction such as job.tx, or a URL; got "
+        f"{type(source).__name__}. In asyncio programs, use quorate.sql.open_async"
+    )
+
+
+def open_(  # noqa: D417  (the other keywords are those of sqlite3)
+    source: Source,
+    name: str | None = None,
+    *,
+    timeout: TimeSpan = 5.0,
+    detect_types: int = 0,
+    isolation_level: str | None = "",
+    check_same_thread: bool = True,
+    factory: Callable[..., Database] = Database,
+    cached_statements: int = 128,
+    uri: bool = False,
+    autocommit: bool | int = dbapi.LEGACY_TRANSACTION_CONTROL,
+    cache_bytes: int | None = None,
+) -> Database:
+    """Open a database. It is created by its first write. The other keywords are those of `sqlite3.connect`.
+
+    Args:
+        source: A client, an app, a keyspace in ranges, a URL, or a transaction that commits the rows, such as `job.tx`
+            or `job.tx_in(keyspace)`.
+        name: The name of the database; by default the one in the URL.
+        timeout: Time for which a write waits for other writers.
+        factory: A subclass of `Database`.
+        cache_bytes: Sets the size of the cache that all databases of the client share. It begins as 64 MiB.
+    """
+    place = _place_of(source, name)
+    try:
+        timeout = parse_span(timeout, "timeout")
+    except UsageError as cause:  # as in sqlite3
+        raise TypeError(str(cause)) from None
+    if cache_bytes is not None:
+        if not isinstance(cache_bytes, int) or cache_bytes < 1 << 20:
+            raise UsageError(f"cache_bytes must be at least {1 << 20}, got {cache_bytes!r}")
+        cache_of(place.db).size_bytes = cache_bytes
+    store = store_of(place.db, place.keyspace, place.name)
+    options: dict[str, Any] = {"detect_types": detect_types, "isolation_level": isolation_level}
+    options["autocommit"] = autocommit
+    if place.tx is not None:
+        if not isinstance(joined := place.tx.participants.get(store), Participant):
+            owner = EngineOwner(session := JoinedSession(place.runner, store, timeout), cached_statements)
+            # Another thread of the handler may have been first.
+            place.tx.enlist(store, Participant(owner, session, owner.end))
+            joined = place.tx.participants[store]
+        assert isinstance(joined, Participant), "only this function uses the store as a name"
+        assert isinstance(joined.connection, EngineOwner), "it was opened here"
+        return JoinedDatabase(joined.connection, **options)
+    options["cached_statements"] = cached_statements
+    if not store.is_checked:
+        place.run(store.check())
+    opened = factory(Session(place.runner, store, timeout), check_same_thread=check_same_thread, **options)
+    if isinstance(source, App):
+        opened._app = source
+    return opened
+
+
+def names(source: Source) -> list[str]:
+    """Return the names of the databases of a client, a keyspace in ranges or a URL."""
+    place = _place_of(source, None)
+    return place.run(list_names(place.db, place.keyspace))
+
+
+def drop(source: Source, name: str | None = None, *, timeout: TimeSpan = 5.0) -> None:
+    """Remove a database, if it exists. Open connections then see an empty one. After an error, call it again."""
+    if (place := _place_of(source, name)).tx is not None:
+        raise UsageError("a database cannot be dropped inside a transaction")
+    place.run(store_of(place.db, place.keyspace, place.name).drop(parse_span(timeout, "timeout")))
