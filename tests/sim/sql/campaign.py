@@ -13,7 +13,7 @@ from quorate.check.history import Event, History
 from quorate.check.txn import check_list_append
 from quorate.client import RemoteExecutor
 from quorate.kernel import seconds
-from quorate.kernel.errors import IndefiniteError, OperationError, TimedOut
+from quorate.kernel.errors import DiskFull, IndefiniteError, OperationError, TimedOut
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.server import Keyspace, Placement, Storage
 from quorate.services import Client
@@ -23,6 +23,23 @@ from quorate.sql.databases.store import cache_of, store_of
 
 LAYOUT = layout.Layout("app")
 CROWDED_SEED = 100
+REFUSING_SEED = 200
+
+
+def is_in_the_way(sql, number):
+    try:
+        sql.execute("INSERT INTO claims VALUES (?)", [number])
+    except sqlite3.IntegrityError:
+        return True
+    return False
+
+
+QUESTIONS = {
+    "error": is_in_the_way,
+    "count": lambda sql, number: sql.execute("DELETE FROM claims WHERE id = ?", [number]).rowcount,
+    "row": lambda sql, number: sql.execute("SELECT 1 FROM claims WHERE id = ?", [number]).fetchall(),
+    "returning": lambda sql, number: sql.execute("DELETE FROM claims WHERE id = ? RETURNING 1", [number]).fetchall(),
+}
 
 
 class Bed:
@@ -80,13 +97,18 @@ class Bed:
 class Campaign(Bed):
     def __init__(self, world, seed, monkeypatch):
         # From this seed on, many clients with one writer each begin on one node, so that they pass turns directly.
-        self.is_crowded = seed >= CROWDED_SEED
+        self.is_crowded = CROWDED_SEED <= seed < REFUSING_SEED or (seed >= REFUSING_SEED and seed % 2 == 1)
+        # From this seed on, commits are also refused, while others ask about their rows and roll back.
+        self.is_refusing = seed >= REFUSING_SEED
+        self.strike_chance = 0.005 if self.is_refusing else 0.025
         keyspace = "shop" * (seed % 3 == 0 and not self.is_crowded)
         super().__init__(world, keyspace=keyspace, group_count=2 if seed % 4 == 2 else 1)
         self.rng, self.numbers = random.Random(seed), itertools.count(1)
         self.events, self.with_job, self.is_calm = [], set(), True
         self.hosts = [world.host(f"client-{number}") for number in range(6 if self.is_crowded else 3)]
         self.host_of = {}
+        # The numbers of claims that were tried, and of those that an error, a count or a row has shown to exist.
+        self.claim_count, self.shown_claims = 0, {}
         monkeypatch.setattr(collector, "KEEP_S", 1.0)
         monkeypatch.setattr(commits, "PART_PAGE_COUNT", 4)
         monkeypatch.setattr(commits, "RECENT_COUNT_MAX", 6)
@@ -104,9 +126,12 @@ class Campaign(Bed):
         async def struck(own, what, steps=()):
             host = self.host_of.get(asyncio.get_running_loop())
             is_after_parts = len(what.expected) > 1 and what.puts
-            if host and not self.is_calm and self.rng.random() < (0.12 if is_after_parts else 0.025):
+            if host and not self.is_calm and self.rng.random() < (0.12 if is_after_parts else self.strike_chance):
                 self.later(self.rng.choice([0, 0, 0.001]), lambda: self.strike_client(host))
                 await asyncio.sleep(self.rng.choice([0, 0.002]))
+            if self.is_refusing and not self.is_calm and LAYOUT.head in what.puts and self.rng.random() < 0.2:
+                await asyncio.sleep(0.02)  # others begin on top of it meanwhile
+                raise DiskFull("the commit is refused")
             await write(own, what, steps)
             if host and not self.is_calm and self.rng.random() < 0.05:  # sessions hide most of the real ones
                 raise TimedOut("the reply was lost")
@@ -149,6 +174,8 @@ class Campaign(Bed):
             sql.execute("PRAGMA cache_size = 8")
             while not self.is_calm:
                 self.transact(sql)
+                for _ in range(4 * self.is_refusing):
+                    self.claim(sql)
                 time.sleep(self.rng.choice([0] * (30 if self.is_crowded else 3) + [0.1, 0.5]))
 
         while not self.is_calm:
@@ -159,6 +186,19 @@ class Campaign(Bed):
         self.events.append(
             Event(index=len(self.events), time=self.world.now, process=process, type=kind, f="txn", value=steps)
         )
+
+    def claim(self, sql):
+        """Insert a new row, or ask about the latest one and roll back. What any answer shows must be committed."""
+        how = self.rng.choice(["insert"] * 4 + list(QUESTIONS))
+        with contextlib.suppress(sqlite3.OperationalError):
+            sql.execute("BEGIN IMMEDIATE")
+            if how == "insert":
+                self.claim_count += 1
+                sql.execute("INSERT INTO claims VALUES (?)", [self.claim_count])
+                sql.commit()
+            elif QUESTIONS[how](sql, number := self.claim_count):
+                self.shown_claims[number] = how
+        sql.rollback()
 
     def transact(self, sql):
         rng, process = self.rng, next(self.numbers)
@@ -174,6 +214,9 @@ class Campaign(Bed):
             if how == "joined":
                 with sql.blocking.transaction() as tx:
                     found = self.apply(quorate.sql.open(tx, "app"), steps, sql.blocking)
+                    if process % 2:
+                        (second := quorate.sql.open(tx, "app")).execute("DELETE FROM lists")
+                        second.rollback()
             else:
                 sql.execute(how if how.startswith("BEGIN") else "BEGIN")
                 found = self.apply(sql, steps, sql.blocking)
@@ -186,11 +229,15 @@ class Campaign(Bed):
         self.note(process, outcome, found)
 
     def apply(self, sql, steps, db):
-        found = []
+        found, is_reading = [], False
+        # As a comparison with the time may do, it hides all rows from every later run of a query.
+        sql.create_function("is_in_time", 0, lambda: is_reading)
         for kind, key, value in steps:
             if kind == "r":
-                query = "SELECT value FROM lists WHERE key = ? ORDER BY rowid"
+                condition, is_reading = "is_in_time()" if len(self.events) % 2 else "1", True
+                query = f"SELECT value FROM lists WHERE key = ? AND {condition} ORDER BY rowid"
                 found.append([kind, key, [one for (one,) in sql.execute(query, [key])]])
+                is_reading = False
                 if self.rng.random() < (0.02 if self.is_crowded else 0.2):
                     time.sleep(self.rng.choice([0.01, 0.05, 0.3]))
                 continue
@@ -210,7 +257,7 @@ class Campaign(Bed):
         await asyncio.sleep(3)
         async with self.client() as db:
             schema = """PRAGMA auto_vacuum = 1; CREATE TABLE lists (key, value); CREATE INDEX by_key ON lists (key);
-                CREATE TABLE ballast (id INTEGER PRIMARY KEY, text)"""
+                CREATE TABLE ballast (id INTEGER PRIMARY KEY, text); CREATE TABLE claims (id INTEGER PRIMARY KEY)"""
             await self.in_thread(db, lambda sql: sql.executescript(schema) and None)
         self.is_calm = False
         for host in self.hosts:
@@ -225,6 +272,9 @@ class Campaign(Bed):
         async with self.client() as db:
             rows = await self.query(db, "SELECT key, value FROM lists ORDER BY rowid")
             jobs = (await db.queue("app").jobs("ready", limit=1_000)).jobs
+            claims = {number for (number,) in await self.query(db, "SELECT id FROM claims")}
+        uncommitted = {number: how for number, how in self.shown_claims.items() if number not in claims}
+        assert not uncommitted, f"rows were shown that have never committed: {uncommitted}"
         last = [["r", key, [value for own, value in rows if own == key]] for key in range(4)]
         self.note(0, "invoke", [["r", key, None] for key in range(4)])
         self.note(0, "ok", last)

@@ -20,7 +20,7 @@ from quorate.sim import World
 from quorate.sql.databases import keys
 from quorate.sql.databases.store import cache_of, store_of
 from tests.searches import search
-from tests.sim.sql.campaign import LAYOUT, Bed, run_campaign
+from tests.sim.sql.campaign import LAYOUT, REFUSING_SEED, Bed, run_campaign
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
 
@@ -57,6 +57,11 @@ def around_writes(db, function):
 @pytest.mark.parametrize("seed", search(range(1, 25), quick_count=1))
 def test_clients_and_nodes_fail_without_an_anomaly_or_damage(seed, monkeypatch):
     assert run_campaign(seed, monkeypatch, span_s=5 if seed == 1 else 15) > 10
+
+
+@pytest.mark.parametrize("seed", search(range(REFUSING_SEED, REFUSING_SEED + 12), quick_count=1))
+def test_nothing_is_shown_of_commits_that_are_refused(seed, monkeypatch):
+    assert run_campaign(seed, monkeypatch, span_s=5 if seed == REFUSING_SEED else 10) > 3
 
 
 @simulated

@@ -9,10 +9,21 @@ import pytest
 
 from quorate.kernel.errors import HistoryCollected
 from quorate.sim.failures import ProgramFailed
-from quorate.sql.databases import collector, commits, file, joined, pages, reads, sessions, writers
+from quorate.sql.databases import (
+    collector,
+    commits,
+    connection,
+    file,
+    joined,
+    pages,
+    reads,
+    sessions,
+    shared_transaction,
+    writers,
+)
 from tests.sim.sql import test_databases as directed
 from tests.sim.sql import test_relay as relayed
-from tests.sim.sql.campaign import run_campaign
+from tests.sim.sql.campaign import REFUSING_SEED, run_campaign
 
 pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("patched_once")]
 
@@ -69,7 +80,48 @@ BUGS = {
         1,
     ),
     "SQLite keeps the pages of an old version": (file.DatabaseFile._show, "self._counter + 2", "self._counter or 2", 1),
-    "changed reads are accepted": (reads.catch_up, "statements) == before", "statements)", 1),
+    "changed reads are accepted": (reads.catch_up, "seen.is_repeated_by(engine)", "True", 1),
+    "two repetitions are compared with each other": (
+        reads.catch_up,
+        "log.is_replaying = True",
+        (
+            "file.forced = old; "
+            "[(seen.__init__(seen._text, seen._parameters), seen.add(engine.execute(seen._text, seen._parameters), True))"
+            " for seen in log.results]"
+        ),
+        1,
+    ),
+    "a repetition calls volatile functions again": (reads.catch_up, "log.is_replaying = True", "pass", 1),
+    "an error is about a commit in progress": (
+        connection.Database._translated,
+        "self._lost_base() or",
+        "",
+        REFUSING_SEED,
+    ),
+    "a query shows a commit in progress": (
+        connection.Database._before_query,
+        "self._confirm_base()",
+        "pass",
+        REFUSING_SEED,
+    ),
+    "RETURNING shows a commit in progress": (
+        connection.Database._after_write,
+        "self._confirm_base()",
+        "pass",
+        REFUSING_SEED,
+    ),
+    "a count shows a commit in progress": (
+        connection.Database._confirm_counts,
+        "raise _base_failure()",
+        "pass",
+        REFUSING_SEED,
+    ),
+    "a rollback takes the rows of another connection": (
+        shared_transaction.SharedTransaction.undo,
+        "ROLLBACK TO quorate_{index}",
+        "ROLLBACK TO quorate_0",
+        1,
+    ),
     "a writer builds on a failed commit": (
         writers.Writers.has_failed_since,
         "ticket.failure_count != self._failure_count",
@@ -98,7 +150,7 @@ BUGS = {
         pages.Pages.load,
         "await self.settle()",
         "pass",
-        relayed.test_pages_that_did_not_come_with_the_turn_are_read_after_their_commit,
+        relayed.test_a_write_reads_such_pages_too,
     ),
     "a handler commits without its jobs": (
         joined.JoinedSession.commit,
@@ -113,8 +165,9 @@ def plant(monkeypatch, function, right, wrong):
     source = textwrap.dedent(inspect.getsource(function))
     assert source.count(right) == 1
     planted = {}
-    exec(source.replace(right, wrong), vars(sys.modules[function.__module__]), planted)
-    monkeypatch.setattr(function, "__code__", planted[function.__name__].__code__)
+    source = "class Planted:\n" + textwrap.indent(source.replace(right, wrong), " ")  # a class, for super()
+    exec(source, vars(sys.modules[function.__module__]), planted)
+    monkeypatch.setattr(function, "__code__", vars(planted["Planted"])[function.__name__].__code__)
 
 
 @pytest.mark.parametrize("name", BUGS)

@@ -12,7 +12,7 @@ from quorate.doors.resp.table import DOOR_COMMANDS
 from quorate.kernel import marks
 from quorate.kernel.errors import DiskFull
 from tests.searches import search
-from tests.sim.sql.campaign import CROWDED_SEED, run_campaign
+from tests.sim.sql.campaign import CROWDED_SEED, QUESTIONS, run_campaign
 from tests.sim.sql.test_databases import around_writes, simulated
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
@@ -155,6 +155,15 @@ async def test_pages_that_did_not_come_with_the_turn_are_read_after_their_commit
 
 
 @simulated
+async def test_a_write_reads_such_pages_too(bed, db):
+    def shorten(sql):
+        sql.execute("UPDATE t SET n = length(n)")
+
+    assert await behind(bed, "UPDATE t SET n = printf('%.*c', 200000, 'x')", late, shorten) == [None, None]
+    assert await bed.query(db, "SELECT n FROM t") == [(200_000,)]
+
+
+@simulated
 async def test_what_a_transaction_has_seen_stays_visible_after_its_rollback(bed, _db):
     assert await behind(bed, "UPDATE t SET n = 5", late, read_and_then("ROLLBACK")) == [None, ((1, 5), (1, 5))]
 
@@ -225,3 +234,17 @@ async def test_a_row_that_was_in_the_way_is_visible_to_all_while_the_transaction
     await bed.query(db, "CREATE TABLE u (id INTEGER PRIMARY KEY)")
     assert await behind(bed, "INSERT INTO u VALUES (1)", late, second) == [None, [(1,)]]
     assert await bed.query(db, "SELECT id FROM u") == [(1,), (2,)]
+
+
+@pytest.mark.parametrize("begin", ["", "BEGIN"])
+@simulated
+async def test_no_error_count_or_row_is_about_a_commit_that_fails(bed, db, begin):
+    def second(sql):
+        sql.execute("BEGIN IMMEDIATE" if how == "row" else begin)
+        return QUESTIONS[how](sql, 1)
+
+    await bed.query(db, "CREATE TABLE claims (id INTEGER PRIMARY KEY)")
+    for how in QUESTIONS:
+        _, answer = await behind(bed, "INSERT INTO claims VALUES (1)", lost, second)
+        assert isinstance(answer, quorate.sql.SerializationFailure), how
+        await asyncio.sleep(4)
