@@ -1,6 +1,7 @@
 """Copies SQLite files into databases and out of them. Pages move in steps, so memory does not grow with the file."""
 
 import os
+import re
 import sqlite3
 import tempfile
 from collections.abc import Callable, Iterator
@@ -10,6 +11,7 @@ from typing import Final
 
 import apsw
 
+from quorate.kernel import describe_binary
 from quorate.kernel.errors import UsageError
 from quorate.sql import dbapi
 
@@ -17,16 +19,12 @@ Progress = Callable[[int, int], object]
 """Gets the number of bytes that are copied, and their total."""
 
 _MAGIC: Final = b"SQLite format 3\0"
-_HEADER_BYTES: Final = 100
+_HEADER_BYTES: Final = 512
 _STEP_PAGE_COUNT: Final = 1024
 _LOCK_TIMEOUT_MS: Final = 5000
-_ARCHIVES: Final = {
-    b"\x1f\x8b": "gzip",
-    b"PK\3\4": "zip",
-    b"\x28\xb5\x2f\xfd": "zstd",
-    b"\xfd7zXZ": "xz",
-    b"BZh": "bzip2",
-}
+_MISSING_FUNCTION: Final = re.compile(r"(?:(?:unknown|no such) function:|arguments to function) ([^(]+)")
+# What SQLite finds without computing or comparing a value.
+_STRUCTURAL: Final = ("*** in database", "wrong # of entries")
 
 
 def import_file(
@@ -76,7 +74,12 @@ def export_file(
 
 def is_empty(sql: dbapi.Connection) -> bool:
     """Return whether the database has no table, view or trigger."""
-    return not sql.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()
+    try:
+        return not sql.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()
+    except sqlite3.DatabaseError as error:
+        if _MISSING_FUNCTION.search(str(error)):  # a table needs it
+            return False
+        raise
 
 
 def _check_no_transaction(sql: dbapi.Connection) -> None:
@@ -106,8 +109,10 @@ def _check_header(path: Path) -> None:
     if not header.startswith(_MAGIC):
         raise UsageError(f"{path} is not an SQLite database: {_kind_of(header)}. Nothing was changed")
     # SQLite would read the missing end of the last page as zeros. The value 1 stands for 65536.
-    page_bytes = int.from_bytes(header[16:18])
-    if size < 512 or size % (65536 if page_bytes == 1 else page_bytes or 1):
+    page_bytes = 65536 if header[16:18] == b"\0\1" else int.from_bytes(header[16:18]) or 1
+    # It ignores bytes after the pages that the header counts.
+    is_padded = header[24:28] == header[92:96] and 0 < int.from_bytes(header[28:32]) * page_bytes <= size
+    if size < 512 or (size % page_bytes and not is_padded):
         raise UsageError(
             f"{path} is damaged: its {size} bytes are not a whole number of pages. "
             "It may be cut off, or have been copied as text. Nothing was changed"
@@ -117,9 +122,12 @@ def _check_header(path: Path) -> None:
 def _kind_of(header: bytes) -> str:
     if not header:
         return "it is empty"
-    for start, name in _ARCHIVES.items():
-        if header.startswith(start):
-            return f"it is compressed with {name}; unpack it first"
+    if (kind := describe_binary(header)) is not None:
+        return f"it is {kind}"
+    if header.startswith(b"\xd9\xd5\x05\xf9"):
+        return "it is a rollback journal; give the file without -journal in its name"
+    if header.startswith(b"** This file contains an SQLite 2"):
+        return "it was written by SQLite 2; dump it with that version"
     if header[:3] == b"\x37\x7f\x06":
         return "it is a write-ahead log; give the file without -wal in its name"
     if header.startswith((b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")) or (min(header) >= ord("\t") and b"\n" in header):
@@ -134,25 +142,65 @@ def _reading(path: Path) -> Iterator[None]:
     except (apsw.CorruptError, apsw.NotADBError) as cause:
         raise UsageError(f"{path} is damaged: {cause}. Nothing was changed") from cause
     except apsw.Error as cause:
-        raise UsageError(f"{path} cannot be imported: {cause}. Nothing was changed") from cause
+        reason = str(cause)
+        if isinstance(cause, apsw.BusyError):
+            reason = "it is locked by a program that is writing it"
+        elif getattr(cause, "extendedresult", 0) == apsw.SQLITE_READONLY_ROLLBACK:
+            reason = f"{path.name}-journal has an unfinished transaction; open the file once with SQLite to undo it"
+        elif isinstance(cause, apsw.ReadOnlyError | apsw.CantOpenError) and Path(f"{path.resolve()}-wal").exists():
+            reason = f"SQLite needs {path.name}-wal and -shm; copy the file and its -wal to a writable directory"
+        raise UsageError(f"{path} cannot be imported: {reason}. Nothing was changed") from cause
 
 
 def _opened(stack: ExitStack, path: Path) -> apsw.Connection:
-    source = stack.enter_context(closing(apsw.Connection(str(path.resolve()), flags=apsw.SQLITE_OPEN_READONLY)))
+    uri, flags = path.resolve().as_uri(), apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI
+    source = stack.enter_context(closing(apsw.Connection(uri, flags=flags)))
     source.set_busy_timeout(_LOCK_TIMEOUT_MS)
+    try:
+        source.pragma("schema_version")
+    except (apsw.ReadOnlyError, apsw.CantOpenError):
+        # In WAL mode, even a reader creates files beside the database. Without a log, no program has it open.
+        if any(Path(f"{path.resolve()}{suffix}").exists() for suffix in ("-wal", "-journal")):
+            raise
+        return stack.enter_context(closing(apsw.Connection(f"{uri}?immutable=1", flags=flags)))
     return source
 
 
 def _check_pages(source: apsw.Connection, path: Path) -> None:
-    """Check the structure of all pages. The application's own collations and functions are not available for more."""
+    """Check the structure of all pages, and the rows unless they need the application's functions or collations."""
+    missing: set[str] = set()
+
+    def add_collation(_source: apsw.Connection, name: str) -> None:
+        missing.add(f"collation {name}")
+        source.create_collation(name, lambda left, right: 0)
+
     source.pragma("ignore_check_constraints", "on")
-    source.collation_needed(lambda _, name: source.create_collation(name, lambda left, right: 0))
+    source.collation_needed(add_collation)
     try:
-        problem = source.execute("PRAGMA quick_check(1)").fetchall()[0][0]
+        problem = _first_problem(source, missing)
     finally:
         source.collation_needed(None)
-    if problem != "ok":
-        raise UsageError(f"{path} is damaged: {str(problem).splitlines()[-1]}. Nothing was changed")
+    if problem.startswith(_STRUCTURAL) or not (missing or problem.startswith(("ok", "unable to validate"))):
+        raise UsageError(f"{path} is damaged: {problem.splitlines()[-1]}. Nothing was changed")
+
+
+def _first_problem(source: apsw.Connection, missing: set[str]) -> str:
+    """Run SQLite's check, which looks at the structure first. Each function that it misses gets a stand-in."""
+    while True:
+        try:
+            with closing(source.execute("PRAGMA quick_check(1)")) as rows:
+                return str(next(rows)[0])
+        except (apsw.SQLError, apsw.CorruptError) as cause:
+            if (found := _MISSING_FUNCTION.search(str(cause))) is not None and found[1] not in missing:
+                missing.add(found[1])
+                source.create_scalar_function(found[1], lambda *_: None, deterministic=True)
+            elif isinstance(cause, apsw.SQLError) and "virtual tables" not in missing:
+                # One may need a tokenizer of the application. Their data is in ordinary tables.
+                missing.add("virtual tables")
+                source.drop_modules(None)
+                source.pragma("writable_schema", "reset")  # disconnects them
+            else:
+                raise
 
 
 @contextmanager
@@ -160,7 +208,7 @@ def _snapshot(sql: dbapi.Connection) -> Iterator[None]:
     """Hold one snapshot. Without it, each commit of another client would start the copy again."""
     sql.execute("BEGIN")
     try:
-        is_empty(sql)
+        sql.execute("PRAGMA schema_version").fetchall()
         yield
     finally:
         if sql.in_transaction:
