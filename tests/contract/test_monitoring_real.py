@@ -48,6 +48,7 @@ CASES = {
     ),
     "TrailIncomplete": ("quorate_trail_lost_total{}", "0x30 1x30", "1x60", {}),
     "Drill": ("quorate_drill_remaining_seconds{}", "9x60", "9x58 0x2", {}),
+    "BackgroundFailure": ("quorate_background_failing{}", "1x60", "0x60", {}),
     "ClockWrong": (
         "quorate_clock_error_seconds{}",
         "-5x60",

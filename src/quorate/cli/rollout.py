@@ -48,8 +48,9 @@ def restart(
     node: Annotated[list[int] | None, typer.Option(help="Only this node; may be repeated.")] = None,
     timeout: Annotated[float, typer.Option(help="Seconds that each step may take.", min=1, max=86_400)] = 120,
     allow_downtime: Annotated[
-        bool, typer.Option("--allow-downtime", "--force", help="Also restart nodes without which there is no quorum.")
+        bool, typer.Option("--allow-downtime", help="Also restart nodes without which there is no quorum.")
     ] = False,
+    force: Annotated[bool, typer.Option("--force", help="The same as --allow-downtime.")] = False,
 ) -> None:
     """Restart one node at a time, while all others are healthy. Stop at the first problem."""
     try:
@@ -59,7 +60,9 @@ def restart(
     if command and len(node or ()) != 1 and not any(field in command for field in ("{node}", "{index}", "{host}")):
         raise UsageError(f"--command must name the node with {{node}}, {{index}} or {{host}}, got {command!r}")
     run = partial(_execute, words, timeout) if words else None
-    _run(access, timeout, lambda rollout: rollout.restart(run, only=node or (), allows_downtime=allow_downtime))
+    _run(
+        access, timeout, lambda rollout: rollout.restart(run, only=node or (), allows_downtime=allow_downtime or force)
+    )
 
 
 @app.command()

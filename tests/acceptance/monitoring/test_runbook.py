@@ -222,7 +222,23 @@ def wrong_clock(site):
     file.unlink()
 
 
+def failing_disk_watch(site):
+    node, file = site.nodes[1], site.cluster.directory / "watch" / "sitecustomize.py"
+    file.parent.mkdir()
+    flag = file.with_name("flag")
+    file.write_text(f"import os; s = os.statvfs; os.statvfs = lambda path: s('' if os.path.exists('{flag}') else path)")
+    node.end()
+    node.prefix = ["env", f"PYTHONPATH={file.parent}:{ROOT / 'src'}"]
+    start_count = node.log.read_text().count(" is up")
+    node.start()
+    site.cluster.wait(lambda: node.log.read_text().count(" is up") > start_count, "the start")
+    flag.touch()
+    yield "node 1: background work 'watch the disk' fails"
+    flag.unlink()
+
+
 INCIDENTS = {
+    "BackgroundFailure": failing_disk_watch,
     "ClockWrong": wrong_clock,
     "MixedVersions": other_version,
     "ReloadFailed": misconfigured,
