@@ -56,6 +56,7 @@ def test_force_overrides(operate):
 def test_of_two_removals_that_are_safe_alone_one_is_refused(operate):
     leader, *healthy, down = roles(one := operate(node_count=4))
     kill(one, down)
+    one.node(leader).first.release = lambda _node: asyncio.sleep(1)  # as if data had to move
 
     async def both():
         requests = [[b"QUORATE.MEMBERS", b"REMOVE", b"%d" % node] for node in healthy]

@@ -26,16 +26,23 @@ class Program:
     def __init__(self, command: Sequence[str]) -> None:
         self._command = list(command)
         self._prepare: Callable[[], None] | None = None
+        self._stderr: int | None = None
 
     async def run_until(self, stop: asyncio.Event) -> None:
         """Start the program, and return when it has ended or `stop` is set."""
         # In a session of its own, so that Ctrl-C does not stop it before it has drained.
         self._child = await asyncio.create_subprocess_exec(
-            *self._command, start_new_session=True, preexec_fn=self._prepare
+            *self._command, start_new_session=True, preexec_fn=self._prepare, stderr=self._stderr
         )
-        self._ended = asyncio.create_task(self._child.wait(), name="wait for the program")
+        self._ended = asyncio.create_task(self._wait(), name="wait for the program")
         self._ended.add_done_callback(lambda _: stop.set())
         await stop.wait()
+
+    async def _wait(self) -> int:
+        while self._child.stderr is not None and (data := await self._child.stderr.read(1 << 16)):
+            with contextlib.suppress(OSError):
+                sys.stderr.write(data.decode(errors="replace"))
+        return await self._child.wait()
 
     async def stop(self) -> int:
         """Stop the program, and return its exit status. SIGINT now kills it."""
@@ -69,6 +76,8 @@ class Envoy(Program):
         options += ["--file-flush-interval-msec", f"{FLUSH_S * 1000:.0f}"]
         super().__init__([path, *options, "--config-path", f"{self._directory.name}/envoy.json"])
         self._grace_s = grace_s
+        # Envoy would stop serving while its log is not read.
+        self._stderr = asyncio.subprocess.PIPE
         # Each request needs two sockets, and the usual soft limit is 1,024.
         with contextlib.suppress(ValueError, OSError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
