@@ -11,6 +11,7 @@ import pytest
 
 from quorate.api.transfer import comparison, follower, pieces, staging
 from quorate.api.transfer.cluster import Cluster
+from quorate.api.transfer.expiries import Expiries
 from quorate.api.transfer.exporter import Exporter
 from quorate.api.transfer.importer import Importer, open_file
 from quorate.api.transfer.json_lines import JsonWriter
@@ -18,7 +19,7 @@ from quorate.api.transfer.pieces import Name, Options, Piece, pieces_of
 from quorate.api.transfer.rdb_files import RdbWriter
 from quorate.api.transfer.redis_source import Changes, Position
 from quorate.api.transfer.report import Report
-from quorate.api.transfer.scratch import Names
+from quorate.api.transfer.scratch import Dates, Names
 from quorate.client import encode_request
 from quorate.kernel import seconds
 from quorate.kernel.errors import TooLarge
@@ -273,10 +274,11 @@ def test_a_key_that_is_copied_again_skips_the_commands_that_its_copy_contains(mo
         monkeypatch.setattr(follower, "dump_keys", dump_keys)
         link = SimpleNamespace(info=info, login=SimpleNamespace(title="the source"))
         changes, stop = Changes(link, Position(b"", 0)), threading.Event()
-        with contextlib.closing(changes.backlog), Names() as kept:
+        with contextlib.closing(changes.backlog), Names() as kept, Dates() as dates:
             changes.backlog.append(first)
             stop.set()
-            await follower.Follower(cluster, report, changes, link, Options(), kept).follow(stop, asyncio.Future())
+            following = follower.Follower(cluster, report, changes, link, Options(), kept, expiries=Expiries(dates, 0))
+            await following.follow(stop, asyncio.Future())
         assert await db.get("n") == b"13"
 
     simulate(1, main)
@@ -313,5 +315,39 @@ def test_pruning_spares_sql_tables_in_ranges():
         source = open_file(io.BytesIO(b'{"type": "string", "db": 0, "key": "new", "value": ""}'), "file", {})
         await Importer(cluster, report, Options(prunes=True)).import_file(source)
         assert [await db.get(key) for key in ("s:sql:schema", "s:old", "sql:old")] == [b"x", None, None]
+
+    simulate(1, main)
+
+
+@pytest.mark.parametrize("prefix", ["", "s:"])
+def test_a_follower_that_is_killed_before_it_copies_again_leaves_no_key_without_its_expiry(monkeypatch, prefix):
+    """A node crashes meanwhile. Only the key that has expired too early needs a copy."""
+
+    async def main(nodes, db, cluster, report):
+        now_ms = db.executor.env.clock.wall_ns() // 1_000_000
+        lines = f"""HSET @late a 1; PEXPIREAT @late {now_ms - 5_000}; HSET @late b 2; SADD @live a;
+            PEXPIREAT @live {now_ms + 500_000}; SADD @live b; RENAME @live @renamed; SUNIONSTORE @lasting @renamed"""
+        whole, cut = (
+            b"".join(encode_request(line.replace("@", prefix).encode().split()) for line in text.split(";"))
+            for text in (lines, "MULTI; INCR @counter")
+        )
+
+        async def info(_section):
+            return {b"master_repl_offset": len(whole)}
+
+        async def dump_keys(_link, _db, keys, _writer, is_placed):
+            assert keys == [f"{prefix}late".encode()]
+            raise InterruptedError
+
+        monkeypatch.setattr(follower, "dump_keys", dump_keys)
+        changes = Changes(link := SimpleNamespace(info=info), Position(b"", 0))
+        with contextlib.closing(changes.backlog), Names() as kept, Dates() as dates:
+            changes.backlog.append(whole + cut)
+            asyncio.get_running_loop().call_later(0.001, nodes.hosts[nodes.leader() - 1].crash)
+            following = follower.Follower(cluster, report, changes, link, Options(), kept, expiries=Expiries(dates, 0))
+            with pytest.raises(InterruptedError):
+                await following.follow(threading.Event(), asyncio.Future())
+        found = [await db.execute("PEXPIRETIME", prefix + key) for key in ("late", "counter", "renamed", "lasting")]
+        assert found == [-2, -2, now_ms + 500_000, -1]
 
     simulate(1, main)

@@ -293,3 +293,25 @@ async def test_a_follower_without_watchers_applies_writes_before_the_next_heartb
         if revision == 6:
             async with reader.watch(b"a"):
                 pass
+
+
+@simulated(3)
+async def test_a_lease_ends_after_the_time_that_an_import_has_set(cluster: Cluster) -> None:
+    client = cluster.client()
+    for lease in (1, 2):
+        await client.LeaseGrant(60, lease)
+        assert [(await client.LeaseSetTime(left_s, lease)).TTL for left_s in (-5, 99, 3)] == [1, 60, 3]
+    await asyncio.sleep(2.5)
+    assert (await client.LeaseKeepAlive(2)).TTL == 60
+    await asyncio.sleep(2)
+    assert [(await client.LeaseSetTime(9, lease)).TTL for lease in (1, 2)] == [0, 9]
+
+
+@simulated()
+async def test_the_time_of_a_lease_is_not_logged_in_a_format_that_lacks_it(cluster: Cluster) -> None:
+    client, state = cluster.client(), cluster.servers[1].node.first.state
+    await client.LeaseGrant(60, 1)
+    state.format, index = 3, state.applied_index
+    with pytest.raises(GRPCError, match="needs cluster format 4"):
+        await client.LeaseSetTime(3, 1)
+    assert state.applied_index == index

@@ -18,7 +18,7 @@ from quorate.store import rdb
 
 _BATCH_COUNT: Final = 500
 # An expiry that a server reports as a remaining time is less exact than a date.
-_EXPIRY_TOLERANCE_MS: Final = 1_000
+EXPIRY_TOLERANCE_MS: Final = 1_000
 DIFFERENT: Final = "the target has other data under this key and keeps it; --replace overwrites it"
 
 
@@ -109,7 +109,7 @@ class Comparison:
                 self._report.take_back(name)
                 if self._seen is not None:
                     self._seen.add(name)
-            elif 0 < expected.expires_ms <= self._now_ms(name) + (_EXPIRY_TOLERANCE_MS if found is None else 0):
+            elif 0 < expected.expires_ms <= self._now_ms(name) + (EXPIRY_TOLERANCE_MS if found is None else 0):
                 self.expired_count += 1
             else:
                 self._fail(
@@ -122,7 +122,7 @@ class Comparison:
 
     async def _is_equal(self, found: Found, expected: _Expected) -> bool:
         first = found.piece
-        if first.kind != expected.kind or abs(first.expires_ms - expected.expires_ms) > _EXPIRY_TOLERANCE_MS:
+        if first.kind != expected.kind or abs(first.expires_ms - expected.expires_ms) > EXPIRY_TOLERANCE_MS:
             return False
         digest, is_complete = Digest(first.kind), False
         async for piece in self._cluster.pieces(found):

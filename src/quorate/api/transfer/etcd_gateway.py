@@ -3,9 +3,10 @@
 import contextlib
 import http.client
 import socket
+import time
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -26,6 +27,13 @@ def encoded(data: bytes) -> str:
     return b64encode(data).decode()
 
 
+class LeaseTimes(NamedTuple):
+    """The time for which a lease was granted, and what is left of it, rounded up. Both are 0 if it has ended."""
+
+    granted_s: int
+    left_s: int
+
+
 class Gateway:
     """One server. Calls raise Refused if it refuses the request as such, Denied, and Unreachable for all else."""
 
@@ -33,7 +41,8 @@ class Gateway:
         self.login = login
         self._connection = self._connect()
         self._token = ""
-        self._ttls_s: dict[int, int] = {}
+        # Lease → its granted time and its end, when it was first seen.
+        self._leases: dict[int, tuple[int, int]] = {}
 
     def _connect(self) -> http.client.HTTPConnection:
         if self.login.tls is None:
@@ -109,24 +118,33 @@ class Gateway:
             raise Unreachable(f"{self.login.address} does not answer as the JSON gateway of etcd does")
         return int(response["header"]["revision"])
 
-    def lease_ttl_s(self, lease: int) -> int:
-        """Return the time for which a lease was granted; 0 if it has ended."""
-        return int(self.call("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0))
+    def lease_times(self, lease: int) -> LeaseTimes:
+        """Return the times of a lease."""
+        response = self.call("lease/timetolive", {"ID": str(lease)})
+        granted_s = int(response.get("grantedTTL", 0))
+        return LeaseTimes(granted_s, min(granted_s, max(0, int(response.get("TTL", 0))) + 1))
 
     def to_key(self, found: dict[str, Any]) -> EtcdKey:
         """Return a key in a response. `lease_ttl_s` is 0 if its lease had ended when it was first seen."""
-        if (lease := int(found.get("lease", 0))) and lease not in self._ttls_s:
-            if len(self._ttls_s) >= _LEASE_COUNT_MAX:
-                self._ttls_s.clear()
-            self._ttls_s[lease] = self.lease_ttl_s(lease)
+        if (lease := int(found.get("lease", 0))) and lease not in self._leases:
+            if len(self._leases) >= _LEASE_COUNT_MAX:
+                self._leases.clear()
+            granted_s, left_s = self.lease_times(lease)
+            self._leases[lease] = granted_s, int(1_000 * (time.time() + left_s))
         key, value = b64decode(found["key"]), b64decode(found.get("value", ""))
-        return EtcdKey(key, value, int(found.get("create_revision", 0)), lease, self._ttls_s.get(lease, 0))
+        return EtcdKey(key, value, int(found.get("create_revision", 0)), lease, *self._leases.get(lease, (0, 0)))
 
     def keys(self, revision: int) -> Iterator[EtcdKey]:
         """Yield all keys as they were at a revision, in order."""
         request: dict[str, Any] = {**ALL_KEYS, "revision": str(revision), "limit": 16}
         while True:
-            response = self.call("kv/range", request)
+            try:
+                response = self.call("kv/range", request)
+            except Refused as cause:
+                if isinstance(cause, Denied) or request["limit"] == 1:
+                    raise
+                request["limit"] = max(1, request["limit"] // 16)  # the values are larger than those of the last page
+                continue
             page = list(map(self.to_key, response.get("kvs", ())))
             yield from page
             if not response.get("more"):

@@ -1,6 +1,6 @@
 """Imports keys of etcd into the etcd port. All calls block.
 
-A lease keeps its id and its granted time, so its holder can go on renewing it. The import renews it until it ends.
+A lease keeps its id, its granted time and its remaining time, so its holder can go on renewing it.
 Keys get new revisions. Those with leases are written last, one at a time and in the order of their creation, because
 locks and elections go to the oldest key.
 """
@@ -18,6 +18,7 @@ import msgspec
 
 from quorate.api.transfer.comparison import DIFFERENT
 from quorate.api.transfer.etcd_gateway import Gateway, encoded
+from quorate.api.transfer.etcd_leases import LeaseCopies
 from quorate.api.transfer.json_lines import EtcdKey, JsonFile, JsonWriter
 from quorate.api.transfer.pieces import Name, Options
 from quorate.api.transfer.report import Report
@@ -57,33 +58,11 @@ class EtcdImporter:
 
     def __init__(self, target: Gateway, report: Report, options: Options) -> None:
         self._target, self._report, self._options = target, report, options
-        self._source: Gateway | None = None
-        # Lease → its granted time, and when to renew it.
-        self._leases: dict[int, tuple[int, float]] = {}
-        self._renews_at = 0.0
+        self._leases = LeaseCopies(target, report)
         self._written_count = 0
 
-    def _renew(self) -> None:
-        if (now := time.monotonic()) < self._renews_at:
-            return
-        for lease, (ttl_s, due) in list(self._leases.items()):
-            if due > now:
-                continue
-            self._leases[lease] = ttl_s, now + ttl_s / 3
-            has_ended = self._source is not None and not self._source.lease_ttl_s(lease)
-            if has_ended or not int(self._target.call("lease/keepalive", {"ID": str(lease)}).get("TTL", 0)):
-                del self._leases[lease]
-        self._renews_at = time.monotonic() + 0.2
-
-    def _grant(self, one: EtcdKey) -> None:
-        if one.lease and one.lease not in self._leases:
-            ttl_s = self._target.lease_ttl_s(one.lease)
-            if not ttl_s:
-                self._target.call("lease/grant", {"ID": str(one.lease), "TTL": str(one.lease_ttl_s)})
-            self._leases[one.lease] = one.lease_ttl_s, 0 if ttl_s else time.monotonic() + one.lease_ttl_s / 3
-
     def _read(self, keys: list[bytes]) -> list[dict[str, Any] | None]:
-        self._renew()
+        self._leases.keep()
         reads = [{"request_range": {"key": encoded(key)}} for key in keys]
         responses = self._target.call("kv/txn", {"success": reads})["responses"]
         return [one["response_range"].get("kvs", [None])[0] for one in responses]
@@ -102,7 +81,7 @@ class EtcdImporter:
 
     def _put(self, batch: list[EtcdKey], compared: Iterable[dict[str, Any]] = ()) -> bool:
         for one in batch:
-            self._grant(one)
+            self._leases.grant(one)
         puts = [{"key": encoded(one.key), "value": encoded(one.value), "lease": str(one.lease)} for one in batch]
         request = {"compare": list(compared), "success": [{"request_put": put} for put in puts]}
         return bool(self._target.call("kv/txn", request).get("succeeded"))
@@ -111,7 +90,7 @@ class EtcdImporter:
         wanted, compared = [], []
         for one, found in zip(batch, self._read([one.key for one in batch]), strict=True):
             if _is_equal(one, found):
-                self._grant(one)
+                self._leases.grant(one)
             elif found is None or self._options.replaces:
                 wanted.append(one)
                 revision = "0" if found is None else found["mod_revision"]
@@ -122,43 +101,52 @@ class EtcdImporter:
             raise Refused("another client has changed it in the target")
         self._report.progress("copying", self._written_count)
 
-    def _delete(self, key: bytes) -> None:
-        self._target.call("kv/deleterange", {"key": encoded(key)})
+    def _delete(self, batch: list[EtcdKey]) -> None:
+        self._leases.keep()
+        self._target.call("kv/txn", {"success": [{"request_delete_range": {"key": encoded(one.key)}} for one in batch]})
+
+    def _leased(self, keys: Iterable[EtcdKey]) -> Iterator[EtcdKey]:
+        """Yield the keys that have a lease which has not ended, in the order of their creation."""
+        with Sorter() as leased:
+            for one in keys:
+                self._leases.keep()
+                if one.lease:
+                    leased.extend([(one.create_revision, msgspec.msgpack.encode(one))])
+            for data in leased.sorted():
+                if not self._leases.has_ended(one := msgspec.msgpack.decode(data, type=EtcdKey)):
+                    yield one
 
     def import_file(self, file: JsonFile, others: Names) -> None:
         """Copy and compare the keys of etcd in a file. `others` gets the keys that only the target has."""
-        with Sorter() as leased:
+        self._copy(file, others)
+        self._leases.finish()
 
-            def unleased() -> Iterator[EtcdKey]:
-                for one in file.etcd_keys():
-                    if not one.lease:
-                        yield one
-                    else:
-                        leased.extend([(one.create_revision, msgspec.msgpack.encode(one))])
-
-            for batch in _batches(unleased()):
-                self._each(self._write, batch)
-            for data in leased.sorted():
-                self._each(self._write, [msgspec.msgpack.decode(data, type=EtcdKey)])
+    def _copy(self, file: JsonFile, others: Names) -> None:
+        for batch in _batches(one for one in file.etcd_keys() if not one.lease):
+            self._each(self._write, batch)
+        for one in self._leased(file.etcd_keys()):
+            self._each(self._write, [one])
         self._report.say(f"wrote {self._written_count:,} keys of etcd, with {len(self._leases):,} leases")
         self._compare(file.etcd_keys(), others, DIFFERENT)
         if self._options.prunes:
-            for name in others:
-                self._delete(name.key)
+            for batch in _batches(EtcdKey(name.key, b"") for name in others):
+                self._each(self._delete, batch)
             self._report.say(f"deleted {len(others):,} keys of etcd that the source does not have")
             others.clear()
         self._report.note_others(others)
 
     def _compare(self, keys: Iterable[EtcdKey], others: Names, different: str) -> None:
-        equal_count = 0
+        equal_count = expired_count = 0
 
         def compare(batch: list[EtcdKey]) -> None:
-            nonlocal equal_count
+            nonlocal equal_count, expired_count
             for one, found in zip(batch, self._read([one.key for one in batch]), strict=True):
                 seen.add(name := Name(PLACE, one.key))
                 if _is_equal(one, found):
                     equal_count += 1
-                elif not (one.lease and self._source is not None and not self._source.lease_ttl_s(one.lease)):
+                elif self._leases.has_ended(one):
+                    expired_count += 1
+                else:
                     self._report.fail(name, "the target does not have it" if found is None else different)
             self._report.progress("comparing", equal_count)
 
@@ -166,21 +154,23 @@ class EtcdImporter:
             for batch in _batches(keys):
                 self._each(compare, batch)
             for one in self._target.keys(self._target.revision()):
-                self._renew()
+                self._leases.keep()
                 if Name(PLACE, one.key) not in seen:
                     others.add(Name(PLACE, one.key))
-        self._report.say(f"compared: {equal_count:,} keys of etcd are equal in source and target")
+        expired = f"; {expired_count:,} have expired" if expired_count else ""
+        self._report.say(f"compared: {equal_count:,} keys of etcd are equal in source and target{expired}")
 
     def import_server(self, source: Gateway, stop: threading.Event | None, on_following: Callable[[], None]) -> None:
         """Copy and compare the keys of one revision. With `stop`, apply changes until it is set, and compare again."""
-        self._source, revision = source, source.revision()
+        self._leases.source, revision = source, source.revision()
         # The copy in a file does not depend on how long the source keeps that revision.
         with tempfile.TemporaryFile() as file, Names() as kept:
             count = export_etcd(source, revision, writer := JsonWriter(file), self._report)
             writer.finish()
             self._report.say(f"read {count:,} keys at revision {revision}; users, roles and history are not copied")
-            self.import_file(JsonFile(file, "the copy of the source", {}), kept)
+            self._copy(JsonFile(file, "the copy of the source", {}), kept)
             if stop is None:
+                self._leases.finish()
                 return
             for name in () if self._options.replaces else self._report.failed:
                 kept.add(name)
@@ -193,6 +183,7 @@ class EtcdImporter:
                 for name in others:
                     if name not in kept:
                         self._report.fail(name, "only the target has it")
+            self._leases.finish()
 
     def _follow(self, source: Gateway, revision: int, stop: threading.Event, kept: Names) -> int:
         """Apply events until `stop` is set and the revision of that time is reached; return the last revision."""
@@ -211,7 +202,7 @@ class EtcdImporter:
             while True:
                 is_last, started, goal = stop.is_set(), time.monotonic(), source.revision()
                 while revision < goal:  # every revision has an event
-                    self._renew()
+                    self._leases.keep()
                     with contextlib.suppress(queue.Empty):
                         if isinstance(events := arrived.get(timeout=0.1), QuorateError):
                             raise events
@@ -219,19 +210,29 @@ class EtcdImporter:
                             self._apply(source, event, kept)
                             revision = int(event["kv"]["mod_revision"])
                     self._report.progress("following", max(0, goal - revision), unit="revisions behind")
+                self._leases.keep()
+                if self._leases.has_lost:
+                    self._rewrite_leased(source.keys(revision), kept)
                 if is_last:
                     return revision
                 if not is_announced and (is_announced := time.monotonic() - started < 1):
                     self._report.caught_up()
-                self._renew()
                 stop.wait(0.1)
+
+    def _rewrite_leased(self, keys: Iterable[EtcdKey], kept: Names) -> None:
+        """Write all keys with leases again. If only the lost ones returned, a lock would pass to its next waiter."""
+        self._leases.has_lost = False
+        for one in self._leased(keys):
+            if self._options.replaces or Name(PLACE, one.key) not in kept:
+                self._each(self._delete, [one])
+                self._each(self._put, [one])
 
     def _apply(self, source: Gateway, event: dict[str, Any], kept: Names) -> None:
         one = source.to_key(event["kv"])
         if (name := Name(PLACE, one.key)) in kept and not self._options.replaces:
             self._report.fail(name, DIFFERENT)
         elif event.get("type") == "DELETE" or _has_ended(one):
-            self._each(lambda _batch: self._delete(one.key), [one])
+            self._each(self._delete, [one])
         else:
             self._each(self._put, [one])
 

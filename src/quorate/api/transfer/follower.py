@@ -5,8 +5,8 @@ different routes, or whose result depends on the time. Its keys become *stale*: 
 their other keys stale too. A stale key is then copied again with DUMP. The copy is newer than the commands that are
 still waiting, so it comes with its offset, and commands up to that offset skip the key as well.
 
-The cluster expires keys by itself, possibly before it gets the command that extends their life. So a change of expiry
-is applied only to a key that has one; any other key becomes stale.
+The cluster expires keys by itself, possibly before it gets a command that uses them or extends their life. All keys of
+such a command become stale too; see `Expiries`.
 """
 
 import asyncio
@@ -18,6 +18,7 @@ import hiredis
 
 from quorate.api.transfer.cluster import Cluster, Route
 from quorate.api.transfer.comparison import DIFFERENT
+from quorate.api.transfer.expiries import Expiries, Guarded
 from quorate.api.transfer.keyspaces import Ordered
 from quorate.api.transfer.loader import Loader
 from quorate.api.transfer.pieces import Name, Options
@@ -30,7 +31,8 @@ from quorate.store import COMMANDS, keys_of
 
 _WITHOUT_EFFECT: Final = (b"PING", b"MULTI", b"EXEC", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"SCRIPT", b"FUNCTION")
 _NOT_REPEATED: Final = frozenset(
-    b"EXPIRE EXPIREAT PEXPIRE SETEX PSETEX GETEX EVAL EVALSHA RESTORE SORT PFADD PFCOUNT PFMERGE COPY MOVE".split()
+    b"EXPIRE EXPIREAT PEXPIRE SETEX PSETEX GETEX EVAL EVALSHA RESTORE SORT PFADD PFCOUNT PFMERGE COPY MOVE "
+    b"GETSET GEORADIUS GEORADIUSBYMEMBER".split()
 )
 _BATCH_COUNT: Final = 500
 _COPIED_COUNT: Final = 100
@@ -39,7 +41,7 @@ _POLL_S: Final = 0.1
 
 
 class _Change(NamedTuple):
-    args: list[bytes]
+    guarded: Guarded
     # With the databases of the source.
     names: list[Name]
 
@@ -54,15 +56,27 @@ class Follower:
         link: Another connection to the server.
         options: Those of the import.
         kept: Keys of the target that are not copies. They are changed only if the options allow it.
+        expiries: Those of the snapshot.
     """
 
     def __init__(
-        self, cluster: Cluster, report: Report, changes: Changes, link: Link, options: Options, kept: Names
+        self,
+        cluster: Cluster,
+        report: Report,
+        changes: Changes,
+        link: Link,
+        options: Options,
+        kept: Names,
+        *,
+        expiries: Expiries,
     ) -> None:
         self._cluster, self._report, self._changes, self._link = cluster, report, changes, link
         self._databases, self._replaces, self._kept = options.databases, options.replaces, kept
+        self._expiries = expiries
         self.db = 0
         self._parser = hiredis.Reader()
+        # The commands of a transaction whose end has not arrived. They are after the offset.
+        self._held: list[list[bytes]] = []
         self._offset = changes.applied_offset
         self._stale: dict[Name, None] = {}
         # Key → the offset at which it was copied, while that is ahead.
@@ -117,19 +131,34 @@ class Follower:
     async def _apply(self, data: bytes) -> None:
         self._parser.feed(data)
         while (args := self._next_command()) is not None:
-            self._offset += len(b"*%d\r\n" % len(args)) + sum(len(arg) + len(str(len(arg))) + 5 for arg in args)
             args[0] = args[0].upper()
-            if args[0] == b"SELECT":
-                self.db = int(args[1])
-            elif args[0] in (b"FLUSHDB", b"FLUSHALL"):
-                await self._flush(is_all=args[0] == b"FLUSHALL")
-            elif args[0] in (b"DEL", b"UNLINK", b"MSET"):  # each key has its own route
-                step = 2 if args[0] == b"MSET" else 1
-                for place in range(1, len(args), step):
-                    await self._add([args[0], *args[place : place + step]])
-            elif args[0] not in _WITHOUT_EFFECT:
-                await self._add(args)
+            self._held.append(args)
+            # A transaction stays in one batch, so that a killed follower does not leave a key without its EXPIRE.
+            if self._held[0][0] == b"MULTI" and args[0] != b"EXEC" and len(self._held) < _BATCH_COUNT:
+                continue
+            for held in self._held:
+                await self._take(held)
+            self._held.clear()
+            if len(self._stale) >= _STALE_COUNT_MAX:
+                await self._copy_stale()
+            elif self._batch_count >= _BATCH_COUNT:
+                await self._send()
         await self._send()
+
+    async def _take(self, args: list[bytes]) -> None:
+        self._offset += len(b"*%d\r\n" % len(args)) + sum(len(arg) + len(str(len(arg))) + 5 for arg in args)
+        if args[0] == b"SELECT":
+            self.db = int(args[1])
+        elif args[0] in (b"FLUSHDB", b"FLUSHALL"):
+            await self._flush(is_all=args[0] == b"FLUSHALL")
+        elif args[0] in (b"DEL", b"UNLINK", b"MSET"):  # each key has its own route
+            step = 2 if args[0] == b"MSET" else 1
+            for place in range(1, len(args), step):
+                await self._add([args[0], *args[place : place + step]])
+                if self._batch_count >= 2 * _BATCH_COUNT:
+                    await self._send()
+        elif args[0] not in _WITHOUT_EFFECT:
+            await self._add(args)
 
     def _next_command(self) -> list[bytes] | None:
         try:
@@ -163,33 +192,29 @@ class Follower:
         wanted = [name for name in names if self._is_wanted(name) and self._copied.get(name, 0) < self._offset]
         routes = {self._cluster.route(self._in_target(name)) for name in wanted}
         is_repeatable = args[0] in COMMANDS and args[0] not in _NOT_REPEATED and len(wanted) == len(names)
-        if args[0] == b"SET" and any(word.upper() in (b"EX", b"PX") for word in args[3:]):
-            is_repeatable = False
         # The target does not have the true value of a key that could not be copied.
         if any(name in self._stale or self._in_target(name) in self._report.failed for name in wanted):
             is_repeatable = False
-        if is_repeatable and len(routes) == 1 and (route := routes.pop()).keyspace.is_ordered:
-            self._batch.setdefault(route, []).append(
-                _Change([*args[:3], b"XX"] if args[0] == b"PEXPIREAT" else args, names)
-            )
+        if (
+            is_repeatable
+            and len(routes) == 1
+            and (route := routes.pop()).keyspace.is_ordered
+            and (guarded := self._expiries.guard(args, list(map(self._in_target, names))))
+        ):
+            self._batch.setdefault(route, []).append(_Change(guarded, names))
             self._batch_count += 1
         else:
             self._stale.update(dict.fromkeys(wanted))
-        if len(self._stale) >= _STALE_COUNT_MAX:
-            await self._copy_stale()
-        elif self._batch_count >= _BATCH_COUNT:
-            await self._send()
 
     async def _send(self) -> None:
         batch, self._batch, self._batch_count = self._batch, {}, 0
         for route, changes in batch.items():
             assert isinstance(route.keyspace, Ordered), "only such commands are collected"
             wrong: dict[Name, None] = {}
-            for (args, names), reply in zip(
-                changes, await route.keyspace.run([one.args for one in changes]), strict=True
-            ):
-                has_failed = isinstance(reply, QuorateError) or (args[0] in (b"PEXPIREAT", b"PERSIST") and not reply)
-                if has_failed or any(name in wrong for name in names):
+            results = await route.keyspace.run_units([one.guarded.commands for one in changes])
+            for (guarded, names), replies in zip(changes, results, strict=True):
+                has_failed = any(isinstance(reply, QuorateError) for reply in replies)
+                if has_failed or not all(replies[: guarded.check_count]) or any(name in wrong for name in names):
                     wrong.update(dict.fromkeys(names))
             self._stale.update(wrong)
 
@@ -211,8 +236,9 @@ class Follower:
             await self._cluster.delete(targets := list(map(self._in_target, names)))
             for name in targets:
                 self._report.failed.discard(name)
-            pieces = RdbFile(file, self._link.login.title, self._databases).pieces()
-            await Loader(self._cluster, self._report, replaces=True).load(pieces)
+                self._expiries.dates.put(name, 0)
+            pieces = RdbFile(file, self._link.login.title, self._databases, self._expiries.shift_ms).pieces()
+            await Loader(self._cluster, self._report, replaces=True).load(self._expiries.dates.noting(pieces))
 
     async def _flush(self, *, is_all: bool) -> None:
         await self._send()

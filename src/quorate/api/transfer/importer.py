@@ -8,15 +8,16 @@ from collections.abc import Callable
 from typing import BinaryIO, Final
 
 from quorate.api.transfer.cluster import Cluster
-from quorate.api.transfer.comparison import DIFFERENT, Comparison
+from quorate.api.transfer.comparison import DIFFERENT, EXPIRY_TOLERANCE_MS, Comparison
+from quorate.api.transfer.expiries import Expiries, measure_skew
 from quorate.api.transfer.follower import Follower
 from quorate.api.transfer.json_lines import JsonFile
 from quorate.api.transfer.loader import Loader
-from quorate.api.transfer.pieces import Options, Place
+from quorate.api.transfer.pieces import Name, Options, Place
 from quorate.api.transfer.rdb_files import RdbFile
 from quorate.api.transfer.redis_source import Changes, Link, Login, receive_snapshot, scan_into
 from quorate.api.transfer.report import Report
-from quorate.api.transfer.scratch import Names
+from quorate.api.transfer.scratch import Dates, Names
 from quorate.kernel.errors import Denied, Refused, UsageError
 
 _READ_COUNT: Final = 500
@@ -39,6 +40,10 @@ class Importer:
 
     def __init__(self, cluster: Cluster, report: Report, options: Options) -> None:
         self._cluster, self._report, self._options = cluster, report, options
+        # How far the clock of the target is ahead of that of a running source.
+        self._shift_ms = 0
+        # Gets the expiry times of the copy, if a follower needs them.
+        self._dates: Dates | None = None
 
     async def import_file(self, file: RdbFile | JsonFile, others: Names | None = None) -> None:
         """Copy and compare all keys but those of etcd. `others` gets the keys that only the target has."""
@@ -52,7 +57,7 @@ class Importer:
 
     async def _copy(self, file: RdbFile | JsonFile, comparison: Comparison) -> None:
         loader = Loader(self._cluster, self._report, replaces=self._options.replaces, on_piece=comparison.note)
-        await loader.load(file.pieces(), lambda: file.share)
+        await loader.load(self._dates.noting(file.pieces()) if self._dates else file.pieces(), lambda: file.share)
         self._report.say(f"wrote {loader.written_count:,} keys")
 
     async def _read(self, file: RdbFile | JsonFile, comparison: Comparison) -> None:
@@ -105,7 +110,22 @@ class Importer:
             except Refused as cause:
                 self._report.say(f"note: {cause}; reading key by key, which is not a snapshot")
                 await scan_into(link, file, self._report, self._options.databases)
-        return RdbFile(file, f"the snapshot of {login.address}", self._options.databases)
+        return RdbFile(file, f"the snapshot of {login.address}", self._options.databases, self._shift_ms)
+
+    async def _compare_clocks(self, login: Login) -> None:
+        with contextlib.closing(await Link.open(login)) as link:
+            try:
+                self._shift_ms = (await measure_skew(link, self._cluster)).shift_ms
+            except Refused as cause:
+                self._report.say(f"note: expiry times are right only if the clocks agree, which is not known: {cause}")
+        if self._shift_ms:
+            span = f"{abs(self._shift_ms) / 1_000:,.1f} seconds {'behind' if self._shift_ms > 0 else 'ahead'}"
+            self._report.say(f"note: the clock of the source is {span}; keys keep their remaining time")
+
+    async def _check_clocks(self, login: Login) -> None:
+        with contextlib.closing(await Link.open(login)) as link, contextlib.suppress(Refused):
+            if not (await measure_skew(link, self._cluster)).allows(self._shift_ms, EXPIRY_TOLERANCE_MS):
+                self._report.fail("expiry times", "a clock was set during the import; repeat it with --replace")
 
     async def _note_cluster(self, login: Login) -> None:
         with contextlib.closing(await Link.open(login)) as link, contextlib.suppress(Refused):
@@ -115,15 +135,19 @@ class Importer:
     async def import_server(self, login: Login) -> None:
         """Copy and compare a snapshot of a server."""
         await self._note_cluster(login)
+        await self._compare_clocks(login)
         with tempfile.TemporaryFile() as file, Names() as others:
             await self.import_file(await self._snapshot(login, file), others)
             self._report.note_others(others)
+        await self._check_clocks(login)
 
     async def follow_server(self, login: Login, stop: threading.Event, on_following: Callable[[], None]) -> None:
         """Copy a snapshot, apply changes until `stop` is set, and compare with a new snapshot."""
         report, databases = self._report, self._options.databases
         await self._note_cluster(login)
-        with Names() as kept:
+        await self._compare_clocks(login)
+        with Names() as kept, Dates() as dates:
+            self._dates, expiries = dates, Expiries(dates, self._shift_ms)
             async with contextlib.AsyncExitStack() as stack:
                 replica = stack.enter_context(contextlib.closing(await Link.open(login)))
                 with tempfile.TemporaryFile() as file:
@@ -131,15 +155,14 @@ class Importer:
                     stack.callback(changes.backlog.close)
                     receiver = asyncio.create_task(changes.receive())
                     stack.push_async_callback(_end, receiver)
-                    await self.import_file(
-                        snapshot := RdbFile(file, f"the snapshot of {login.address}", databases), kept
-                    )
+                    snapshot = RdbFile(file, f"the snapshot of {login.address}", databases, self._shift_ms)
+                    await self.import_file(snapshot, kept)
                 self._report.note_others(kept)
                 for name in report.failed:
                     if await self._cluster.has(name):
                         kept.add(name)
                 link = stack.enter_context(contextlib.closing(await Link.open(login)))
-                follower = Follower(self._cluster, report, changes, link, self._options, kept)
+                follower = Follower(self._cluster, report, changes, link, self._options, kept, expiries=expiries)
                 follower.db = snapshot.reader.selected_db
                 on_following()
                 await follower.follow(stop, receiver)
@@ -149,8 +172,15 @@ class Importer:
                 different = "source and target differ; was one of them changed after the end?"
                 await self._compare(await self._snapshot(login, file), others, different, copies=False)
                 for name in others:
-                    if name not in kept:
+                    if name not in kept and not await self._is_expiring(name):
                         report.fail(name, "only the target has it; was one of them changed after the end?")
+        await self._check_clocks(login)
+
+    async def _is_expiring(self, name: Name) -> bool:
+        """Return whether a key is gone or about to expire. The source may have removed it a moment earlier."""
+        keyspace = self._cluster.route(name).keyspace
+        ((_name, found),) = [one async for one in self._cluster.first_pieces([name])]
+        return found is None or 0 < found.piece.expires_ms <= keyspace.read_ms + EXPIRY_TOLERANCE_MS
 
 
 async def _end(task: asyncio.Task[None]) -> None:

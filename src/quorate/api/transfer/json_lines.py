@@ -39,6 +39,8 @@ class EtcdKey(NamedTuple):
     lease: int = 0
     # The time for which the lease was granted.
     lease_ttl_s: int = 0
+    # When the lease ends unless it is renewed, in ms since 1970; 0: not known.
+    expires_ms: int = 0
 
 
 class _Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
@@ -153,7 +155,8 @@ def _parse(line: _Line, databases: dict[int, int]) -> Piece | EtcdKey | None:
         lease = int(line.lease or "0", 16)
         if lease and not line.lease_ttl_s:
             raise ValueError("`lease` needs `lease_ttl_s`")
-        return EtcdKey(_bytes(line.key), _bytes(line.value), line.create_revision, lease, line.lease_ttl_s)
+        key, value = _bytes(line.key), _bytes(line.value)
+        return EtcdKey(key, value, line.create_revision, lease, line.lease_ttl_s, line.expires_ms or 0)
     if line.keyspace and line.db is not None:
         raise ValueError("give either `db` or `keyspace`")
     db, elements = line.db or 0, _elements(line.type, line.value)
@@ -257,6 +260,7 @@ class JsonWriter:
         """Write a key of etcd."""
         line = _Line(type="etcd", key=_to_json(one.key), value=_to_json(one.value), create_revision=one.create_revision)
         line.lease, line.lease_ttl_s = f"{one.lease:x}" if one.lease else "", one.lease_ttl_s
+        line.expires_ms = one.expires_ms or None
         self._write(line)
 
     def discard(self) -> None:

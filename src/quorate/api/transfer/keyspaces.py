@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Iterable
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -95,16 +95,23 @@ class Ordered(Keyspace):
 
     async def run(self, commands: list[list[bytes]]) -> list[Any]:
         """Run commands in order, each once; return their replies, which may be errors."""
+        return [reply for (reply,) in await self.run_units([[one] for one in commands])]
+
+    async def run_units(self, units: list[list[list[bytes]]]) -> list[list[Any]]:
+        """Like `run`, for lists of commands, each of which stays in one transaction."""
         assert isinstance(self.place, int), "commands need a database"
+        commands = list(chain.from_iterable(units))
         args = transaction(self.place, [], [Command(self.place, one) for one in commands]).args
         try:
             replies: list[Any] = await self.executor.write(commands[0] if len(commands) == 1 else args)
         except Denied:
             raise
         except KEY_ERRORS as cause:  # none of them has happened
-            half = len(commands) // 2
-            return [*await self.run(commands[:half]), *await self.run(commands[half:])] if half else [cause]
-        return [replies] if len(commands) == 1 else replies
+            if half := len(units) // 2:
+                return [*await self.run_units(units[:half]), *await self.run_units(units[half:])]
+            return [[cause] * len(commands)]
+        following = iter([replies] if len(commands) == 1 else replies)
+        return [list(islice(following, len(unit))) for unit in units]
 
     async def write(self, pieces: list[Piece], *, replaces: bool) -> list[bool | QuorateError]:
         """Write whole values."""

@@ -60,6 +60,11 @@ class Piece(msgspec.Struct, gc=False):
     refusal: str = ""
 
 
+def shifted(expires_ms: int, shift_ms: int) -> int:
+    """Return an expiry by a clock that is ahead by some time; 0 stays 0."""
+    return expires_ms and min(max(1, expires_ms + shift_ms), (1 << 63) - 1)
+
+
 def pieces_of(name: Name, kind: rdb.Kind, expires_ms: int, elements: Iterable[Any]) -> Iterator[Piece]:
     """Cut a value into pieces. An empty collection has none."""
     held: list[Any] = []

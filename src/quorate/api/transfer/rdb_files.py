@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterator
 from typing import BinaryIO, Final
 
-from quorate.api.transfer.pieces import Name, Piece, pieces_of, show
+from quorate.api.transfer.pieces import Name, Piece, pieces_of, shifted, show
 from quorate.api.transfer.report import Report
 from quorate.kernel.errors import UsageError
 from quorate.store import rdb
@@ -27,10 +27,11 @@ class RdbFile:
         file: The open file.
         title: Its name in messages.
         databases: See `Options`.
+        shift_ms: Is added to every expiry.
     """
 
-    def __init__(self, file: BinaryIO, title: str, databases: dict[int, int]) -> None:
-        self._file, self._title, self._databases = file, title, databases
+    def __init__(self, file: BinaryIO, title: str, databases: dict[int, int], shift_ms: int = 0) -> None:
+        self._file, self._title, self._databases, self._shift_ms = file, title, databases, shift_ms
         self._size_bytes = file.seek(0, os.SEEK_END)
         self.reader = self._begin()
         if self.reader.has_checksum:
@@ -58,9 +59,8 @@ class RdbFile:
         try:
             for db, key, expires_ms, kind, elements in reader:
                 if not self._databases or db in self._databases:
-                    yield from pieces_of(
-                        Name(self._databases.get(db, min(db, 1 << 32)), key), kind, expires_ms, elements
-                    )
+                    name = Name(self._databases.get(db, min(db, 1 << 32)), key)
+                    yield from pieces_of(name, kind, shifted(expires_ms, self._shift_ms), elements)
             if self._file.read(1):
                 raise rdb.BadFormat("continues after its end, as an append-only file does")
         except rdb.BadFormat as cause:

@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from typing import Self
 
-from quorate.api.transfer.pieces import Name
+from quorate.api.transfer.pieces import Name, Piece
 
 
 class _Scratch:
@@ -56,6 +56,32 @@ class Names(_Scratch):
         """Remove a key if it is there."""
         if self._count:
             self._count -= self._db.execute("DELETE FROM names WHERE place = ? AND key = ?", name).rowcount
+
+
+class Dates(_Scratch):
+    """The expiry times of keys, in ms since 1970; 0: never."""
+
+    def __init__(self) -> None:
+        super().__init__("dates (place, key, date_ms, PRIMARY KEY (place, key)) WITHOUT ROWID")
+
+    def get(self, name: Name) -> int:
+        """Return the expiry of a key."""
+        row = self._db.execute("SELECT date_ms FROM dates WHERE place = ? AND key = ?", name).fetchone()
+        return row[0] if row else 0
+
+    def put(self, name: Name, date_ms: int) -> None:
+        """Change the expiry of a key."""
+        if date_ms:
+            self._db.execute("INSERT OR REPLACE INTO dates VALUES (?, ?, ?)", (*name, date_ms))
+        else:
+            self._db.execute("DELETE FROM dates WHERE place = ? AND key = ?", name)
+
+    def noting(self, pieces: Iterable[Piece]) -> Iterator[Piece]:
+        """Yield pieces, and add the keys that have an expiry."""
+        for piece in pieces:
+            if piece.expires_ms:
+                self.put(piece.name, piece.expires_ms)
+            yield piece
 
 
 class Sorter(_Scratch):

@@ -13,7 +13,7 @@ from quorate.doors.etcd.submissions import KEY_METHODS, Submissions, checked
 from quorate.doors.etcd.watches import Watches
 from quorate.env import TraceContext
 from quorate.kernel.errors import Overloaded, StorageError
-from quorate.store import etcd
+from quorate.store import etcd, needs_format
 
 m = etcd.messages
 Code = etcd.Code
@@ -104,6 +104,8 @@ class Service:
         elif name == "LeaseGrant":
             request.ID = request.ID or replica.env.rng.randrange(1, 1 << 63)
         await self._logins.authorize(call)  # the state machine decides, but strangers must not fill the log
+        if method.since > replica.store.format:
+            raise etcd.EtcdError(Code.FAILED_PRECONDITION, needs_format(name, method.since).text)
         if needs_space and replica.group.write_refusal:  # the group exempts the system database
             raise etcd.EtcdError(*NO_SPACE)
         return await replica.ask(name, request, self._logins.credentials(call), is_read=is_read, span=call.span)

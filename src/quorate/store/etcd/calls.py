@@ -45,6 +45,8 @@ class Method(NamedTuple):
     # Returns the response, or None for `Done`. If it is None, the port answers by itself.
     function: Callable[[History, Rights, Any], Any] | None = None
     is_read: bool = False
+    # The first cluster format whose log may have it.
+    since: int = 0
 
     @property
     def full_service(self) -> str:
@@ -68,6 +70,7 @@ METHODS: Final = {
     "LeaseGrant": Method("Lease", "lease/grant", m.Grant, m.LeaseResponse, leases.grant),
     "LeaseRevoke": Method("Lease", "lease/revoke", m.Lease, m.Done, leases.revoke),
     "LeaseKeepAlive": Method("Lease", "lease/keepalive", m.Lease, m.LeaseResponse, leases.keep_alive),
+    "LeaseSetTime": Method("Lease", "lease/settime", m.Grant, m.LeaseResponse, leases.set_time, since=4),
     "LeaseTimeToLive": Method("Lease", "lease/timetolive", m.Lease, m.LeaseResponse, leases.time_to_live, is_read=True),
     "LeaseLeases": Method("Lease", "lease/leases", m.Empty, m.Leases, leases.list_all, is_read=True),
     "MemberList": Method("Cluster", "cluster/member/list", m.Empty, m.Members),

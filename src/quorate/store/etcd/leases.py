@@ -102,12 +102,12 @@ def move_key(history: History, key: bytes, *, old: int, new: int) -> None:
         history.space.delete(_name(_ATTACHED, old) + key)
 
 
-def _renew(history: History, lease: _Lease) -> m.LeaseResponse:
-    store = history.space.store
-    lease.renewed_index, lease.renewed_ms = store.applied_index, store.time_ms
+def _renew(history: History, lease: _Lease, passed_s: int = 0) -> m.LeaseResponse:
+    store, left_s = history.space.store, lease.ttl_s - passed_s
+    lease.renewed_index, lease.renewed_ms = store.applied_index, store.time_ms - 1000 * passed_s
     _save(history, lease)
-    store.renewals["etcd", lease.id] = (1000 * lease.ttl_s, lease.renewed_index)
-    return m.LeaseResponse(ID=lease.id, TTL=lease.ttl_s)
+    store.renewals["etcd", lease.id] = (1000 * left_s, lease.renewed_index)
+    return m.LeaseResponse(ID=lease.id, TTL=left_s)
 
 
 def grant(history: History, _rights: Rights, request: m.Grant) -> m.LeaseResponse:
@@ -126,6 +126,15 @@ def keep_alive(history: History, rights: Rights, request: m.Lease) -> m.LeaseRes
         require_keys(history, rights, "WRITE", request.ID)
     lease = _find(history, request.ID)
     return _renew(history, lease) if lease else m.LeaseResponse(ID=request.ID)
+
+
+def set_time(history: History, rights: Rights, request: m.Grant) -> m.LeaseResponse:
+    """Like `keep_alive`, but for a part of the granted time, at least a second. Imports need it; etcd lacks it."""
+    if not rights.is_root:
+        require_keys(history, rights, "WRITE", request.ID)
+    if lease := _find(history, request.ID):
+        return _renew(history, lease, max(0, lease.ttl_s - max(1, request.TTL)))
+    return m.LeaseResponse(ID=request.ID)
 
 
 def revoke(history: History, rights: Rights, request: m.Lease) -> None:
