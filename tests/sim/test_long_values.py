@@ -15,7 +15,7 @@ from quorate.server import Keyspace, Node, Placement, Storage, Timing
 from quorate.server.raft_part import VOCABULARY
 from quorate.server.raft_recovery import open_state
 from quorate.sim import LinkPolicy, World, make_env
-from quorate.store import Command, MemoryBase
+from quorate.store import Command, Limits, MemoryBase
 
 pytestmark = pytest.mark.slow
 
@@ -114,3 +114,14 @@ def test_a_long_frame_is_read_and_checked_wherever_it_is_cut(cuts):
     assert read(data) == [(4, LONG), (3, b"next")]
     with pytest.raises(Malformed):
         read(data[:99] + b"?" + data[100:])
+
+
+def test_a_scan_takes_smaller_pages_if_its_values_cost_too_much(monkeypatch):
+    async def main(cluster, env):
+        db = cluster.connect(env)
+        for key in "abc":
+            await db.put(key, LONG)
+        assert [item.key async for item in db.scan("")] == [b"a", b"b", b"c"]
+
+    monkeypatch.setitem(Limits.__init__.__kwdefaults__, "command_element_count_max", 5_000)
+    play(main, node_count=1)

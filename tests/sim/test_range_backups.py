@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from quorate.api import range_backup, restore_backup, save_backup
+from quorate.api.backups import founding
 from quorate.client.ranges import feed
 from quorate.kernel.errors import Corrupt, HistoryCollected, Refused, TooLarge, UsageError
 from quorate.server import Index
@@ -135,3 +136,14 @@ async def test_a_value_that_no_backup_could_hold_is_refused(bed: Bed, tmp_path: 
     with pytest.raises(TooLarge):
         await bed.shop.put("a", bytes(1_999))
     await save_backup(bed.shop, tmp_path / "full")
+
+
+@simulated(history_s=2)
+async def test_a_restore_may_take_longer_than_the_history_to_read_its_rows_back(bed: Bed) -> None:
+    await bed.fill(list("abcd"), "0")
+    keys = []
+    async for key, _time, _stored in founding._current_rows(bed.shop):
+        keys.append(key)
+        await asyncio.sleep(5)
+        await bed.fill(list("abcd"), "0")
+    assert keys == [b"a", b"b", b"c", b"d"]

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
 from quorate.client.executor import Executor
 from quorate.client.values import Key, to_bytes
+from quorate.kernel.errors import TooLarge
 from quorate.store import prefix_end
 
 if TYPE_CHECKING:
@@ -50,7 +51,13 @@ async def items_in(executor: Executor, first: bytes, last: bytes, limit: int | N
     """Yield all keys between two bounds. The limit of the caller only sets the size of the pages."""
     page_count = min(limit or SCAN_PAGE_COUNT, SCAN_PAGE_COUNT)
     while True:
-        page = await executor.read([b"QUORATE.SCAN", first, last, b"%d" % page_count], "linearizable")
+        try:
+            page = await executor.read([b"QUORATE.SCAN", first, last, b"%d" % page_count], "linearizable")
+        except TooLarge:
+            if page_count == 1:
+                raise
+            page_count = max(1, page_count // 16)  # the values are large
+            continue
         for key, value, version in page:
             yield Item(key, value, version)
         if len(page) < page_count:

@@ -7,8 +7,8 @@ receive the keyspaces in ranges and to show that they hold what was written.
 import asyncio
 import shutil
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack, closing, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -16,9 +16,10 @@ from quorate.api.asynchronous import Member
 from quorate.api.backups.repository import Digest, Pair
 from quorate.api.process import serve_real
 from quorate.api.range_backup import BLOCK_ROW_COUNT, MARKER, Row, write_rows
-from quorate.kernel.errors import ConfigError, Corrupt, Unreachable, UsageError
+from quorate.client import RangeKeyspace
+from quorate.kernel.errors import ConfigError, Corrupt, HistoryCollected, Unreachable, UsageError
 from quorate.protocols.leaderless import Stored, rule_named
-from quorate.protocols.transactions import EXPIRING
+from quorate.protocols.transactions import EXPIRING, RESERVED
 from quorate.runtime import free_address, lock_directory, sync_directory, worker
 from quorate.server import (
     SYSTEM_DB,
@@ -262,13 +263,25 @@ async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair]) -> int:
     # A reader gets the pages as of the last commit in the range of their head, so the heads must come later.
     for start in range(0, len(heads), BLOCK_ROW_COUNT):
         await write_rows(keyspace, heads[start : start + BLOCK_ROW_COUNT])
-    async for key, _time, stored in keyspace.stored_rows(None, await keyspace.now()):
+    async for key, _time, stored in _current_rows(keyspace):
         if stored and _is_compared(key, stored):
             found.add((key, stored))
     require_equal(part, found, written)
     if needs_unmark:
         await keyspace.delete(MARKER)
     return count
+
+
+async def _current_rows(keyspace: RangeKeyspace) -> AsyncIterator[Row]:
+    """Yield the keys and pages of a keyspace without writers, even if that takes longer than its history is kept."""
+    for first, end in ((b"", RESERVED), range_calls.rows.PAGES):
+        start = first
+        while start < end:
+            with suppress(HistoryCollected):
+                async for row in keyspace.stored_rows(None, await keyspace.now(), (start, end)):
+                    start = row[0] + b"\0"
+                    yield row
+                start = end
 
 
 def _is_compared(key: bytes, stored: bytes) -> bool:
