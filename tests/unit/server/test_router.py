@@ -130,4 +130,4 @@ def test_idle_callers_are_dropped() -> None:
     for _ in range(5_000):
         groups.ask(Caller(), b"GET", b"a")
         groups.answer(len(groups.sent) - 1, None)
-    assert len(groups.router._sequencers._by_caller) <= 1_002
+    assert not groups.router._sequencers._by_caller

@@ -2,11 +2,8 @@
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final
 
 from quorate.store import Caller, Command, Reply
-
-_IDLE_COUNT_MAX: Final = 1_000
 
 
 class Slot:
@@ -42,8 +39,9 @@ class Slot:
 class Sequencer:
     """Passes replies to a caller in the order of its requests. Complexity: O(1) per reply."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: Caller, on_idle: Callable[["Sequencer"], None] | None = None) -> None:
         self.caller = caller
+        self._on_idle = on_idle
         self._slots: deque[Slot] = deque()
         self._hands_back = False
         self._waiting: tuple[Slot, Callable[[], None]] | None = None
@@ -80,6 +78,8 @@ class Sequencer:
             (_, begin), self._waiting = self._waiting, None
             begin()
         self.caller.flush()
+        if not slots and self._on_idle is not None:
+            self._on_idle(self)
 
 
 class Sequencers:
@@ -92,7 +92,10 @@ class Sequencers:
         """Reserve the place of the reply to a command among the replies to its caller."""
         found = self._by_caller.get(caller)
         if found is None:
-            if len(self._by_caller) > _IDLE_COUNT_MAX:
-                self._by_caller = {one: kept for one, kept in self._by_caller.items() if not kept.is_idle}
-            found = self._by_caller[caller] = Sequencer(caller)
+            found = self._by_caller[caller] = Sequencer(caller, self._forget)
         return found.slot(command)
+
+    def _forget(self, sequencer: Sequencer) -> None:
+        # A caller in this process holds its reply, which may be large.
+        if self._by_caller.get(sequencer.caller) is sequencer:
+            del self._by_caller[sequencer.caller]
