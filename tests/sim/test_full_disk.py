@@ -221,3 +221,21 @@ async def test_further_deletes_do_not_postpone_the_space_of_earlier_ones(bed):
         await asyncio.sleep(1)
         await bed.shop.delete(name)
     assert max(one.size_bytes for part in bed.parts() for one in part.replicas.values()) < 30_000
+
+
+@pytest.mark.parametrize("key", ["h", "s:h"])
+@simulated()
+async def test_a_script_runs_unless_its_first_write_adds_data(bed, key):
+    """Libraries release their locks and empty their queues with scripts."""
+    execute, add = bed.db.execute, "redis.call('HLEN', KEYS[1]); return redis.call('HSET', KEYS[1], 'new', 1)"
+    await execute("HSET", key, "a", 1, "b", 2)
+    await make_short(bed.cluster)
+    name = await execute("SCRIPT", "LOAD", "return redis.call('HDEL', KEYS[1], 'a')")
+    assert await execute("EVALSHA", name, 1, key) == 1
+    with pytest.raises(DiskFull):
+        await execute("EVAL", add, 1, key)
+    assert await execute("HKEYS", key) == [b"b"]
+    for server in bed.cluster.live().values():
+        server.node.context.space.is_drilled = False
+    await asyncio.sleep(1)
+    assert await execute("EVAL", add, 1, key) == 1

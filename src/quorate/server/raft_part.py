@@ -50,8 +50,9 @@ from quorate.server.leases import Leases
 from quorate.server.majorities import has_majority, missing_majority
 from quorate.server.memory import StoredSizes, cache_bytes_max
 from quorate.server.part import Lanes, Part, PartContext, Seat
-from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
+from quorate.server.raft_recovery import Mark, mark_of, open_state
 from quorate.server.reconfiguration import Reconfiguration
+from quorate.server.short_writes import ShortWrites
 from quorate.server.space import DISK_FULL, majority_short
 from quorate.storage import Base
 from quorate.store import (
@@ -66,10 +67,7 @@ from quorate.store import (
     Reply,
     ReplyError,
     all_keys,
-    cleanups,
-    decisions,
     known_name,
-    needs_space,
 )
 
 log = logging.getLogger("quorate.replica")
@@ -138,6 +136,7 @@ class Replica(Part):
         self.group.attach(self.host)
         self._reconfiguration = Reconfiguration(context, self.group, self.machine)
         self._leases = Leases(context.env.clock, self.group, self.state)
+        self._short_writes = ShortWrites(context.space, self.group, self.state)
         self._evictor = Evictor(self.group, self.state, context.turn.ask)
         # The last checkpoint, if the log is not compacted up to it because a peer needs it; otherwise 0.
         self._uncompacted_index = LogIndex(0)
@@ -309,21 +308,15 @@ class Replica(Part):
         elif context.wal.is_full:
             group.write_refusal, group.is_exempt = ("DISKFULL", DISK_FULL), lambda _command: False
         elif is_short:
-            group.write_refusal, group.is_exempt = ("DISKFULL", majority_short(context.config.storage)), self._is_exempt
+            group.write_refusal = ("DISKFULL", majority_short(context.config.storage))
+            group.is_exempt = self._short_writes.is_exempt
         else:
             group.write_refusal = None
+        self._short_writes.record(is_short=is_short)
         if context.space.hands_over and group.is_leader and not is_short:
             successors = [voter for voter in with_space if context.links.is_up(voter)]
             if successors:
                 self.host.call(TransferLeadership(max(successors, key=self.match_index_of), 0))
-
-    def _is_exempt(self, command: Command) -> bool:
-        """Return whether a command is accepted while a majority is short of space."""
-        command = decisions.own_part(command) or command
-        if command.db == SYSTEM_DB or not needs_space(command):
-            return True
-        size_bytes = sum(map(len, command.args))
-        return cleanups.is_cleanup(command) and self.context.space.maybe_lend(size_bytes, [self.configuration.voters])
 
     def look(self) -> None:
         """Undo revoked entries, measure the leases of tenures, and continue throttled entries."""

@@ -27,8 +27,8 @@ _REPORT_VALID_FOR: Final = seconds(2)
 _CHECKPOINT_INTERVAL: Final = seconds(1)
 # A leader accepts no writes during a transfer, and the transfer may fail.
 _HAND_OVER_INTERVAL: Final = seconds(5)
-# A cleanup above this size leaves a quarter of `free_bytes_min`, so that smaller ones still fit. They leave an eighth,
-# which is twice the space at which the log stops.
+# A script or a cleanup above this size leaves a quarter of `free_bytes_min`, so that smaller ones still fit. They leave
+# an eighth, which is twice the space at which the log stops.
 _SMALL_CLEANUP_BYTES: Final = 256 << 10
 # More than any disk has; used for nodes that have not reported a shortage.
 _UNKNOWN: Final = 1 << 62
@@ -132,10 +132,10 @@ class DiskSpace:
         """Return whether the disk of a node is short of space, as far as this node knows."""
         return self.is_short if node == self._env.node else self.room_of(node) != _UNKNOWN
 
-    def maybe_lend(self, size_bytes: int, groups: Iterable[Collection[NodeId]]) -> bool:
+    def maybe_lend(self, size_bytes: int, groups: Iterable[Collection[NodeId]], *, may_grow: bool = False) -> bool:
         """Return whether most voters of each group have the reserve for a cleanup, and if so count it as used."""
         lent_bytes = self._lent_bytes + 2 * size_bytes  # in the log and in the state
-        needed_bytes = lent_bytes + self._free_bytes_min // (4 if size_bytes > _SMALL_CLEANUP_BYTES else 8)
+        needed_bytes = lent_bytes + self._free_bytes_min // (4 if may_grow or size_bytes > _SMALL_CLEANUP_BYTES else 8)
         for voters in groups:
             rooms = {node: self._room_bytes if node == self._env.node else self.room_of(node) for node in voters}
             if not has_majority(voters, [node for node in voters if rooms[node] >= needed_bytes]):

@@ -39,3 +39,9 @@ def is_cleanup(command: Command) -> bool:
         return False
     deleted = (key for part in parts if part.args[0] == b"DEL" for key in part.args[1:])
     return is_declared(deleted, (key for part in writes for key in named_keys(part)))
+
+
+def adds_only_by_scripts(command: Command) -> bool:
+    """Return whether a command or transaction needs space only to run or load scripts."""
+    parts = transaction_parts(command) if command.args[0] == b"QUORATE.EXEC" else [command]
+    return all(part.args[0].startswith((b"EVAL", b"SCRIPT")) for part in parts if needs_space(part))

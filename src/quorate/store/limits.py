@@ -35,6 +35,9 @@ OLD_ARGUMENT_BYTES_MAX: Final = 2 * 1024 * 1024
 SCRIPT_BYTES_MAX: Final = 128 * 1024
 SCRIPT_COUNT_MAX: Final = 500
 """Scripts in the cache; the oldest one is evicted first."""
+SHORTAGE_FORMAT: Final = 4
+SHORTAGE_KEY: Final = b"short-of-space"
+"""While this system key exists, the first write of a script may not add data; see `server/short_writes.py`."""
 
 
 def remedy_for(args: list[bytes], cluster_format: int) -> str:

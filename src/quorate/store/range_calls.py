@@ -20,6 +20,7 @@ from quorate.store.limits import (
     CAPACITY_CODES,
     LONG_VALUES_FORMAT,
     OLD_VALUE_BYTES_MAX,
+    SHORTAGE_KEY,
     Limits,
     PageLimits,
 )
@@ -114,10 +115,10 @@ class Call(NamedTuple):
         """Whether it returns or compares versions. It cannot share a commit, in which all writes get one version."""
         return any(args[0] in WITH_VERSIONS for args in self.commands)
 
-    @property
-    def needs_space(self) -> bool:
-        """Whether it may add data. Other calls write at most a new version of what they keep."""
-        return any("denyoom" in COMMANDS[args[0]].flags for args in self.commands)
+    def needs_space(self, *, is_short: bool) -> bool:
+        """Return whether it may add data. With `Setting.is_short`, scripts check that while they run."""
+        unchecked = (args for args in self.commands if not (is_short and range_scripts.is_script(args)))
+        return any("denyoom" in COMMANDS[args[0]].flags for args in unchecked)
 
     @property
     def can_share(self) -> bool:
@@ -223,6 +224,8 @@ class Setting(NamedTuple):
     keyspace: str = ""
     # The cached scripts that the calls name, with their sources.
     scripts: tuple[tuple[bytes, bytes], ...] = ()
+    # Whether the cluster has recorded a shortage of disk space.
+    is_short: bool = False
 
 
 @cache
@@ -267,6 +270,8 @@ class _Store(KeyValueStore):
         self.place, self._keyspace = (0, 0), setting.keyspace
         for name, source in setting.scripts:
             self.system_space.put(SCRIPT_PREFIX + name, source)
+        if setting.is_short:
+            self.system_space.put(SHORTAGE_KEY, b"1")
         self.pages = self.range_pages = RangePages(self, snapshot, setting.prefix, b"%d %d" % (setting.seed, read.at))
         self.probe = Probe(self, snapshot) if is_probing else None
         space, self._read_at = self.spaces[0], read.at

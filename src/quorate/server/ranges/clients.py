@@ -428,7 +428,15 @@ class Clients:
         ahead_ms = now_ms - clock.wall() // 1_000
         ahead_ms = ahead_ms if ahead_ms > log_time.STEP_MS_MIN else 0
         setting = range_calls.Setting(
-            self._prefix, seed, now_ms, ahead_ms, self._format, self._shared.page_limits, self._name, scripts
+            self._prefix,
+            seed,
+            now_ms,
+            ahead_ms,
+            self._format,
+            self._shared.page_limits,
+            self._name,
+            scripts,
+            self._is_short,
         )
 
         paused_at = self._shared.now()
@@ -452,9 +460,19 @@ class Clients:
         _check_rows(writes, range_calls.ROW_BYTES_MAX - self._missing_bytes - KEY_BYTES_MAX)
         return replies, writes
 
+    @property
+    def _is_short(self) -> bool:
+        context = self._shared.context
+        return context.space.is_any_short and context.cluster.query([b"EXISTS", store_limits.SHORTAGE_KEY]) == 1
+
+    def is_cleanup(self, calls: Sequence[range_calls.Call]) -> bool:
+        """Return whether calls may use the reserve of full disks, because they only rewrite what they keep."""
+        is_short = self._is_short
+        return not any(call.needs_space(is_short=is_short) for call in calls)
+
     async def _maybe_commit(self, commit: Commit, calls: Sequence[range_calls.Call]) -> int:
         """Return the commit time, or 0 after a conflict."""
-        is_cleanup = not any(call.needs_space for call in calls)
+        is_cleanup = self.is_cleanup(calls)
         outcome = await self.indexer.commit(commit, partial(self.gateway.commit, is_cleanup=is_cleanup))
         if outcome.kind == "forgotten":
             raise TimedOut("the outcome of the request is no longer known; it may have been executed")

@@ -157,7 +157,7 @@ class JointCommit:
         except Conflict:  # it has found no strict snapshot
             return None
         part.commit = Commit(NO_ID, since, compared, writes, part.commit.owner)
-        part.is_cleanup = not any(call.needs_space for call in calls)
+        part.is_cleanup = part.clients.is_cleanup(calls)
         return replies
 
     async def _prepare(self, unit: Unit) -> Vote:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.store.command import COMMANDS, Command, keys_of
 from quorate.store.commands.flush import sparing_services
 from quorate.store.commands.numbers import INT_MAX, INT_MIN
+from quorate.store.limits import SHORTAGE_KEY
 from quorate.store.lua.libraries import text
 from quorate.store.reply import (
     OK,
@@ -42,6 +43,7 @@ class Calls:
         self._store = space.store
         self._db = space.db
         self._is_readonly = is_readonly
+        self._has_written = False
 
     def run(self, values: tuple[Any, ...]) -> Reply:
         """Return the reply to the arguments of `redis.call`."""
@@ -75,6 +77,10 @@ class Calls:
             or any(place_of(key, limits.group_count) != limits.group_place for key in keys_of(spec, args))
         ):
             return ReplyError("ERR", "Script attempted to access a non local key; give all its keys the same {tag}")
+        if spec.is_write and not self._has_written:
+            if "denyoom" in spec.flags and self._store.system_space.peek(SHORTAGE_KEY) is not None:
+                return ReplyError("DISKFULL", "most nodes are short of disk space, so a script may not add data")
+            self._has_written = True
         if self._store.format >= 3:
             if name == b"RANDOMKEY":
                 self._store.spend(min(self._store.spaces[self._db].count, _RANDOM_KEY_COST))
