@@ -1,6 +1,6 @@
 """A state file of format 3 keeps opening: values of both kinds, a long key, and orphans that were not swept.
 
-`python -m tests.releases.test_state_file DIRECTORY` writes such a file, and packs it.
+`python -m tests.releases.test_state_file DIRECTORY` writes such a file, and packs it and the checksums of its pages.
 """
 
 import asyncio
@@ -17,12 +17,17 @@ from quorate.storage import Erasure, LMDBBase, inspect_lmdb, state_format
 from tests.releases.trees import HERE
 
 PACKED = HERE / "state-file-3.xz"
+PACKED_SUMS = HERE / "page-sums-1.xz"
 PAIRS = {b"a": b"", b"b": b"8 bytes.", b"c": b"c" * 96, b"d": b"d" * 97, b"e": b"e" * 9_000, b"L" * 600: b"long key"}
 ERASED = {b"x%d" % number: b"x" * 200 for number in range(5)}
 
 
 @pytest.mark.real
-def test_it_is_read_changed_and_swept(tmp_path):
+@pytest.mark.parametrize("has_sums", [False, True])
+def test_it_is_read_changed_and_swept(tmp_path, monkeypatch, has_sums):
+    if has_sums:
+        (tmp_path / "data.sums").write_bytes(lzma.decompress(PACKED_SUMS.read_bytes()))
+        monkeypatch.delattr("quorate.storage.lmdbfile.check_structure")  # they are used, not computed again
     (tmp_path / "data.mdb").write_bytes(lzma.decompress(PACKED.read_bytes()))
     assert (state_format(tmp_path), inspect_lmdb(tmp_path)) == (3, None)
     with closing(LMDBBase(tmp_path, ThreadPoolExecutor(1))) as base:
@@ -39,3 +44,4 @@ if __name__ == "__main__":
         asyncio.run(base.checkpoint(PAIRS | ERASED, b"first"))
         asyncio.run(base.checkpoint({}, b"second", [Erasure(b"x", None)]))
     PACKED.write_bytes(lzma.compress(Path(sys.argv[1], "data.mdb").read_bytes()))
+    PACKED_SUMS.write_bytes(lzma.compress(Path(sys.argv[1], "data.sums").read_bytes()))

@@ -77,6 +77,8 @@ class Source:
     async def on_any(self, work: Callable[[Address], Awaitable[T]]) -> T:
         """Return the result of the first node that completes some work. Wait for an election if necessary."""
         clock, deadline = self.executor.env.clock, 0
+        # A node stops after it has found damage, so later attempts no longer tell the cause.
+        damage: list[OperationError] = []
         while True:
             failures: list[OperationError] = []
             for at in list(self.addresses):
@@ -87,8 +89,9 @@ class Source:
                     self.addresses.append(self.addresses.pop(0))
             deadline = deadline or clock.now() + _RETRY_FOR
             refusals = [cause for cause in failures if not isinstance(cause, Unreachable)]
+            damage += [cause for cause in failures if isinstance(cause.__cause__, StorageError)]
             if refusals or clock.now() > deadline:
-                raise (refusals or failures)[0]
+                raise (refusals or damage or failures)[0]
             await asyncio.sleep(0.5)
 
     async def describe(self) -> exports.Description:
