@@ -189,15 +189,19 @@ class Campaign(Bed):
 
     def claim(self, sql):
         """Insert a new row, or ask about the latest one and roll back. What any answer shows must be committed."""
-        how = self.rng.choice(["insert"] * 4 + list(QUESTIONS))
         with contextlib.suppress(sqlite3.OperationalError):
             sql.execute("BEGIN IMMEDIATE")
-            if how == "insert":
+            if self.rng.random() < 0.5:
                 self.claim_count += 1
                 sql.execute("INSERT INTO claims VALUES (?)", [self.claim_count])
                 sql.commit()
-            elif QUESTIONS[how](sql, number := self.claim_count):
-                self.shown_claims[number] = how
+                return
+            sql.execute("SAVEPOINT question")
+            for how in self.rng.sample(list(QUESTIONS), len(QUESTIONS)):
+                with contextlib.suppress(quorate.sql.SerializationFailure):
+                    if QUESTIONS[how](sql, number := self.claim_count):
+                        self.shown_claims[number] = how
+                sql.execute("ROLLBACK TO question")
         sql.rollback()
 
     def transact(self, sql):
