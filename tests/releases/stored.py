@@ -25,6 +25,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +40,9 @@ QUORATE = (sys.executable, "-m", "quorate")
 PHASES = ("checkpoint", "log")
 SIZES = (3, 20_000)
 EXPIRY_MS = 4_102_444_800_000
+# How far this clock is behind the day when all data had been written; normally 0. A store takes that for a clock that
+# was set back: keys and jobs keep their remaining time, so their dates become earlier by up to this much.
+BEHIND_S = max(0.0, datetime(2026, 12, 28, tzinfo=UTC).timestamp() - time.time())
 LONG = "36500d"
 PASSWORD = "only-for-this-test"
 SCRIPT = "return redis.call('GET', KEYS[1]) .. ' %s'"
@@ -511,7 +515,7 @@ class Verifier:
     def count(self, name: str, checks: Iterable[tuple[str, object, object]]) -> None:
         with self.attempt(name), deadline(80):
             for what, found, expected in checks:
-                if found == expected:
+                if found == expected or (expected == EXPIRY_MS and 0 <= EXPIRY_MS - found <= 1000 * BEHIND_S):
                     self.passed += 1
                 else:
                     self.fail(f"{name}, {what}: {difference(repr(found), repr(expected))}")

@@ -6,6 +6,7 @@ import errno
 import io
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -26,7 +27,7 @@ from quorate.server import Config
 from quorate.storage import LMDBBase
 from tests.releases import first_data
 from tests.releases.first_data import EMBEDDED_KEYSPACES, dump, free_ports, require_leaderless, start, until
-from tests.releases.stored import toml
+from tests.releases.stored import BEHIND_S, toml
 from tests.releases.trees import FIRST, HERE, environment_of, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -38,8 +39,13 @@ def root(tmp_path):
     return tmp_path / "stored-cf03c0e"
 
 
+def comparable(keys):
+    """Leave out the dates of expiry if this clock is behind the data, because they move then."""
+    return {key: re.sub(r"\], \d{13},", "], expires,", text) for key, text in keys.items()} if BEHIND_S else keys
+
+
 def expected(root, name):
-    return json.loads((root / f"{name}.json").read_text())
+    return comparable(json.loads((root / f"{name}.json").read_text()))
 
 
 def write_config(path, settings):
@@ -61,7 +67,7 @@ def test_an_embedded_store_opens_whole_and_has_the_commands_of_today(root):
     async def main():
         for _ in range(2):
             async with quorate.open(root / "embedded", keyspaces=EMBEDDED_KEYSPACES) as db:
-                assert dump(db) == expected(root, "embedded")
+                assert comparable(dump(db)) == expected(root, "embedded")
                 assert db.node.formats.current == quorate.kernel.FORMAT
                 assert await db.get("r:log") == b"in order"
                 for phase in ("checkpoint", "log"):
@@ -96,7 +102,7 @@ def test_a_killed_cluster_agrees_on_its_old_log(root, first, result):
             await until(lambda: nodes[first].node.links.is_up(3 - first))
             await nodes[first].node.members.add(4, f"127.0.0.1:{ports[3]}", "127.0.0.1:1")
             await is_upgraded(*nodes.values())
-            assert [dump(member) for member in nodes.values()] == [expected(root, result)] * 4
+            assert [comparable(dump(member)) for member in nodes.values()] == [expected(root, result)] * 4
             assert [one.snapshots.received_count for one in nodes[3].node.replicas.values()] == [1, 0]
             for phase in ("first", "second", "third", "after-2"):
                 await require_leaderless(nodes[3], phase)
@@ -122,7 +128,7 @@ def test_a_snapshot_of_the_first_release_or_of_its_directory_is_restored(root, r
     async def main():
         async with Member(await serve_real(load_config(config))) as db:
             assert await db.get("r:checkpoint") == b"in order"
-            assert dump(db) == expected(root, result)
+            assert comparable(dump(db)) == expected(root, result)
             await require_leaderless(db, "log" if result == "embedded" else "checkpoint")
 
     console, before = Console(file=io.StringIO()), files_of(root / "embedded")

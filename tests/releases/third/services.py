@@ -11,7 +11,7 @@ import quorate.sql
 import quorate.sync
 from quorate.services import Actor, Drop, Limit
 from quorate.services import workflows as flows
-from tests.releases.stored import LONG, PHASES, Checks, Site, wait_until
+from tests.releases.stored import BEHIND_S, LONG, PHASES, Checks, Site, wait_until
 from tests.releases.third.common import PARCEL, TEXT, WAIT_S, Paid, Parcel, error_of, open_sql, pattern
 
 
@@ -121,7 +121,8 @@ def check_jobs(site: Site) -> Checks:
     yield "out of attempts", (dead["failed"][0], TEXT in dead["failed"][1]), (2, True)
     yield "result of a dead letter", error_of(queue.result, notes["failed"]), "JobFailed"
     yield "key of a job", queue.put("again", key="parcel"), notes["parcel"]
-    yield "delayed job", queue.job(notes["delayed"]).due_at, datetime.fromisoformat(notes["due"])
+    early = datetime.fromisoformat(notes["due"]) - queue.job(notes["delayed"]).due_at
+    yield f"delayed job, {early} early", 0 <= early.total_seconds() <= BEHIND_S, True
     yield "joint commit", site.db.get(f"shop:{p}:joint"), b"1"
     yield "retry, run now", (queue.retry(notes["dropped"]), queue.run_now(notes["delayed"])), (True, True)
     payloads: list[object] = []
@@ -184,7 +185,7 @@ def check_schedules(site: Site) -> Checks:
 
     wait_until(lambda: ticks)
     schedule.stop()
-    yield "the first missed tick runs", abs(ticks[0] - site.notes["stopped"]) <= 4, True
+    yield "the first missed tick runs", abs(ticks[0] - site.notes["stopped"]) <= 4 + BEHIND_S, True
     counts = site.db.queue(f"schedule.{site.phase}-yearly").counts()
     yield "yearly", (counts.ready + counts.delayed, site.db.unschedule(f"{site.phase}-yearly")), (1, True)
 
