@@ -73,6 +73,9 @@ class Piece:
     def outcome(self) -> str:
         return next((result.outcome for result in reversed(self.results()) if not result.test), "waiting")
 
+    def skipped_count(self) -> int:
+        return sum(test.outcome == "skipped" for test in self.tests())
+
     def execute(self, *arguments: str) -> int:
         """Run a Python module with its output in the log, and return its exit status."""
         command = [sys.executable, "-u", "-m", *arguments]
@@ -175,6 +178,7 @@ def describe(name: str, piece: Piece) -> str:
     outcome, tests, results = piece.outcome(), piece.tests(), piece.results()
     if not results:
         return f"{outcome:8}{name}"
+    outcome = "partial" if outcome == "passed" and piece.skipped_count() else outcome
     commits = ", ".join(dict.fromkeys(result.commit for result in tests or results[-1:]))
     counts = "".join(f"{count} {kind}, " for kind, count in Counter(test.outcome for test in tests).items())
     seconds = sum(result.seconds for result in tests or results)
@@ -186,7 +190,7 @@ def summarize(pieces: dict[str, Piece]) -> int:
     print("", *(describe(name, piece) for name, piece in pieces.items()), sep="\n")
     counts = Counter(piece.outcome() for piece in pieces.values())
     left_count = counts["waiting"] + counts["begun"]
-    if skipped_count := sum(test.outcome == "skipped" for piece in pieces.values() for test in piece.tests()):
+    if skipped_count := sum(piece.skipped_count() for piece in pieces.values()):
         print(f"{skipped_count} tests were left out; the logs of their pieces say what they need.")
     print(f"Pieces: {counts['passed']} passed, {counts['failed']} failed, {left_count} remaining.")
     return 1 if counts["failed"] else 3 if left_count else 0
@@ -201,7 +205,7 @@ def run(pieces: dict[str, Piece], *, hours: float, deadline: float, is_fresh: bo
             shutil.rmtree(piece.directory)
     # Failed pieces come last, or runs with a time limit might never get past them.
     for name, piece in sorted(pieces.items(), key=lambda item: item[1].outcome() == "failed"):
-        if piece.outcome() != "passed" and time.monotonic() < deadline:
+        if (piece.outcome() != "passed" or piece.skipped_count()) and time.monotonic() < deadline:
             print(f"{name} ... ", end="", flush=True)
             if name == CAMPAIGN:
                 run_campaign(piece, hours, deadline)

@@ -50,7 +50,7 @@ def test_a_run_continues_after_an_interruption_a_crash_and_a_failure(soak):
     assert (status, ran) == (1, "")
     assert "failed  tests/test_abc.py: 2 passed, 1 failed" in output
     status, ran, output = soak(d="pytest.skip()")
-    assert (status, ran, "1 tests were left out" in output) == (0, "bd", True)
+    assert (status, ran, "partial tests/test_d.py: 1 skipped" in output) == (0, "bd", True)
     status, ran, output = soak("--only=tests/test_d")
     assert (status, ran, "a new run begins" in output) == (0, "d", True)
 

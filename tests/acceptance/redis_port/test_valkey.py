@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from quorate.lab.processes.programs import NotInstalled, program
+from quorate.runtime import free_address
 from tests.acceptance.redis_port.counts import parts
 from tests.acceptance.suites import check_results, known_failures, unpacked
 
@@ -51,7 +52,8 @@ def download(directory: Path) -> Path:
 @pytest.mark.parametrize(("part", "passed_count"), parts("Valkey"))
 def test_only_known_tests_of_valkey_fail(part: str, passed_count: int, port: str, tmp_path: Path) -> None:
     command = [program("tclsh", package="tcl"), "tests/test_helper.tcl", "--single", f"unit/{part}", "--tags", TAGS]
-    command += f"--host 127.0.0.1 --port {port} --baseport {10_000 + int(port) % 10_000} --timeout 60".split()
+    # The suite listens 32 ports below its base. Some of its tests make thousands of writes, each with a sync of the disk.
+    command += f"--host 127.0.0.1 --port {port} --baseport {free_address().port + 32} --timeout 300".split()
     command += ["--durable", "--ignore-encoding", "--ignore-digest"]
     for name in known_failures(HERE / "valkey_not_run.txt"):
         command += ["--skiptest", "/^" + ".*".join(map(re.escape, name.split("*"))) + "$"]
@@ -61,7 +63,7 @@ def test_only_known_tests_of_valkey_fail(part: str, passed_count: int, port: str
         source = tmp_path / f"tests/unit/{part}.tcl"
         source.write_bytes(re.sub(pattern, replacement, source.read_bytes()))
     done = subprocess.run(
-        command, cwd=tmp_path, env={**os.environ, "TERM": "dumb"}, capture_output=True, timeout=280, check=False
+        command, cwd=tmp_path, env={**os.environ, "TERM": "dumb"}, capture_output=True, timeout=580, check=False
     )
     output = (done.stdout + done.stderr).decode(errors="replace")
     print(output)
