@@ -50,6 +50,8 @@ def test_a_crash_at_any_sync_leaves_the_old_or_the_new_state(tmp_path, monkeypat
                 base._shrink()
     if is_final and not compacts:
         monkeypatch.delattr(lmdbfile, "check_structure")  # a restart does not read the whole file
+        with marks.expect("lmdb: an unsealed commit was undone"), opened(shutil.copytree(images[0], tmp_path / "x")):
+            pass
     for image in images:
         assert inspect_lmdb(image) is None
         with opened(image) as base:
