@@ -351,3 +351,19 @@ def test_a_follower_that_is_killed_before_it_copies_again_leaves_no_key_without_
         assert found == [-2, -2, now_ms + 500_000, -1]
 
     simulate(1, main)
+
+
+def test_keys_in_ranges_are_deleted_although_one_command_may_not_read_them_all(monkeypatch):
+    """A follower deletes a hundred keys at once before it copies them again."""
+
+    async def main(_nodes, db, cluster, _report):
+        keys = [b"s:%d" % number for number in range(5)]
+        for key in keys:
+            await db.put(key, bytes(400))
+        with pytest.raises(TooLarge):
+            await db.execute("DEL", *keys)
+        await cluster.delete(Name(0, key) for key in keys)
+        assert await db.execute("EXISTS", *keys) == 0
+
+    monkeypatch.setattr("quorate.server.ranges.gateway.READ_BYTES_MAX", 1_000)
+    simulate(1, main)

@@ -133,7 +133,13 @@ class Ordered(Keyspace):
 
     async def delete(self, keys: list[bytes]) -> None:
         """Delete keys."""
-        await self.executor.write([b"DEL", *keys])
+        try:
+            await self.executor.write([b"DEL", *keys])
+        except TooLarge:  # ranges read the values first
+            if len(keys) == 1:
+                raise
+            await self.delete(keys[: len(keys) // 2])
+            await self.delete(keys[len(keys) // 2 :])
 
 
 class NamedRanges(Keyspace):
