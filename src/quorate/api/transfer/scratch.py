@@ -96,4 +96,7 @@ class Sorter(_Scratch):
 
     def sorted(self) -> Iterator[bytes]:
         """Return the byte strings by rank. The call itself does most of the work."""
-        return (data for (data,) in self._db.execute("SELECT data FROM rows ORDER BY rank, rowid"))
+        # SQLite holds one row of each sorted run in memory, so large strings stay out of the sort.
+        rows = self._db.execute("SELECT rowid, CASE WHEN length(data) < 4096 THEN data END FROM rows ORDER BY rank, 1")
+        query = "SELECT data FROM rows WHERE rowid = ?"
+        return (self._db.execute(query, [row]).fetchone()[0] if data is None else data for row, data in rows)
