@@ -153,7 +153,8 @@ def test_random_programs_return_what_lua_returns(driven, seed):
     for _ in range(10):
         program = f"local a, b, c, t, fs = 1, 2, 3, {{}}, {{}} {block(rng, 2)} {block(rng, 1)} "
         program += "for i, f in ipairs(fs) do fs[i] = f() end return a, b, c, t.x, t.y, fs, unpack(t)"
-        program = program.replace(" 0 ", " 6 ").replace("* 0", "* 6")  # Lua has one constant for 0 and -0
+        # Lua has one constant for 0 and -0.
+        program = program.replace(" 0 ", " 6 ").replace("* 0", "* 6").replace("0 *", "6 *")
         ours, theirs = results(driven, program)
         assert ours == theirs, program
 
