@@ -301,3 +301,8 @@ def test_what_needs_no_search_needs_no_budget():
     assert finding.budget_spent == 0
     stale = Operation(process=2, f="read", result=1, call=200, done=201)
     assert check([*rows, stale], "register", budget=10).verdict == "invalid"
+
+
+@pytest.mark.parametrize(("name", "seed"), [("counter", 14939), ("register", 11644), ("mutex", 11147)])
+def test_an_operation_that_fails_later_explains_nothing_in_a_witness(name, seed):
+    assert compare(name, seed, 1) == 1

@@ -177,11 +177,14 @@ def _invalid(model: Model, failed: _Failed, groups: Mapping[Hashable, Sequence[O
 
 
 def _until(operations: Iterable[Operation], place: int) -> list[Operation]:
-    """Return the operations called up to a place in the history. Those that completed later are still open."""
+    """Return the operations called up to a place in the history. Those that completed later are still open.
+
+    One that failed later is left out: it had no effect, and as an open one it could explain a wrong result.
+    """
     return [
         o if o.done <= place else msgspec.structs.replace(o, done=NEVER, outcome="info", result=None)
         for o in operations
-        if o.call <= place
+        if o.done <= place or (o.call <= place and o.outcome != "fail")
     ]
 
 
