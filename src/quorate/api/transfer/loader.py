@@ -124,10 +124,11 @@ class Loader:
             return
         with ExitStack() as stack:
             steps, staging = await steps_in_order(first, pieces, stack), Staging(self._cluster, keyspace, first)
-            if refusal := await staging.build(steps, on_progress):
+            if not (refusal := await staging.build(steps, on_progress)):
+                is_written, refusal = await staging.publish(replaces=self._replaces)
+                self.written_count += is_written
+            if refusal:
                 self._report.fail(name, refusal)
-            else:
-                self.written_count += await staging.publish(replaces=self._replaces)
             await staging.delete()
 
 

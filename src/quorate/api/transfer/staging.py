@@ -66,12 +66,14 @@ class Staging:
             on_progress(number)
         return ""
 
-    async def publish(self, *, replaces: bool) -> bool:
-        """Rename the finished copy; return whether the key was written."""
+    async def publish(self, *, replaces: bool) -> tuple[bool, str]:
+        """Rename the finished copy; return whether the key was written, and the reason if the copy was gone."""
         expiry = [b"PEXPIREAT", self._name, b"%d" % self._expires_ms] if self._expires_ms else [b"PERSIST", self._name]
         # If the key has expired meanwhile, there is nothing to rename. The comparison finds every other failure.
-        _, reply = await self._keyspace.run([expiry, [b"RENAME" if replaces else b"RENAMENX", self._name, self._key]])
-        return reply in (1, b"OK")
+        rename = [b"RENAME" if replaces else b"RENAMENX", self._name, self._key]
+        was_set, reply = await self._keyspace.run([expiry, rename])
+        is_lost = "no such key" in str(reply) and not (self._expires_ms and was_set)
+        return reply in (1, b"OK"), _LOST if is_lost else ""
 
     async def delete(self) -> None:
         """Remove the copy if it is still there."""
