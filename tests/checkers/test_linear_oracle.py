@@ -306,3 +306,7 @@ def test_what_needs_no_search_needs_no_budget():
 @pytest.mark.parametrize(("name", "seed"), [("counter", 14939), ("register", 11644), ("mutex", 11147)])
 def test_an_operation_that_fails_later_explains_nothing_in_a_witness(name, seed):
     assert compare(name, seed, 1) == 1
+
+
+def test_a_witness_includes_the_result_of_a_dequeue_that_could_explain_it():
+    assert compare_distinct("fifo-queue", 10199, 1) == 1

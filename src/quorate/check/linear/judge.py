@@ -203,6 +203,9 @@ def _first_answer(
     answers = sorted((o for o in group if o.outcome == "ok"), key=lambda o: o.done)
     places = {o.done: place for place, o in enumerate(answers)}
     low, high = 0, max(places[o.done] for o in witness if o.outcome == "ok")
+    # An operation outside the witness may explain it while it is open: a dequeue may still take any element.
+    if run_search(_judge_partition(model, _until(group, answers[high].done)), step_count_max)[0] == []:
+        low, high = high, len(answers) - 1
     # The engines know the results of running operations, so they may stop slightly too early. Usually they are exact.
     outcome, _ = run_search(race(problem := Problem(model, witness)), step_count_max)
     likely = high if outcome is None or outcome.blame is None else places[problem.operations[outcome.blame].done]
