@@ -316,6 +316,12 @@ class SimDisk:
         self._write_back()
         return name
 
+    def install(self, files: dict[str, bytes]) -> None:
+        """Add files as if they had always been there, and make all writes durable."""
+        for name, data in files.items():
+            self._put(self.open(name, create=True), 0, data)
+        self._write_back()
+
     def _write_back(self) -> None:
         self._durable_names, self._journal = dict(self._names), []
         for inode in self._names.values():

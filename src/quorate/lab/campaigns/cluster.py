@@ -25,7 +25,7 @@ from quorate.server import (
 )
 from quorate.services import Client
 from quorate.sim import Host, World
-from quorate.storage import DiskBase, WriteAheadLog
+from quorate.storage import DiskBase, MemoryDisk, WriteAheadLog
 
 PEER_PORT = 7100
 REDIS_PORT = 6379
@@ -142,9 +142,11 @@ class SimCluster:
     async def _prefound(self, env: Env, config: Config) -> None:
         directories = {host.node: host.number for host in self.hosts[: self._founder_count]}
         if not config.join and FOUNDING_FILE not in env.disk.names():
-            own = directories[env.node]
-            await (await WriteAheadLog.open(env.disk, node=env.node, cluster=config.cluster, directory=own)).close()
-            write_founding(env.disk, own, Origin(directories[NodeId(1)], directories))
+            # In memory, which takes no simulated time: programs connect as soon as they have started the cluster.
+            own, files = directories[env.node], MemoryDisk()
+            await WriteAheadLog.open(files, node=env.node, cluster=config.cluster, directory=own)
+            write_founding(files, own, Origin(directories[NodeId(1)], directories))
+            self.host_of(env.node).disk.install({name: files.bytes_of(name) for name in files.names()})
         self.prefounded.remove(env.node)
 
     def _gone(self, node: NodeId, cause: QuorateError) -> None:
