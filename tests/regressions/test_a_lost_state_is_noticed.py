@@ -27,6 +27,7 @@ def test_a_node_does_not_start_with_a_log_that_begins_after_its_state() -> None:
         third.boot()
         disk = make_env(third.incarnation).disk
         disk.remove("state/group-1")
+        disk.remove("has-state/group-1")  # so that only the log shows the loss
         disk.sync_names()
         third.crash()
         with pytest.raises(

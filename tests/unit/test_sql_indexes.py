@@ -60,7 +60,7 @@ def small_limits(auto, monkeypatch):
     """Allow transactions of exactly the rows of the table."""
     for module in (work, transaction):
         monkeypatch.setattr(module, "KEY_COUNT_MAX", 40)
-    monkeypatch.setattr(commits, "_PART_KEY_COUNT", 39)
+    monkeypatch.setattr(commits, "_PART_KEY_COUNT", 38)  # a step also deletes its part and a marker
     monkeypatch.setattr(commits, "_PATIENCE_S", 0)
 
 
