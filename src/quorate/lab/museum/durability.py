@@ -84,7 +84,7 @@ stored. The next power cut shows that they were not.""",
     source="PostgreSQL 'fsyncgate' 2018; Rebello et al. 2020",
     layer="storage",
     caught_by=("divergence", "invariant", "not linearizable", "node stopped"),
-    first_seed=18,
+    first_seed=3,
     level="loop",
     conditions=BLACKOUTS | {"sync_error": 0.03},
     seeds_max=60,
@@ -124,7 +124,7 @@ A block torn by a power cut is replayed as it is: holes, zeros, half an entry.""
         source="Alagappan et al. 2018, protocol-aware recovery",
         layer="storage",
         caught_by=("divergence", "invariant", "not linearizable", "node stopped", "exception"),
-        first_seed=27,
+        first_seed=7,
         level="loop",
         plants=((content_of, _unchecked),),
         conditions=BLACKOUTS
@@ -240,7 +240,7 @@ The node votes without entries that it has acknowledged, and the new leader remo
     caught_by=("lost write", "invariant"),
     level="loop",
     conditions=DISK_FAULTS,
-    first_seed=13,
+    first_seed=3,
 )
 class NoExtent(ExtentFile):
     """Records nothing."""
