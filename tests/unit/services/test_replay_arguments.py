@@ -87,6 +87,8 @@ def advance(main, history=None, count=99):
         LOOP,
         "await act(value={'key': [Pricer(items())]})",
         "item = items(); await act(lambda: item)",
+        "await act(dict.fromkeys(items()))",
+        "item = items(); await step(name='nested')(lambda: item)()",
         "await child(items())",
         "await send_signal('other', 'id', 'name', items())",
         "await parallel(act, items(), concurrency=1)",
@@ -125,6 +127,8 @@ def test_a_deployment_cannot_reorder_the_recorded_part_of_a_loop(items, pauses, 
     ("old", "new", "pauses"),
     [
         ("uuid.uuid4().hex", "uuid.uuid4().hex", True),
+        ("name()", "name()", True),
+        ("NAME + '!'", "NAME + '!'", True),
         ("list(os.environ['ITEMS'])", "list(os.environ['ITEMS'])", True),
         ("os.environ['ITEMS']", "os.environ['ITEMS']", False),
         ("(640, 480)", "(480, 640)", False),
@@ -134,7 +138,8 @@ def test_a_setting_is_deployed_but_a_constant_of_one_process_is_not(old, new, pa
     history = None
     for expression, items in ((old, "ab"), (new, "ba")):
         monkeypatch.setenv("ITEMS", items)
-        (path := tmp_path / items).write_text(source := f"import uuid\nVALUE = {expression}\n")
+        source = f"import uuid\ndef name(): return uuid.uuid4().hex\nNAME = name()\nVALUE = {expression}\n"
+        (path := tmp_path / items).write_text(source)
         main = load("await act(VALUE)", "class Plan", f"__file__ = {str(path)!r}\n{source}class Plan")
         history, defect = advance(main, history)
     assert (defect is not None) == pauses
@@ -147,7 +152,7 @@ def test_a_history_of_an_earlier_release_continues():
 
 def test_a_stored_fingerprint_keeps_its_meaning():
     """If this digest changes, raise `code_digests._VERSION`; otherwise an upgrade would pause stored runs."""
-    assert b':ed03f7dcbc6938e5"' in advance(load(EVERYTHING))[0]
+    assert b':379ee60b4d10839a"' in advance(load(EVERYTHING))[0]
 
 
 DIGESTS = f"""
@@ -166,7 +171,7 @@ class Node:
 for n in (5, 6):
     names, ring = set("abcdef"[:n]), set()
     ring |= {{Node(name, ring) for name in names}}
-    for value in (names, dict.fromkeys(names), ring, Traced(names), Box(names), Row(names), Model(size=n), n / 7,
+    for value in (names, dict.fromkeys(sorted(names)), ring, Traced(names), Box(names), Row(names), Model(size=n), n / 7,
                   collections.deque([names]), uuid.UUID(int=n), decimal.Decimal(n), pathlib.Path(str(n)), n << 20000,
                   datetime.datetime(2026, 1, n, tzinfo=datetime.UTC), numpy.arange(n), ValueError(n), bytearray(n),
                   [n, object(), act, logging.getLogger("a"), float("nan")]):

@@ -1,4 +1,4 @@
-"""A digest of the arguments of a call. Equal values have the same one in every process, whatever its hash seed.
+"""A digest of the arguments of a call. Equal values have the same one in every process, if dicts keep their order.
 
 A step takes any object that can be copied, so JSON does not do. Neither does pickle, which depends on the order of sets
 and on which objects are shared.
@@ -10,7 +10,6 @@ import enum
 import functools
 import hashlib
 import types
-from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import UTC, datetime
@@ -81,8 +80,8 @@ def _split(value: Any, *, is_copy: bool) -> tuple[str, Iterable[object]]:
     cls: Any = type(value)
     if isinstance(value, list | tuple):
         return cls.__name__, value
-    if isinstance(value, Mapping):
-        return "ordered" if isinstance(value, OrderedDict) else "{}", list(value.items())
+    if isinstance(value, Mapping):  # its order counts, because a step may return one result for each of its items
+        return "mapping", list(value.items())
     if isinstance(value, AbstractSet):
         return "{}", list(value)
     if isinstance(value, types.FunctionType):
@@ -126,7 +125,7 @@ def _copied_state(value: object) -> list[object]:
     for part in [reduced] if isinstance(reduced, str) else reduced[1:]:
         if isinstance(part, dict):
             cached = {name for name in part if isinstance(getattr(cls, str(name), None), functools.cached_property)}
-            parts.append({name: one for name, one in part.items() if name not in cached})
+            parts.append({name: part[name] for name in sorted(part, key=str) if name not in cached})
         else:
             parts.append(list(part) if isinstance(part, Iterator) else part)
     return parts

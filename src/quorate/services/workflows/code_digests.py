@@ -77,11 +77,25 @@ def _global(variables: dict[str, Any], name: str) -> object:
     is_data = scalar_text(value) is not None or type(value) in (list, tuple, dict)
     if not is_data or not (expression := _assignments_in(variables.get("__file__") or "").get(name)):
         return value
-    calls = {ast.unparse(node) for node in ast.walk(expression) if isinstance(node, ast.Call)}
-    is_volatile = calls & {"time()", "time.time()"} or any(
-        _VOLATILE & {*call.split("(")[0].split(".")} for call in calls
-    )
-    return {ast.dump(expression): None if is_volatile else value}
+    return {ast.dump(expression): None if _is_volatile(variables, name, set()) else value}
+
+
+def _is_volatile(variables: dict[str, Any], name: str, seen: set[str]) -> bool:
+    """Return whether a constant or function of a module uses a clock or a random source, also through others of it."""
+    if name in seen:
+        return False
+    seen.add(name)
+    if isinstance(value := variables.get(name), types.FunctionType) and value.__globals__ is variables:
+        used = called = {one for code in _codes(value.__code__) for one in code.co_names}
+    elif expression := _assignments_in(variables.get("__file__") or "").get(name):
+        calls = {ast.unparse(node) for node in ast.walk(expression) if isinstance(node, ast.Call)}
+        if calls & {"time()", "time.time()"}:
+            return True
+        called = {word for call in calls for word in call.split("(")[0].split(".")}
+        used = {node.id for node in ast.walk(expression) if isinstance(node, ast.Name)}
+    else:
+        return False
+    return bool(_VOLATILE & called) or any(_is_volatile(variables, one, seen) for one in used)
 
 
 class _Reach:

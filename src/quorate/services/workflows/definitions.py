@@ -33,7 +33,16 @@ from quorate.services.workflows.code_digests import code_digest
 from quorate.services.workflows.history import Event, Paused, to_data
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.observers import Observer, check_observers
-from quorate.services.workflows.operations import Branch, Call, Continued, Operation, Wait, current, is_replaying
+from quorate.services.workflows.operations import (
+    Branch,
+    Call,
+    Continued,
+    Operation,
+    Wait,
+    _current,
+    current,
+    is_replaying,
+)
 from quorate.services.workflows.records import HEARTBEAT_S_MAX, check_workflow_name
 
 P = ParamSpec("P")
@@ -139,6 +148,8 @@ class Step(_Definition, Generic[P, T]):
         self.timeout_s = to_seconds(timeout, "timeout", least=0.001)
         self.heartbeat_s = None if heartbeat is None else to_seconds(heartbeat, "heartbeat", least=0.001)
         self.undo: Step[..., Any] | None = undo if undo is None or isinstance(undo, Step) else Step(undo)
+        # The variables of a workflow that a step inside it uses are arguments too.
+        self._is_nested = _current.get() is not None
 
     def __call__(self, /, *args: P.args, **options: P.kwargs) -> Operation[T]:
         """Start the step. `await` returns its result, or raises Failed after the last attempt."""
@@ -147,7 +158,9 @@ class Step(_Definition, Generic[P, T]):
             self.undo._check_arguments(*args, **options)
             current().require(self.undo._check_result_type)
         current().require(self._check_result_type)
-        return current().start(Call(self, arguments.copied(args, options)), digest_of(*args, options))
+        captured = [self.function] if self._is_nested else []
+        digest = digest_of(*captured, *args, sorted(options.items()))
+        return current().start(Call(self, arguments.copied(args, options)), digest)
 
 
 class _StepDecorator(Protocol):
@@ -216,7 +229,9 @@ class Workflow(_Definition, Generic[T, P]):
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Operation[T]:
         """Start the workflow as a child of the calling one. It is a run with its own history and undo steps."""
         current().require(self._check_result_type)
-        return current().start(Child(self), digest_of(*args, kwargs), data=self._encode_in_run(args, kwargs))
+        return current().start(
+            Child(self), digest_of(*args, sorted(kwargs.items())), data=self._encode_in_run(args, kwargs)
+        )
 
     def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> "BoundWorkflow[T]":
         """Return the workflow with its arguments, for `db.start`. They cannot clash with options such as `id`."""
