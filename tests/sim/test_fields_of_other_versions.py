@@ -89,6 +89,16 @@ def test_an_element_does_not_get_those_of_a_similar_one_that_is_removed(db):
     assert db.get("k") == b'[{"name":"jam","count":1}]'
 
 
+def test_an_equal_number_does_not_make_another_object_the_heir(db):
+    db.put("k", stored := [TEA, {"name": "jam", "count": 2, "gift": False}])
+    _tea, jam = db.get("k", list[Item])
+    with pytest.raises(quorate.UsageError, match=r"\['gift'\] of another version"):
+        db.put("k", [Item("car", 1), jam])
+    assert db.get("k", list) == stored
+    db.put("k", [Item("jam", 1)])
+    assert db.get("k", list) == [{"name": "jam", "count": 1, "gift": False}]
+
+
 def test_a_struct_that_is_an_array_keeps_its_end(db):
     kind = msgspec.defstruct("Cart", list(FIELDS.items()), array_like=True, tag=True)
     db.put("k", ["Cart", 0, [TEA], "X"])

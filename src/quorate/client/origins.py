@@ -69,7 +69,8 @@ class Origins:
                 with contextlib.suppress(BadPayload):
                     unknown = _dropped(value_reader(kind)(key, old.data), old.data)
             with contextlib.suppress(NameError):  # a list of objects whose annotations cannot be evaluated
-                merged = (unknown or payloads.UnknownFields(None, written=b"", stored=b"")).add_to(value, data)
+                fields = unknown or payloads.UnknownFields(None, written=b"", stored=b"")
+                merged = fields.add_to(value, data, is_strict=True)
                 data = merged if merged == data or not _changes_known_fields(kind, data, merged) else data
         if old:
             self._note(key, _Origin(data, old.kinds))

@@ -77,8 +77,8 @@ class UnknownFields:
                 if step in others:
                     self._collect(part, holder[key], others[step], (*place, step))
 
-    def add_to(self, value: object, written: bytes) -> bytes:
-        """Return the JSON of the changed value with these fields."""
+    def add_to(self, value: object, written: bytes, *, is_strict: bool = False) -> bytes:
+        """Return the JSON of the changed value with these fields. If strict, raise UsageError for a doubtful heir."""
         top = [parse(written)]
         objects = list(_objects(value, top, 0, ()))
         owners = {id(owner.value): owner for owner in self._owners.values()}
@@ -88,6 +88,8 @@ class UnknownFields:
         for part, holder, key, place in objects:
             if owner := owners.get(id(part)) or _attached.get(part) or heirs.get(place):
                 names, tree = _unwrap(holder[key])
+                if is_strict and owner is heirs.get(place):
+                    _require_likeness(owner, _by_name(tree))
                 _extend(part, tree, owner.unknown)
                 if names := owner.names or names:
                     holder[key] = [MARK, "type", names, tree]
@@ -111,12 +113,28 @@ class UnknownFields:
                 if former in gone and type(value) is type((owner := gone[former]).value):
                     kept_count = sum(key in tree and tree[key] == part for key, part in owner.known.items())
                     if 2 * kept_count >= len(owner.known) or not any(isinstance(step, int) for step in place):
-                        matches.append(((kept_count, clues.count(former)), place, former))
+                        matches.append(((kept_count, _keeps_text(owner, tree), clues.count(former)), place, former))
         heirs: dict[_Place, _Owner] = {}
         for _, place, former in sorted(matches, key=lambda match: match[0], reverse=True):
             if place not in heirs and former in gone:
                 heirs[place] = gone.pop(former)
         return heirs
+
+
+def _keeps_text(owner: _Owner, tree: dict[str, Any]) -> bool:
+    """Return whether a new object has one of the texts of an old one, if that has any. Numbers agree by chance."""
+    kept = [tree.get(key) == part for key, part in owner.known.items() if isinstance(part, str) and part]
+    return any(kept) or not kept
+
+
+def _require_likeness(owner: _Owner, tree: dict[str, Any]) -> None:
+    kept_count = sum(key in tree and tree[key] == part for key, part in owner.known.items())
+    if owner.unknown and 2 * kept_count <= len(owner.known) and not _keeps_text(owner, tree):
+        raise UsageError(
+            f"the stored {type(owner.value).__name__} has the fields {sorted(owner.unknown)} of another version, and "
+            "the new one differs too much to inherit them; nothing was written. To keep them, change the object that "
+            "you have read, or use a dict. To drop them, delete the key first, in the same transaction"
+        )
 
 
 def _is_object(value: object, tree: Any) -> bool:
