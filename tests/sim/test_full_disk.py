@@ -66,6 +66,7 @@ def test_sql_deletes_free_their_pages_and_other_statements_are_refused(options):
         assert await stored_page_count(bed, db) < 12
         await script(bed, db, "DROP INDEX i; VACUUM")
         assert await bed.query(db, "SELECT count(*) FROM t") == [(19,)]
+        await script(bed, db, "DELETE FROM t; DELETE FROM t")
         await store_of(db, bed.keyspace, "app").drop(5)
         assert await stored_page_count(bed, db) == 0
 

@@ -39,17 +39,20 @@ def _record_count(number: int, block: bytes, page_bytes: int) -> int:
 def is_shrinking(base: Head, changes: Changes, old_block: Callable[[int], bytes | None]) -> bool:
     """Return whether changes leave fewer pages in use, or else a shorter file, or else fewer records.
 
+    Changes that leave all pages as they were count too, because a DELETE writes the root of an empty table.
+
     `old_block` needs to know only the blocks that the transaction has just read.
     """
     before, after = (_used_bytes(base), base.size_bytes), (_used_bytes(changes), changes.size_bytes)
     if after != before:
         return after < before
-    page_bytes, added_count = _page_bytes(base.header), 0
+    page_bytes, added_count, is_same = _page_bytes(base.header), 0, True
     for number in changes.numbers():
-        if (old := old_block(number)) is not None:
-            new = changes.get(number) or ZEROS
+        old, new, start = old_block(number), changes.get(number) or ZEROS, 0 if number else HEADER_BYTES
+        is_same = is_same and old is not None and old[start:] == new[start:]
+        if old is not None:
             added_count += _record_count(number, new, page_bytes) - _record_count(number, old, page_bytes)
-    return added_count < 0
+    return is_same or added_count < 0
 
 
 def without_freed_pages(base: Head, changes: Changes) -> Changes:
