@@ -59,6 +59,8 @@ class Members:
         # Directories that the log records after the last checkpoint. After a restart they are not applied yet, but must
         # be known: otherwise this node could help to elect a peer that forgot its votes.
         self._logged_directories: dict[int, int] = {}
+        # The same for the addresses of members. Without them, no leader could be elected to commit those entries.
+        self._logged_addresses: dict[NodeId, tuple[str, str]] = {}
         # Whether a directory or an address is being recorded.
         self._is_recording = False
 
@@ -97,7 +99,7 @@ class Members:
     def _table(self) -> dict[NodeId, tuple[str, str]]:
         """Return the peer and Redis address of each node in the log."""
         reply = self.query([b"HGETALL", _KEY])
-        found: dict[NodeId, tuple[str, str]] = {}
+        found = {node: one for node, one in self._logged_addresses.items() if node in self.first.configuration.members}
         for key, value in reply.items() if isinstance(reply, dict) else ():
             if isinstance(key, bytes) and isinstance(value, bytes):
                 peer, _, redis = value.decode().partition(" ")
@@ -178,7 +180,13 @@ class Members:
         return {node: found for node in self.addresses() if node not in edges and (found := self._directory_of(node))}
 
     def recover_directories(self) -> None:
-        """Read the recorded directories in the recovered log, whether or not their entries are committed."""
+        """Read the directories and addresses in the recovered log, whether or not their entries are committed."""
+        for command in self.first.logged_commands(_KEY):
+            match command.args:
+                case [b"HSET", key, node, text] if key == _KEY and command.db == SYSTEM_DB:
+                    peer, _, redis = text.decode().partition(" ")
+                    if peer != _REMOVED:
+                        self._logged_addresses[NodeId(int(node))] = (peer, redis)
         for command in self.first.logged_commands(_DIRECTORIES):
             match command.args:
                 case [b"HSETNX", key, node, directory] if key == _DIRECTORIES and command.db == SYSTEM_DB:
