@@ -35,7 +35,7 @@ from quorate.api.migration import is_converting, migrate, read_settings, with_fi
 from quorate.api.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.api.tracing import open_tracer
 from quorate.kernel import FORMAT, GroupId
-from quorate.kernel.errors import ConfigError, DiskError, StorageError
+from quorate.kernel.errors import ConfigError, Corrupt, DiskError, StorageError
 from quorate.runtime import (
     STATE_WORKERS,
     Certificates,
@@ -67,7 +67,9 @@ def _check_group_count(directory: Path, config: Config) -> None:
         new = path.with_suffix(".new")
         new.write_text(f"{found or config.group_count}\n", encoding="utf-8")
         new.replace(path)
-    text = path.read_text(encoding="utf-8").strip()
+    text = path.read_text(encoding="utf-8", errors="replace").strip()
+    if not text.isdecimal() or not int(text):
+        raise Corrupt(f"{path} is damaged; delete it, and start the node with the group_count of its last run")
     if text != str(config.group_count):
         raise ConfigError(
             f"group_count: cannot be changed from {text} to {config.group_count}; {directory} was created with {text}"
@@ -298,6 +300,7 @@ def _stop_nodes(processes: list[subprocess.Popen[bytes]]) -> None:
 
 
 def _wait_until_healthy(configs: list[Config], processes: list[subprocess.Popen[bytes]], paths: list[Path]) -> None:
+    import urllib.error
     import urllib.request
 
     deadline = time.monotonic() + 30
@@ -306,14 +309,22 @@ def _wait_until_healthy(configs: list[Config], processes: list[subprocess.Popen[
             if process.poll() is not None:
                 lines = path.with_suffix(".log").read_text(errors="replace").strip().splitlines()
                 raise StorageError(f"node {config.node} did not start: {lines[-1] if lines else 'no output'}")
-            with contextlib.suppress(OSError):
+            why = "it does not answer"
+            try:
                 tls = client_context(*config.tls.files) if config.tls.http else None
                 urllib.request.urlopen(f"{_url(config)}/health", timeout=1, context=tls).close()
                 break
+            except urllib.error.HTTPError as answer:
+                with answer, contextlib.suppress(OSError):
+                    why = answer.read().decode(errors="replace").strip()
+            except OSError:
+                pass
             if any(is_converting(Path(one.data)) for one in configs):  # this takes longer with more data
                 deadline = time.monotonic() + 30
             if time.monotonic() > deadline:
-                raise StorageError(f"node {config.node} is not healthy after 30 s; see {path.with_suffix('.log')}")
+                raise StorageError(
+                    f"node {config.node} is not healthy after 30 s: {why}; see {path.with_suffix('.log')}"
+                )
             time.sleep(0.1)
 
 

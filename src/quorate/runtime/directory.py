@@ -144,7 +144,7 @@ def read_identity(directory: Path) -> dict[str, object] | None:
     try:
         found = json.loads(text)
     except ValueError as cause:
-        raise ForeignData(f"{directory / IDENTITY} is not a valid identity file: {text[:60]!r}") from cause
+        raise ForeignData(f"{directory / IDENTITY} is not a valid identity file: {text[:60]!r}. {_REMEDY}") from cause
     if not isinstance(found, dict) or not {"format", "cluster", "node"} <= found.keys():
-        raise ForeignData(f"{directory / IDENTITY} is not a valid identity file: {text[:60]!r}")
+        raise ForeignData(f"{directory / IDENTITY} is not a valid identity file: {text[:60]!r}. {_REMEDY}")
     return found
