@@ -55,3 +55,17 @@ def test_a_log_is_never_read_with_a_guessed_or_damaged_format(tmp_path):
     path.unlink()
     with pytest.raises(Corrupt, match=r"identity\.json is missing"):
         lock_directory(tmp_path, node=1, cluster="embedded")
+
+
+def test_a_client_keeps_running_through_a_restore(make_cluster, quorate_command, tmp_path):
+    cluster = make_cluster(1)
+    cluster.start()
+    node, backups = cluster.nodes[1], tmp_path / "backups"
+    with quorate.sync.connect(cluster.url) as db:
+        assert db.increment("invoice") == 1
+        cluster.stop()
+        assert quorate_command("backup", "create", backups, "--from", node.path).returncode == 0
+        shutil.rmtree(node.data)
+        assert quorate_command("backup", "restore", backups, "--config", node.path).returncode == 0
+        cluster.start()
+        assert db.increment("invoice") == 2

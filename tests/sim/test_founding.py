@@ -5,6 +5,7 @@ import itertools
 import pytest
 
 from quorate.client import Connection
+from quorate.client.identity import ClusterIdentity
 from quorate.kernel import milliseconds, seconds
 from quorate.kernel.errors import ConnectionLost, ForeignData, Unreachable
 from quorate.lab.campaigns import SimCluster
@@ -213,3 +214,24 @@ def test_the_first_format_of_the_founding_file_is_read():
     body = b'{"directory":7,"origin":[5,{"1":5,"2":7},false,false]}'
     replace_all(disk := MemoryDisk(), "founding", b"QRFOUND1" + body + bytes.fromhex("967f0e58"))
     assert _read_founding(disk).origin == Origin(5, {1: 5, 2: 7})
+
+
+@pytest.mark.parametrize("restarted", [(1, 2, 3), (2, 3)])
+def test_members_that_were_added_after_the_last_checkpoint_find_each_other_after_a_power_cut(world, restarted):
+    cluster = grown(world)
+    world.run_for(seconds(1))
+    for host in cluster.hosts:
+        host.power_cut()
+    for node in restarted:
+        cluster.host_of(node).restart()
+    world.run_for(seconds(5))
+    assert ask(cluster, 2, "INCR", "invoice") == 2
+
+
+def test_a_client_follows_a_restore_and_never_returns():
+    identity = ClusterIdentity()
+    for cluster_id in (b"a", b"restored-b", b"restored-c"):
+        identity.check(None, cluster_id)
+    for cluster_id in (b"a", b"restored-b", b"d", b""):
+        with pytest.raises(Unreachable, match="joined the cluster with the id restored-c"):
+            identity.check(None, cluster_id)

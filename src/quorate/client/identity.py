@@ -1,13 +1,17 @@
 """The cluster that a client has joined.
 
-If all nodes lose their data, or a backup is restored, another cluster answers at the same addresses. Its counters,
-locks and versions contradict what the program has seen, so a client stays with the first cluster that it meets.
+If all nodes lose their data, another cluster answers at the same addresses. Its counters, locks and versions contradict
+what the program has seen, so a client stays with the first cluster that it meets. It follows only to a cluster that was
+restored from a backup: an operator has chosen that, and its revisions and fencing tokens continue above the old ones.
 """
 
+import logging
 from typing import Any
 
 from quorate.env import Address
 from quorate.kernel.errors import ConnectionLost, IndefiniteError, QuorateError, Unreachable
+
+log = logging.getLogger("quorate.client")
 
 
 def cluster_id_in(greeting: Any) -> bytes:
@@ -21,19 +25,24 @@ class ClusterIdentity:
 
     def __init__(self) -> None:
         self._id = b""
+        self._former_ids: set[bytes] = set()
         # Why the last node that answered was refused; None if it was accepted.
         self._refusal: str | None = None
 
     def check(self, address: Address | None, cluster_id: bytes) -> None:
         """Remember the first id, and raise Unreachable for a node without that id."""
         self._id = self._id or cluster_id
+        if cluster_id != self._id and cluster_id.startswith(b"restored-") and cluster_id not in self._former_ids:
+            log.warning("the cluster at %s was restored from a backup; later writes are gone", address)
+            self._former_ids.add(self._id)
+            self._id = cluster_id
         if cluster_id == self._id:
             self._refusal = None
             return
         found = f"belongs to the cluster with the id {cluster_id.decode()}" if cluster_id else "is in no cluster"
         self._refusal = (
             f"this client joined the cluster with the id {self._id.decode()}, but the node at {address} {found}, as "
-            "after a loss of data or a restore. To use another cluster, restart the program"
+            "after a loss of data. To use another cluster, restart the program"
         )
         raise Unreachable(self._refusal)
 

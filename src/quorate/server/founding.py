@@ -143,7 +143,8 @@ class Founding:
 
     def describe(self, info: NodeInfo) -> None:
         """Add the cluster to a status."""
-        info.cluster_id = "" if self.cluster_id is None else f"{self.cluster_id:x}"
+        mark = "restored-" if self.cluster_id and self._record.origin.is_restored else ""
+        info.cluster_id = "" if self.cluster_id is None else f"{mark}{self.cluster_id:x}"
         if (refusal := self.refusal) is not None:
             info.leader, info.lacks_quorum, info.why_no_leader = None, False, refusal
 
@@ -247,8 +248,9 @@ class Founding:
 
     def _store(self, origin: Origin) -> None:
         """Change the record once that is durable; if the disk fails, stop the node instead."""
+        listen = self._context.config.listen
         try:
-            if self._context.config.listen.peer:  # a store without peers finds the same id at each start
+            if listen.peer or listen.redis:  # no peer or client asks an embedded store for its cluster
                 write_founding(self._context.env.disk, self._directory, origin)
         except (StorageError, DiskFull) as cause:
             self._context.fail(cause)
