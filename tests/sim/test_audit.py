@@ -31,8 +31,8 @@ class AuditCluster(SimCluster):
         return replace(super().config(node), audit=True)
 
 
-def simulate(scenario, design="pbft:checkpoint=2"):
-    with World(1) as world:
+def simulate(scenario, design="pbft:checkpoint=2", seed=1):
+    with World(seed) as world:
         storage = Storage(checkpoint_entry_count=8, segment_bytes_max=64 << 10, reserve_bytes=0, free_bytes_min=0)
         cluster = AuditCluster(world, node_count=4, design=design, storage=storage)
         cluster.start()
@@ -89,7 +89,7 @@ def test_a_byzantine_member_can_only_append_under_its_own_name():
         assert not victim.first.host.is_running
         assert not {Kind.SNAPSHOT, Kind.FORWARD, Kind.PUBLISH} & victim.links._handlers.keys()
 
-    simulate(scenario)
+    simulate(scenario, seed=2)  # the lies must be ordered before the record whose token they steal
 
 
 def test_only_an_unchanged_proof_verifies(tmp_path):

@@ -151,7 +151,9 @@ def lost_count(*, acknowledge: bool, cut_count: int = 10) -> tuple[int, int]:
     )
     slow = DiskPolicy(sync_min=milliseconds(10), sync_max=milliseconds(20))
     with World(5, disk=slow) as world:
-        cluster = SimCluster(world, node_count=3, keyspaces={"weak": declared})
+        # An inline sync would end before any answer leaves the node.
+        storage = Storage(inline_sync_bytes_max=0, reserve_bytes=0, free_bytes_min=0)
+        cluster = SimCluster(world, node_count=3, keyspaces={"weak": declared}, storage=storage)
         cluster.start()
         env = make_env(world.lab)
         host, others = cluster.hosts[0], cluster.hosts[1:]
