@@ -99,6 +99,69 @@ def test_an_equal_number_does_not_make_another_object_the_heir(db):
     assert db.get("k", list) == [{"name": "jam", "count": 1, "gift": False}]
 
 
+def stored_rows(db, names, rows):
+    """Store rows with their index as an unknown field, and return their class and the rows as they are read."""
+    kind = dataclasses.make_dataclass("Row", [(name, int | str) for name in names.split()])
+    db.put("k", [dict(zip(names.split(), row, strict=True), note=index) for index, row in enumerate(rows)])
+    return kind, db.get("k", list[kind])
+
+
+@pytest.mark.parametrize(
+    ("names", "old", "new", "notes"),
+    [
+        ("id a b", [(1, 5, 5), (2, 6, 6)], [(2, 5, 5), (1, 6, 6)], [1, 0]),
+        ("id a", [(1, 5)], [(2, 5)], [None]),
+        ("a user_id", [(5, 1), (6, 2)], [(5, 2)], [1]),
+        ("name a b", [("x", 1, 2), ("y", 3, 4)], [("y", 1, 2), ("x", 7, 8)], [1, 0]),
+        ("kind at", [("x", 1), ("x", 2)], [1, ("x", 3)], [1, None]),
+        ("x y", [(1, 2), (3, 4)], [(1, 2), 1, (1, 4)], [0, 1, None]),
+        ("x y", [(1, 2), (3, 4)], [(1, 4)], None),
+        ("x", [(1,), (2,)], [(2,), (3,)], None),
+        ("x y z", [(1, 2, 3)], [(1, 8, 9)], None),
+        ("x y z", [(0, 0, 0), (0, 1, 0), (1, 0, 0)], [1, 2, (0, 0, 9)], None),
+        ("name unit a", [("x", "kg", 1)], [("y", "kg", 1)], None),
+    ],
+)
+def test_an_element_is_known_by_its_name_and_a_doubt_is_an_error(db, names, old, new, notes):
+    kind, rows = stored_rows(db, names, old)
+    changed = [rows[one] if isinstance(one, int) else kind(*one) for one in new]
+    if notes is None:
+        with pytest.raises(quorate.UsageError, match="not clear whether"):
+            db.put("k", changed)
+        with db.transaction() as tx:  # as the error advises
+            tx.put("k", [])
+            tx.put("k", changed)
+        notes = [one if isinstance(one, int) else None for one in new]
+    else:
+        db.put("k", changed)
+    assert [row.get("note") for row in db.get("k", list)] == notes
+
+
+def test_objects_that_are_changed_in_place_need_no_name(db):
+    kind, rows = stored_rows(db, "x y", [(1, 2), (3, 4)])
+    for _ in range(3):
+        rows.insert(0, kind(rows[-1].x, rows[-1].y))
+        rows[-1].x, rows[-1].y = rows[-1].x + 10, rows[-1].y + 10
+        db.put("k", rows)
+    assert [row.get("note") for row in db.get("k", list)] == [None, None, None, 0, 1]
+
+
+def test_a_part_of_an_element_follows_that_element(db):
+    size = dataclasses.make_dataclass("Size", [("cm", int)])
+    box = dataclasses.make_dataclass("Box", [("id", int), ("size", size)])
+    db.put("k", [{"id": one, "size": {"cm": one, "note": one}} for one in (1, 2)])
+    db.get("k", list[box])
+    db.put("k", [box(2, size(1)), box(1, size(2))])
+    assert [row["size"]["note"] for row in db.get("k", list)] == [2, 1]
+
+
+def test_an_unknown_number_keeps_its_digits(db):
+    stored = b'{"name":"tea","count":1,"more":[0.12345678901234567890123,1.10,1E-400,123456789012345678901234567890]}'
+    db.put("k", stored)
+    db.put("k", db.get("k", Item))
+    assert db.get("k") == stored
+
+
 def test_a_struct_that_is_an_array_keeps_its_end(db):
     kind = msgspec.defstruct("Cart", list(FIELDS.items()), array_like=True, tag=True)
     db.put("k", ["Cart", 0, [TEA], "X"])

@@ -1,45 +1,38 @@
 """Keeps the fields that another version of a program has stored, at any depth, while this version changes the value."""
 
 import contextlib
+import logging
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final
+
+import msgspec
 
 from quorate.kernel.errors import UsageError
 from quorate.payloads.attachments import Attachments
+from quorate.payloads.heirs import Heirs, Owner, Place
 from quorate.payloads.marks import MARK, dump, parse, tag_of
 from quorate.payloads.reader import Reader
 from quorate.payloads.shapes import shape_of
 
-# The keys (text) and indexes (integers) that lead to an object.
-_Place: TypeAlias = tuple[str | int, ...]
+log = logging.getLogger("quorate.values")
 
-
-class _Owner(NamedTuple):
-    """An object, and what it was stored with beyond what this version reads."""
-
-    value: object
-    known: dict[str, Any]
-    unknown: dict[str, Any]
-    # The names of its class and its bases, if this version does not have that class.
-    names: list[str] | None
-
-
-_attached: Final = Attachments[_Owner]()
+# Numbers stay text, because a float would round those with more than 17 digits.
+_parse: Final = msgspec.json.Decoder(float_hook=lambda text: MARK if text == "1e999" else msgspec.Raw(text)).decode
+_attached: Final = Attachments[Owner]()
 
 
 class UnknownFields:
     """The fields of a stored value that were dropped when it was read.
 
     They follow their object wherever it moves. If it is gone, they pass to a new object of the same class in its
-    place, because that is how frozen objects are changed. In a list, they pass to the new element that keeps most of
-    its values, and at least half of them.
+    place, because that is how frozen objects are changed. `Heirs` finds that object.
     """
 
     def __init__(self, value: object, *, written: bytes, stored: bytes) -> None:
         """Compare the JSON from which a value was read with the JSON that this version writes for it."""
-        self._owners: dict[_Place, _Owner] = {}
+        self._owners: dict[Place, Owner] = {}
         if written != stored:
-            self._collect(value, parse(written), parse(stored), ())
+            self._collect(value, _parse(written), _parse(stored), ())
 
     def __bool__(self) -> bool:
         return any(owner.unknown or owner.names for owner in self._owners.values())
@@ -47,20 +40,19 @@ class UnknownFields:
     def attach(self) -> None:
         """Keep the fields with their objects, so that every `add_to` finds them, also in another value."""
         for owner in self._owners.values():
-            if owner.unknown or owner.names:
-                _attached.set(owner.value, owner._replace(value=None, known={}))
+            _attached.set(owner.value, owner.detached(owner.known))
 
     @staticmethod
     def is_attached(value: object) -> bool:
         """Return whether this object has fields from `attach`."""
-        return _attached.get(value) is not None
+        return (own := _attached.get(value)) is not None and bool(own.unknown or own.names)
 
     @staticmethod
     def is_any_attached() -> bool:
         """Return whether any object may have fields from `attach`."""
         return bool(_attached)
 
-    def _collect(self, value: object, written: Any, stored: Any, place: _Place) -> None:
+    def _collect(self, value: object, written: Any, stored: Any, place: Place) -> None:
         (own_names, written), (names, stored) = _unwrap(written), _unwrap(stored)
         if _is_object(value, written) and _is_object(value, stored):
             known = _by_name(written)
@@ -69,7 +61,7 @@ class UnknownFields:
             unknown = {key: part for key, part in _by_name(stored).items() if key not in known and not is_respelled}
             names = names if names and len(names) > len(own_names or "1") else None
             # Also without such fields, so that it is not taken for the heir of a similar object that was removed.
-            self._owners[place] = _Owner(value, known, unknown, names)
+            self._owners[place] = Owner(value, known, unknown, names)
         if type(written) is type(stored):
             # The order of a set differs between processes.
             others = {step: holder[key] for step, _, holder, key in _parts(value, stored, written)}
@@ -79,62 +71,32 @@ class UnknownFields:
 
     def add_to(self, value: object, written: bytes, *, is_strict: bool = False) -> bytes:
         """Return the JSON of the changed value with these fields. If strict, raise UsageError for a doubtful heir."""
-        top = [parse(written)]
+        top = [_parse(written)]
         objects = list(_objects(value, top, 0, ()))
         owners = {id(owner.value): owner for owner in self._owners.values()}
-        heirs = self._find_heirs(
-            [(part, _by_name(_unwrap(holder[key])[1]), place) for part, holder, key, place in objects]
+        heirs = Heirs(
+            self._owners,
+            {place: (part, _by_name(_unwrap(holder[key])[1])) for part, holder, key, place in objects},
+            _attached.get,
         )
+        if heirs.doubt and is_strict:
+            raise UsageError(
+                f"{heirs.doubt}; nothing was written. To keep them, change the object that you have read, or use a "
+                "dict. To drop them, first put the list without it, or delete the key, in the same transaction"
+            )
+        if heirs.doubt:
+            log.warning("%s; in a list, they pass to an object that keeps half of its values", heirs.doubt)
         for part, holder, key, place in objects:
-            if owner := owners.get(id(part)) or _attached.get(part) or heirs.get(place):
-                names, tree = _unwrap(holder[key])
-                if is_strict and owner is heirs.get(place):
-                    _require_likeness(owner, _by_name(tree))
+            names, tree = _unwrap(holder[key])
+            if own := _attached.get(part):
+                _attached.set(part, own.detached(_by_name(tree)))
+                if not place and not self.is_attached(part):  # the key may have got fields since it was read
+                    own = None
+            if owner := owners.get(id(part)) or own or heirs.owner_at(place):
                 _extend(part, tree, owner.unknown)
                 if names := owner.names or names:
                     holder[key] = [MARK, "type", names, tree]
         return dump(top[0])
-
-    def _find_heirs(self, objects: list[tuple[object, dict[str, Any], _Place]]) -> dict[_Place, _Owner]:
-        """Return the owners that are gone, by the place of the new object that is most like each."""
-        present = {id(value) for value, _, _ in objects}
-        gone = {place: owner for place, owner in self._owners.items() if id(owner.value) not in present}
-        if not gone:
-            return {}
-        # A value that only one element of a list has, such as its id, finds it without comparing all pairs.
-        places: dict[object, _Place | None] = {}
-        for place, owner in self._owners.items():
-            for clue in _clues(place, owner.known):
-                places[clue] = None if clue in places else place
-        owner_ids, matches = {id(owner.value) for owner in self._owners.values()}, []
-        for value, tree, place in objects:
-            clues = [places.get(clue) for clue in _clues(place, tree)]
-            for former in () if id(value) in owner_ids else dict.fromkeys([*clues, place]):
-                if former in gone and type(value) is type((owner := gone[former]).value):
-                    kept_count = sum(key in tree and tree[key] == part for key, part in owner.known.items())
-                    if 2 * kept_count >= len(owner.known) or not any(isinstance(step, int) for step in place):
-                        matches.append(((kept_count, _keeps_text(owner, tree), clues.count(former)), place, former))
-        heirs: dict[_Place, _Owner] = {}
-        for _, place, former in sorted(matches, key=lambda match: match[0], reverse=True):
-            if place not in heirs and former in gone:
-                heirs[place] = gone.pop(former)
-        return heirs
-
-
-def _keeps_text(owner: _Owner, tree: dict[str, Any]) -> bool:
-    """Return whether a new object has one of the texts of an old one, if that has any. Numbers agree by chance."""
-    kept = [tree.get(key) == part for key, part in owner.known.items() if isinstance(part, str) and part]
-    return any(kept) or not kept
-
-
-def _require_likeness(owner: _Owner, tree: dict[str, Any]) -> None:
-    kept_count = sum(key in tree and tree[key] == part for key, part in owner.known.items())
-    if owner.unknown and 2 * kept_count <= len(owner.known) and not _keeps_text(owner, tree):
-        raise UsageError(
-            f"the stored {type(owner.value).__name__} has the fields {sorted(owner.unknown)} of another version, and "
-            "the new one differs too much to inherit them; nothing was written. To keep them, change the object that "
-            "you have read, or use a dict. To drop them, delete the key first, in the same transaction"
-        )
 
 
 def _is_object(value: object, tree: Any) -> bool:
@@ -158,16 +120,11 @@ def _extend(value: object, tree: Any, fields: dict[str, Any]) -> None:
             tree.append(field)
 
 
-def _clues(place: _Place, tree: dict[str, Any]) -> list[object]:
-    around = tuple(step if isinstance(step, str) else 0 for step in place)
-    return [(around, key, dump(part)) for key, part in tree.items()]
-
-
 def _unwrap(tree: Any) -> tuple[list[str] | None, Any]:
     return (tree[2], tree[3]) if tag_of(tree) == "type" else (None, tree)
 
 
-def _objects(value: object, holder: Any, key: Any, place: _Place) -> Iterator[tuple[object, Any, Any, _Place]]:
+def _objects(value: object, holder: Any, key: Any, place: Place) -> Iterator[tuple[object, Any, Any, Place]]:
     """Yield each part of a value that is written as a JSON object, with the container and key of its tree."""
     _, tree = _unwrap(holder[key])
     if _is_object(value, tree):
@@ -201,4 +158,4 @@ def _parts(value: Any, tree: Any, written: Any) -> Iterator[tuple[str | int, obj
         for cls in dict.fromkeys(map(type, value)):
             for index, item in enumerate(tree):
                 with contextlib.suppress(ValueError, TypeError, KeyError):
-                    yield *members[Reader().read(item, shape_of(cls))], tree, index
+                    yield *members[Reader().read(parse(dump(item)), shape_of(cls))], tree, index
