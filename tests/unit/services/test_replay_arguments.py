@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from quorate.services.workflows import Event, Paused
+from quorate.services.workflows import Event, Paused, replay_check
 from quorate.services.workflows.interpreter import Interpreter
 
 SETTINGS = """
@@ -19,7 +19,7 @@ def tax(): return 102
 def late(): return 103
 """
 APP = """
-import dataclasses, enum, functools, os, re, types
+import contextvars, dataclasses, enum, functools, os, re, types
 import attrs, msgspec, pydantic, shop_settings
 from quorate.services.workflows import *
 
@@ -50,6 +50,10 @@ def items(): return os.environ["ITEMS"]  # stands for the order of a set
 
 @step
 def act(value): return 301
+tenant, span = contextvars.ContextVar("tenant"), contextvars.ContextVar("span")
+def customer(): return tenant.get()
+@step
+def bill(): return customer()
 @workflow
 async def child(value): ...
 async def remind(item): await sleep(ord(item))
@@ -90,6 +94,7 @@ def advance(main, history=None, count=99):
         "await act(dict.fromkeys(items()))",
         "item = items(); await step(name='nested')(lambda: item)()",
         "await child(items())",
+        "tenant.set(items()); await bill()",
         "await send_signal('other', 'id', 'name', items())",
         "await parallel(act, items(), concurrency=1)",
         "await parallel(act, items(), flat=True)",
@@ -143,6 +148,51 @@ def test_a_setting_is_deployed_but_a_constant_of_one_process_is_not(old, new, pa
         main = load("await act(VALUE)", "class Plan", f"__file__ = {str(path)!r}\n{source}class Plan")
         history, defect = advance(main, history)
     assert (defect is not None) == pauses
+
+
+@pytest.mark.parametrize(
+    ("source", "pauses"),
+    [
+        ("from ids import WORKER as VALUE", True),
+        ("from ids import *\nVALUE = WORKER + '!'", True),
+        ("import ids\nVALUE = [ids.WORKER]", True),
+        ("from ids import make\nVALUE = make()", True),
+        ("import ids\nclass Own: ID = ids.make()\ndef value(): return Own.ID", True),
+        ("import os\nVALUE = os.environ['HOSTNAME']", True),
+        ("from ids import REGION as VALUE", False),
+        ("import ids\nVALUE = ids.REGION or ids.make()", False),
+        ("import ids\nVALUE = ids.FEE or ids.make()", False),
+    ],
+)
+def test_a_constant_is_followed_into_other_modules(source, pauses, tmp_path, monkeypatch, caplog):
+    ids = "import os, uuid\ndef make(): return uuid.uuid4().hex\nWORKER = make()\nREGION = os.getenv('REGION')\nFEE = "
+    history = None
+    replay_check._warn_once.cache_clear()
+    for worker in "12":
+        monkeypatch.setenv("HOSTNAME", worker)
+        monkeypatch.setenv("REGION", worker)
+        for name, text in (("ids", ids + worker), ("own", f"def value(): return VALUE\n{source}")):
+            (path := tmp_path / (name + worker)).write_text(text)
+            monkeypatch.setitem(sys.modules, name, module := types.ModuleType(name))
+            module.__file__ = str(path)
+            exec(text, vars(module))
+        history, defect = advance(load("import own; await act(own.value())"), history)
+    assert (defect is not None, "a constant differs" in caplog.text) == (pauses, not pauses)
+
+
+@pytest.mark.parametrize("count", [0, 1, 3])
+def test_a_variable_that_no_step_names_may_differ_but_not_change_its_order(count, monkeypatch):
+    body = "for item in items(): span.set(os.urandom(8)); tenant.set(item); await act(1)"
+    monkeypatch.setenv("ITEMS", "abc")
+    history, _ = advance(load(body), count=count)
+    assert advance(load(body), history)[1] is None
+    monkeypatch.setenv("ITEMS", "cab")
+    assert "the context variables of" in str(advance(load(body), history)[1])
+
+
+def test_a_deployment_may_change_a_context_variable():
+    body = "tenant.set(RATE); await bill(); await bill(); await bill()"
+    assert advance(load(body, "201", "999"), advance(load(body), count=1)[0])[1] is None
 
 
 def test_a_history_of_an_earlier_release_continues():

@@ -5,6 +5,7 @@ and on which objects are shared.
 """
 
 import contextlib
+import contextvars
 import copyreg
 import enum
 import functools
@@ -54,6 +55,17 @@ def digest_of(*values: object, is_copy: bool = True) -> str:
         is_copy: False if they may include shared objects, such as a connection. Then only their data counts.
     """
     return _Walk().text(values, _DEPTH_MAX, is_copy=is_copy)
+
+
+def context_digests(context: contextvars.Context, base: contextvars.Context) -> str:
+    """Return `:NAME=VALUE`, both as digests, for each variable that has been set in a copy of a context."""
+    changed = [(one.name, value) for one, value in context.items() if one not in base or base[one] is not value]
+    return "".join(sorted(f":{name_digest(name)}={digest_of(value, is_copy=False)}" for name, value in changed))
+
+
+def name_digest(name: str) -> str:
+    """Return what stands for a context variable in a fingerprint."""
+    return hash_texts([name])[:6]
 
 
 class _Walk:

@@ -5,17 +5,16 @@ settings, and the versions of libraries. It leaves out the bodies of steps, comm
 most deployments keep it.
 
 The value of a constant may differ between processes without a deployment. So the order of its parts is left out, which
-may come from a set, and so is a value from a clock or a random source. The text of its assignment counts instead.
+may come from a set, and so is a value that belongs to one process (see `constants`).
 """
 
-import ast
 import contextlib
+import contextvars
 import dis
 import enum
 import functools
 import importlib
 import importlib.util
-import io
 import sys
 import types
 import typing
@@ -24,6 +23,7 @@ from typing import Any, Final
 
 from quorate.payloads import shape_of
 from quorate.services.workflows.argument_digests import captured_by, hash_texts, scalar_text
+from quorate.services.workflows.constants import codes_in, deployed_part
 
 # Raise it when the digests of arguments change, so that stored ones count as those of other code.
 _VERSION: Final = "1"
@@ -31,10 +31,6 @@ _DEPTH_MAX: Final = 8
 # The attributes through which decorators, descriptors and field definitions of libraries hold the application's code.
 _LINKS: Final = ("__wrapped__", "__func__", "fget", "func", "registry", "default", "default_factory", "factory")
 _CLASS_DATA: Final = ("__struct_defaults__", "__pydantic_fields__")
-_VOLATILE: Final = frozenset({
-    "random", "randint", "choice", "sample", "urandom", "token_hex", "token_urlsafe", "uuid1", "uuid4", "uuid7",
-    "now", "utcnow", "today", "time_ns", "monotonic", "getpid", "gethostname", "hash",
-})  # fmt: skip
 
 
 def code_digest(function: Callable[..., object]) -> str:
@@ -42,60 +38,21 @@ def code_digest(function: Callable[..., object]) -> str:
     return _Reach(function).digest()
 
 
+def context_variables_of(function: Callable[..., object]) -> set[str]:
+    """Return the names of the context variables that a function names, also through other code of the application."""
+    reach = _Reach(function)
+    reach.digest()
+    return {value.name for _, value in reach._texts.values() if type(value) is contextvars.ContextVar}
+
+
 def _package_of(module: object) -> str:
     return str(module).partition(".")[0]
-
-
-def _codes(code: types.CodeType) -> Iterator[types.CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from _codes(constant)
 
 
 def _literal(value: object) -> str:
     if isinstance(value, frozenset):
         return repr(sorted(map(_literal, value)))
     return "code" if isinstance(value, types.CodeType) else repr(value)
-
-
-@functools.lru_cache(maxsize=256)
-def _assignments_in(path: str) -> dict[str, ast.expr]:
-    """Return the expressions that a module assigns to its variables; none if it has no source."""
-    found = {}
-    with contextlib.suppress(OSError, SyntaxError, ValueError), io.open_code(path) as file:
-        for statement in ast.parse(file.read()).body:
-            match statement:
-                case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, ast.expr() as value):
-                    found[name] = value
-    return found
-
-
-def _global(variables: dict[str, Any], name: str) -> object:
-    """Return what counts of a variable of a module."""
-    value = variables.get(name)
-    is_data = scalar_text(value) is not None or type(value) in (list, tuple, dict)
-    if not is_data or not (expression := _assignments_in(variables.get("__file__") or "").get(name)):
-        return value
-    return {ast.dump(expression): None if _is_volatile(variables, name, set()) else value}
-
-
-def _is_volatile(variables: dict[str, Any], name: str, seen: set[str]) -> bool:
-    """Return whether a constant or function of a module uses a clock or a random source, also through others of it."""
-    if name in seen:
-        return False
-    seen.add(name)
-    if isinstance(value := variables.get(name), types.FunctionType) and value.__globals__ is variables:
-        used = called = {one for code in _codes(value.__code__) for one in code.co_names}
-    elif expression := _assignments_in(variables.get("__file__") or "").get(name):
-        calls = {ast.unparse(node) for node in ast.walk(expression) if isinstance(node, ast.Call)}
-        if calls & {"time()", "time.time()"}:
-            return True
-        called = {word for call in calls for word in call.split("(")[0].split(".")}
-        used = {node.id for node in ast.walk(expression) if isinstance(node, ast.Name)}
-    else:
-        return False
-    return bool(_VOLATILE & called) or any(_is_volatile(variables, one, seen) for one in used)
 
 
 class _Reach:
@@ -132,8 +89,11 @@ class _Reach:
             self._is_own_package[package] = not is_library
         return self._is_own_package[package]
 
+    def _global(self, variables: dict[str, Any], name: str) -> object:
+        return deployed_part(variables.get(name), variables, name, self._is_own)
+
     def _of_function(self, function: types.FunctionType) -> Iterator[str]:
-        codes = list(_codes(function.__code__))
+        codes = list(codes_in(function.__code__))
         names = tuple(sorted({name for code in codes for name in code.co_names}))
         used = captured_by(function) | {
             "*": dict(enumerate(function.__defaults__ or ())),
@@ -144,7 +104,7 @@ class _Reach:
             steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
             for index, step in enumerate(steps):
                 if step.opname in {"LOAD_GLOBAL", "LOAD_NAME"} and not step.argval.startswith("__"):
-                    used[step.argval] = _global(function.__globals__, step.argval)
+                    used[step.argval] = self._global(function.__globals__, step.argval)
                 elif step.opname == "IMPORT_NAME" and ((level := steps[index - 2].argval) or self._is_own(step.argval)):
                     with contextlib.suppress(Exception):
                         module = importlib.__import__(
@@ -156,10 +116,12 @@ class _Reach:
 
     def _of_class(self, cls: type) -> Iterator[str]:
         for base in (base for base in cls.__mro__ if self._is_own(base.__module__)):
+            variables = getattr(sys.modules.get(base.__module__), "__dict__", {})
             for name, member in sorted(vars(base).items()):
                 is_internal = name.startswith("_") and name.endswith("_")
                 if isinstance(member, types.FunctionType) or not is_internal:
-                    yield name + self._text(member, ())
+                    part = deployed_part(member, variables, f"{base.__qualname__}.{name}", self._is_own)
+                    yield name + self._text(part, ())
         yield from (self._text(getattr(cls, name, None), ()) for name in _CLASS_DATA)
         shape = shape_of(cls)
         yield self._text(shape.subclasses(), ())
@@ -195,7 +157,7 @@ class _Reach:
             return cls.__name__, [(vars(value).get("args"), hasattr(cls, "result_type") and value.result_type)]
         if isinstance(value, types.ModuleType):
             if self._is_own(value.__name__):
-                return "module", [(name, _global(vars(value), name)) for name in names if name in vars(value)]
+                return "module", [(name, self._global(vars(value), name)) for name in names if name in vars(value)]
             return self._library(value.__name__), []
         if isinstance(value, type | types.FunctionType):
             if not self._is_own(value.__module__):

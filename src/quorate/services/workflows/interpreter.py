@@ -8,6 +8,7 @@ already contains are compared; the others are appended. Every prefix of a histor
 
 import asyncio
 import contextlib
+import contextvars
 import itertools
 import threading
 import traceback
@@ -19,6 +20,7 @@ import msgspec
 
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
 from quorate.services.values import decode
+from quorate.services.workflows.argument_digests import context_digests
 from quorate.services.workflows.history import (
     INTERRUPTED,
     STOPPED,
@@ -96,6 +98,9 @@ class Interpreter:
         self._is_cancelled = self._is_closed = self._is_checking = False
         # While a failed undo step waits for a person: why, and what `resume` completes.
         self._pause: tuple[Error, Operation[bool]] | None = None
+        # What a step would see if the workflow set no context variable.
+        self._base_context = contextvars.copy_context()
+        self._base_context.run(_current.set, None)
         self._main = Branch("workflow", workflow.name, lambda: self._run_workflow(workflow))
         self._saga = Branch("workflow", workflow.name, self._run_saga)
         for branch in (self._main, self._saga):
@@ -261,6 +266,8 @@ class Interpreter:
 
     def start(self, operation: Operation[T_co], digest: str = "", **fields: Any) -> Operation[T_co]:
         """Start an operation in the current branch. The digest of its arguments and the fields go into its event."""
+        if isinstance(operation, Call):
+            digest += context_digests(operation.context, self._base_context)
         fields["fingerprint"] = digest and f"{self._code_digest}:{digest}"
         if self._branch.is_done:
             raise Failed("Cancelled", "this branch was abandoned")
@@ -358,7 +365,7 @@ class Interpreter:
         old = self._next_recorded()
         if old and (old.type, old.path, old.kind, old.name) != (event.type, event.path, event.kind, event.name):
             self._report("Mismatch", f"event {self._cursor + 1} is: {old}; the code produces: {event}")
-        elif event.fingerprint and (problem := self._check.problem(event, self._cursor)):
+        elif event.fingerprint and (problem := self._check.problem(event, self._cursor, self.operations[event.path])):
             self._report(OTHER_ARGUMENTS, problem)
             return
         elif old is None:

@@ -4,15 +4,26 @@ The first event of a call has a fingerprint: the digests of the workflow's code 
 passes other arguments to a step or child, it is not deterministic. Other code may pass other arguments, but a loop must
 keep its order: its calls must not exchange their results, and a new one must not repeat one whose result went to
 another. Only this second rule applies to branches, which have no recorded result.
+
+The fingerprint of a step also has a digest of each context variable that the workflow has set. A variable that the code
+of the step names is an argument. Only the second rule applies to the others: a library may read them, but a tracer
+also sets a new span in every replay.
 """
 
+import functools
+import logging
 import sys
 import traceback
 from collections import Counter, defaultdict
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
+from quorate.services.workflows.argument_digests import name_digest
+from quorate.services.workflows.code_digests import context_variables_of
 from quorate.services.workflows.history import Event
+from quorate.services.workflows.operations import Call, Operation
+
+log = logging.getLogger("quorate.workflows")
 
 OTHER_ARGUMENTS: Final = "OtherArguments"
 """The type of the error with which the run pauses."""
@@ -32,7 +43,7 @@ class ReplayCheck:
     def __init__(self, history: Sequence[Event]) -> None:
         self._history = history
         self._accepted_index = 0
-        # By place in the code and digest of arguments: recorded calls minus replayed ones, unless that is 0.
+        # By place in the code, input and its digest: recorded calls minus replayed ones, unless that is 0.
         self._surplus: defaultdict[object, Counter[str]] = defaultdict(Counter)
         self.note_acceptance(0)
 
@@ -43,34 +54,70 @@ class ReplayCheck:
                 self._accepted_index = index
                 self._surplus.clear()
 
-    def problem(self, call: Event, index: int) -> str | None:
+    def problem(self, call: Event, index: int, operation: Operation[Any]) -> str | None:
         """Return why the run must pause, if its code makes this call at an index of the history or at its end."""
-        code, _, arguments = call.fingerprint.partition(":")
         if index == len(self._history):
-            return self._repetition(call, arguments) if self._surplus else None
-        old_code, _, old_arguments = self._history[index].fingerprint.partition(":")
-        if old_arguments in {"", arguments} or index < self._accepted_index:
+            return self._repetition(call) if self._surplus else None
+        if self._history[index].fingerprint in {"", call.fingerprint} or index < self._accepted_index:
             return None
-        if old_code == code and call.kind != "branch":
-            return _describe(call, "has other arguments than when it was recorded, although the code is the same")
-        surplus = self._surplus[call.name, _place()]
-        for digest, change in ((old_arguments, 1), (arguments, -1)):
-            surplus[digest] += change
-            if not surplus[digest]:
-                del surplus[digest]
-        return (
-            None if surplus else _describe(call, "has the arguments of an earlier call: a loop has changed its order")
-        )
+        (code, new), (old_code, old) = _parse(call), _parse(self._history[index])
+        for key in (key for key in new | old if new.get(key) != old.get(key)):
+            # A variable is also missing if the workflow has set it to the value that its worker had.
+            if key in new and key in old and (what := _describe_input(operation, key)):
+                if old_code == code:
+                    return _describe(call, f"has {what} than when it was recorded, although the code is the same")
+                _warn_once(self._history[0].name, call.name, what)
+            surplus = self._surplus[call.name, _place(), key]
+            for digest, change in ((old.get(key, ""), 1), (new.get(key, ""), -1)):
+                surplus[digest] += change
+                if not surplus[digest]:
+                    del surplus[digest]
+            if not surplus:
+                return _describe(call, f"has the {_noun(key)} of an earlier call: a loop has changed its order")
+        return None
 
-    def _repetition(self, call: Event, arguments: str) -> str | None:
-        surplus = self._surplus[call.name, _place()]
-        if surplus[arguments] <= 0:
-            return None
-        paths = [one.path for one in self._history if one.name == call.name and one.fingerprint.endswith(arguments)]
-        if len(paths) > 1:  # this loop repeats its arguments on purpose
-            del surplus[arguments]
-            return None
-        return _describe(call, f"would repeat the arguments of {call.kind} {paths[0]}: a loop has changed its order")
+    def _repetition(self, call: Event) -> str | None:
+        for key, digest in _parse(call)[1].items():
+            surplus = self._surplus[call.name, _place(), key]
+            if surplus[digest] > 0:
+                paths = [one.path for one in self._history if one.name == call.name and digest in one.fingerprint]
+                if len(paths) == 1:
+                    repeated = f"the {_noun(key)} of {call.kind} {paths[0]}"
+                    return _describe(call, f"would repeat {repeated}: a loop has changed its order")
+                del surplus[digest]  # this loop repeats it on purpose
+        return None
+
+
+def _parse(call: Event) -> tuple[str, dict[str, str]]:
+    """Return the digest of the code, and those of the inputs by their key. The key of the arguments is empty."""
+    code, *inputs = call.fingerprint.split(":")
+    return code, dict(one.rpartition("=")[::2] for one in inputs)
+
+
+def _noun(key: str) -> str:
+    return "context variables" if key else "arguments"
+
+
+def _describe_input(operation: Operation[Any], key: str) -> str | None:
+    """Describe an input that differs, if the recorded result is known to depend on it."""
+    if key and isinstance(operation, Call):
+        name = _variables_of(operation.step).get(key)
+        return name and f"another value of the context variable {name!r}"
+    return None if operation.kind == "branch" else "other arguments"
+
+
+@functools.lru_cache(maxsize=256)
+def _variables_of(step: Any) -> dict[str, str]:
+    return {name_digest(name): name for name in context_variables_of(step.function)}
+
+
+@functools.lru_cache(maxsize=256)
+def _warn_once(workflow: str, call: str, what: str) -> None:
+    log.warning(
+        "workflow %r: %r gets a result that a worker with other code or settings has recorded for %s. If you have "
+        "deployed no such change, a constant differs between your workers; read it in a step",
+        *(workflow, call, what),
+    )
 
 
 def _describe(call: Event, problem: str) -> str:
