@@ -3,9 +3,8 @@
 import pytest
 
 from quorate.kernel.errors import Denied
-from quorate.sql.databases.changes import Changes
-from quorate.sql.databases.layout import Layout
 from quorate.sql.databases.store import store_of
+from quorate.sqlcore import Changes, Layout
 
 
 async def write(db, keyspace, name):

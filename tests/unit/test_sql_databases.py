@@ -16,8 +16,8 @@ import quorate.sync
 from quorate.kernel.errors import Conflict, Denied, QueueFull, UsageError
 from quorate.services import workflows
 from quorate.services.workflows import workflow
-from quorate.sql.databases import changes, layout
 from quorate.sql.databases.errors import to_sqlite
+from quorate.sqlcore import changes, layout
 
 pytestmark = pytest.mark.real
 _numbers = itertools.count()

@@ -11,8 +11,9 @@ from sqlalchemy import create_engine, event, exc
 from sqlalchemy.ext.asyncio import create_async_engine
 
 import quorate.sql
-from quorate.sql.databases import changes, vfs
+from quorate.sql.databases import vfs
 from quorate.sql.dbapi import rows as spooling
+from quorate.sqlcore import changes
 from tests.unit.test_sql_databases import db, name, rows, two  # noqa: F401  (fixtures)
 
 # ruff: noqa: F811

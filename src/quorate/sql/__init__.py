@@ -1,12 +1,5 @@
 """SQL through PEP 249 (DB-API): `open` for whole SQLite databases, `connect` for tables in a keyspace in ranges."""
 
-from importlib.util import find_spec
-
-from quorate.kernel.errors import UsageError
-
-if find_spec("apsw") is None:
-    raise UsageError("SQL needs the package apsw: install Quorate with the extra 'sql'")
-
 from quorate.sql.asynchronous import AsyncDatabase, open_async
 from quorate.sql.connection import Connection, Cursor
 from quorate.sql.database_script import DatabaseScript, Shell, reported

@@ -18,8 +18,9 @@ from quorate.lab.campaigns.cluster import SimCluster
 from quorate.server import Keyspace, Placement, Storage
 from quorate.services import Client
 from quorate.sim import World, make_env
-from quorate.sql.databases import collector, commits, keys, layout
+from quorate.sql.databases import collector, keys
 from quorate.sql.databases.store import cache_of, store_of
+from quorate.sqlcore import layout, versions
 
 LAYOUT = layout.Layout("app")
 CROWDED_SEED = 100
@@ -110,8 +111,8 @@ class Campaign(Bed):
         # The numbers of claims that were tried, and of those that an error, a count or a row has shown to exist.
         self.claim_count, self.shown_claims = 0, {}
         monkeypatch.setattr(collector, "KEEP_S", 1.0)
-        monkeypatch.setattr(commits, "PART_PAGE_COUNT", 4)
-        monkeypatch.setattr(commits, "RECENT_COUNT_MAX", 6)
+        monkeypatch.setattr(versions, "PART_PAGE_COUNT", 4)
+        monkeypatch.setattr(versions, "RECENT_COUNT_MAX", 6)
         kind = keys.RangeKeys if self.keyspace else keys.DefaultKeys
         monkeypatch.setattr(kind, "write", self.aimed(kind.write))
 

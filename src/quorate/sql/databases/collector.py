@@ -15,9 +15,9 @@ from quorate.env import restarted
 from quorate.kernel import SECOND, marks
 from quorate.kernel.errors import Denied, QuorateError
 from quorate.sql.databases.keys import Unexpected, Write, span_of
-from quorate.sql.databases.layout import FORMAT, NAME_BYTES, Head, ReaderNote, Record, decode, encode
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.turn import turn_name
+from quorate.sqlcore import FORMAT, NAME_BYTES, Head, ReaderNote, Record, decode, encode
 
 log = logging.getLogger("quorate.sql")
 

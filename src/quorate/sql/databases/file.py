@@ -17,13 +17,12 @@ from typing import Any, Final, NoReturn
 
 import apsw
 
-from quorate.sql.databases.changes import Changes, View
 from quorate.sql.databases.errors import stale_snapshot, to_sqlite
 from quorate.sql.databases.keys import Step
-from quorate.sql.databases.layout import BLOCK_BYTES, HEADER_BYTES, SCHEMA_COOKIE, Head
 from quorate.sql.databases.pragmas import Pragmas
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.databases.sessions import Session
+from quorate.sqlcore import BLOCK_BYTES, HEADER_BYTES, SCHEMA_COOKIE, Changes, Head, View
 
 _COUNTER: Final = slice(24, 28)
 _COUNTER_COPY: Final = slice(92, 96)

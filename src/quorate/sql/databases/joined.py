@@ -15,13 +15,12 @@ from quorate.client import Transaction
 from quorate.kernel import marks, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, Refused, UsageError
 from quorate.services import run_function
-from quorate.sql.databases.changes import Changes, View
 from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.keys import PASSING, Step, Write
-from quorate.sql.databases.layout import Head
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store
 from quorate.sql.databases.turn import Busy
+from quorate.sqlcore import Changes, Head, View
 
 _CONTENDED_FOR: Final = seconds(2)
 

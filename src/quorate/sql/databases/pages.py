@@ -1,18 +1,28 @@
 """Reads the head and the pages of one database, through a cache."""
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
 from typing import Final
 
 from quorate.client import Database
 from quorate.kernel.errors import HistoryCollected
-from quorate.sql.databases.changes import ZEROS
 from quorate.sql.databases.keys import Keys, repeated
-from quorate.sql.databases.layout import BLOCK_BYTES, FANOUT, NO_TAG, TAG_BYTES, Head, Layout, decode, page_name, tag_at
+from quorate.sqlcore import (
+    BLOCK_BYTES,
+    EMPTY_NODE,
+    NO_TAG,
+    TAG_BYTES,
+    ZEROS,
+    BlockIndex,
+    Head,
+    Layout,
+    decode,
+    find_block,
+    page_name,
+)
 
 CACHE_BYTES: Final = 64 << 20
-EMPTY_NODE: Final = bytes(FANOUT * TAG_BYTES)
 _NO_HEAD: Final = Head()
 _TOGETHER_COUNT_MAX: Final = 16
 
@@ -47,7 +57,7 @@ class PageCache:
         self._old.pop(name, None)
 
 
-class Pages:
+class Pages(BlockIndex):
     """The stored form of one database. Only `cached` and `read_head` may run outside of the event loop."""
 
     def __init__(self, db: Database, keys: Keys, name: str, cache: PageCache) -> None:
@@ -83,17 +93,7 @@ class Pages:
 
     def cached(self, head: Head, number: int) -> bytes | None:
         """Return a block; None if it, or a page of the index above it, has to be fetched."""
-        tag = head.recent.get(number)
-        if tag is None:
-            tag = root_tag(head, number // FANOUT**2)
-            for level in (2, 1):
-                if tag == NO_TAG:
-                    break
-                node = self.cache.get(page_name(level, number // FANOUT**level, tag))
-                if node is None:
-                    return None
-                tag = tag_at(node, number // FANOUT ** (level - 1))
-        return ZEROS if tag == NO_TAG else self.cache.get(page_name(0, number, tag))
+        return find_block(head, number, self.cache.get)
 
     async def block(self, head: Head, number: int, ahead_count: int = 0) -> bytes:
         """Return a block, and bring some of the following ones into the cache, and those that were written with it.
@@ -103,16 +103,6 @@ class Pages:
         tags = await self.tags(head, 0, range(number, number + 1 + ahead_count))
         tags.update(islice((pair for pair in head.recent.items() if pair[1] == tags[number]), _TOGETHER_COUNT_MAX))
         return (await self.load(0, tags))[number]
-
-    async def tags(self, head: Head, level: int, numbers: Iterable[int]) -> dict[int, bytes]:
-        """Return the tags of some pages of one level."""
-        if level == 2:
-            return {number: root_tag(head, number) for number in numbers}
-        recent = head.recent if level == 0 else {}
-        numbers = list(numbers)
-        parents = dict.fromkeys(number // FANOUT for number in numbers if number not in recent)
-        nodes = await self.load(level + 1, await self.tags(head, level + 1, parents)) if parents else {}
-        return {number: recent.get(number) or tag_at(nodes[number // FANOUT], number) for number in numbers}
 
     async def load(self, level: int, tags: dict[int, bytes]) -> dict[int, bytes]:
         """Return pages of one level by their number, with at most one request. Raise HistoryCollected."""
@@ -141,8 +131,3 @@ class Pages:
                 self.cache.put(name, page)
                 found[number] = page
         return found
-
-
-def root_tag(head: Head, number: int) -> bytes:
-    """Return the tag of a page of level 2."""
-    return head.roots[number] if number < len(head.roots) else NO_TAG

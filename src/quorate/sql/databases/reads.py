@@ -12,8 +12,8 @@ from collections.abc import Callable
 import apsw
 
 from quorate.kernel import marks
-from quorate.sql.databases.changes import View
 from quorate.sql.databases.file import DatabaseFile
+from quorate.sqlcore import View
 
 
 def catch_up(engine: apsw.Connection, file: DatabaseFile, finish_cursors: Callable[[], None]) -> None:

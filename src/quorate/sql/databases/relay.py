@@ -16,8 +16,8 @@ import msgspec
 from quorate.client import Connection, RemoteExecutor
 from quorate.kernel import marks, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused
-from quorate.sql.databases.layout import NAME_BYTES, TAG_BYTES, Head
 from quorate.sql.databases.pages import Pages
+from quorate.sqlcore import NAME_BYTES, TAG_BYTES, Head
 
 # After this time a writer queues for a tenure instead. The node itself ends the wait for a holder that is slow.
 _WAIT_S_MAX: Final = 2.0

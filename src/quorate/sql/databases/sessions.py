@@ -7,11 +7,10 @@ from typing import Any, Protocol, TypeVar
 
 from quorate.client import fork_count
 from quorate.kernel.errors import UsageError
-from quorate.sql.databases.changes import Changes, View
 from quorate.sql.databases.keys import Step
-from quorate.sql.databases.layout import Head, block_count
 from quorate.sql.databases.store import Store, store_of
 from quorate.sql.databases.writers import Ticket
+from quorate.sqlcore import Changes, Head, View, block_count
 
 T = TypeVar("T")
 

@@ -6,12 +6,11 @@ from functools import partial
 from typing import Final
 
 from quorate.client import Database, fork_count
-from quorate.sql.databases.changes import Changes
 from quorate.sql.databases.collector import Collector
 from quorate.sql.databases.keys import DefaultKeys, Keys, RangeKeys, repeated, span_of
-from quorate.sql.databases.layout import PREFIX, Head, Layout, decode
 from quorate.sql.databases.pages import PageCache, Pages
 from quorate.sql.databases.writers import Writers
+from quorate.sqlcore import PREFIX, Changes, Head, Layout, decode
 
 _KEPT_COUNT: Final = 1_000
 

@@ -13,8 +13,8 @@ from quorate.client import Transaction
 from quorate.env import restarted
 from quorate.kernel.errors import Overloaded, QuorateError
 from quorate.sql.databases.keys import PASSING, RETRY_S, repeated
-from quorate.sql.databases.layout import Head
 from quorate.sql.databases.pages import Pages
+from quorate.sqlcore import Head
 from quorate.store import GRANTED_PREFIX
 
 LEASE_MS: Final = 3_000
@@ -32,8 +32,8 @@ class Busy(Overloaded):
 
 
 def turn_name(pages: Pages) -> bytes:
-    """Return the name of the tenure. It is in the default keyspace, also for a database in ranges."""
-    return pages.layout.prefix + b"turn:" + pages.keys.name.encode()
+    """Return the name of the tenure."""
+    return pages.layout.turn(pages.keys.name)
 
 
 class Turn:

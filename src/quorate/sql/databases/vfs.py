@@ -15,7 +15,7 @@ from typing import Any, Final
 import apsw
 
 from quorate.sql.databases.file import NOT_ATOMIC, DatabaseFile, Plain, committing, retrying
-from quorate.sql.dbapi.errors import temporary_failure
+from quorate.sqlcore import temporary_failure
 
 _NAME: Final = "quorate"
 _ROOT: Final = "/quorate-database/"

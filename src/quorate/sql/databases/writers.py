@@ -15,13 +15,12 @@ from typing import Final
 
 from quorate.kernel import marks
 from quorate.kernel.errors import Conflict, DiskFull, Stopped
-from quorate.sql.databases.changes import Changes, View
 from quorate.sql.databases.commits import Commit, is_committed
 from quorate.sql.databases.keys import Step, Unexpected
-from quorate.sql.databases.layout import Head
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.relay import Handover, Relay
 from quorate.sql.databases.turn import WAIT_S_MIN, Busy, Turn
+from quorate.sqlcore import Changes, Head, View
 
 # A busy client queues again after about 50 commits, within these bounds; sooner if a round of all writers is long.
 _TURN_COMMIT_COUNT: Final = 50

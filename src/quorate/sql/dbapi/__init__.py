@@ -30,7 +30,7 @@ from quorate.sql.dbapi.asynchronous import AsyncConnection, AsyncCursor
 from quorate.sql.dbapi.blob import Blob
 from quorate.sql.dbapi.connection import LEGACY_TRANSACTION_CONTROL, Connection
 from quorate.sql.dbapi.cursor import Cursor
-from quorate.sql.dbapi.errors import with_code
+from quorate.sqlcore import with_code
 
 apilevel, threadsafety, paramstyle = "2.0", 3, "qmark"
 sqlite_version = apsw.sqlite_lib_version()

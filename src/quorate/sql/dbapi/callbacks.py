@@ -7,7 +7,7 @@ from typing import Any
 
 import apsw
 
-from quorate.sql.dbapi.errors import with_code
+from quorate.sqlcore import with_code
 
 Function = Callable[..., Any]
 

@@ -1,12 +1,10 @@
 """Turns the errors of apsw into those that `sqlite3` raises in the same situation."""
 
 import sqlite3
-import tempfile
-from typing import TypeVar
 
 import apsw
 
-AnyError = TypeVar("AnyError", bound=Exception)
+from quorate.sqlcore import with_code
 
 CLOSED = "Cannot operate on a closed database."
 
@@ -23,22 +21,6 @@ _CLASSES: dict[int, type[Exception]] = {
     apsw.SQLITE_NOTADB: sqlite3.DatabaseError,
     apsw.SQLITE_AUTH: sqlite3.DatabaseError,
 }
-
-
-def with_code(error: AnyError, code: int) -> AnyError:
-    """Set `sqlite_errorcode` and `sqlite_errorname` from an extended result code, and return the error."""
-    name = apsw.mapping_extended_result_codes.get(code) or apsw.mapping_result_codes.get(code, "unknown")
-    vars(error).update(sqlite_errorcode=code, sqlite_errorname=name)
-    return error
-
-
-def temporary_failure(cause: Exception, directory: str | None = None) -> Exception:
-    """Return the error for a temporary file that cannot be written. Without the place, it would blame the cluster."""
-    text = (
-        f"a temporary file in {directory or tempfile.tempdir or 'the temporary directory'} on this machine cannot be "
-        f"written: {cause}; free space there, or set TMPDIR"
-    )
-    return with_code(sqlite3.OperationalError(text), apsw.SQLITE_IOERR)
 
 
 def translated(error: Exception) -> Exception:

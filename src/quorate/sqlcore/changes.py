@@ -6,8 +6,8 @@ import weakref
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from quorate.sql.databases.layout import BLOCK_BYTES, FANOUT, NO_TAG, SCHEMA_COOKIE, Head, block_count
-from quorate.sql.dbapi.errors import temporary_failure
+from quorate.sqlcore.error_codes import temporary_failure
+from quorate.sqlcore.layout import BLOCK_BYTES, FANOUT, NO_TAG, SCHEMA_COOKIE, Head, block_count
 
 ZEROS: Final = bytes(BLOCK_BYTES)
 MEMORY_BLOCK_COUNT_MAX: Final = 2_048

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
-from quorate.sql.databases.changes import ZEROS, Changes
-from quorate.sql.databases.layout import BLOCK_BYTES, FANOUT, HEADER_BYTES, Head
+from quorate.sqlcore.changes import ZEROS, Changes
+from quorate.sqlcore.layout import BLOCK_BYTES, FANOUT, HEADER_BYTES, Head
 
 _PAGE_SIZE: Final = slice(16, 18)
 _FIRST_TRUNK: Final = slice(32, 36)

@@ -63,12 +63,14 @@ class Head(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return self.stamp + msgspec.msgpack.encode(self)
 
 
-class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class Record(msgspec.Struct, array_like=True, frozen=True, gc=False, omit_defaults=True):
     """What can be removed later: `replaced` if the commit has happened, otherwise `added`. Both are joined names."""
 
     wall_ms: int
     added: bytes
     replaced: bytes
+    # The joined ids of the transactions that a node has committed with it. Older clients ignore them.
+    transactions: bytes = b""
 
 
 class ReaderNote(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -124,6 +126,10 @@ class Layout:
     def record(self, sequence: int, tag: bytes, part: int = LAST_PART) -> bytes:
         """Return the key of a record."""
         return b"%b%012x:%b:%06x" % (self.records, sequence, tag.hex().encode(), part)
+
+    def turn(self, keyspace: str) -> bytes:
+        """Return the name of the tenure of writers. It is in the default keyspace, also for a database in ranges."""
+        return self.prefix + b"turn:" + keyspace.encode()
 
     def parse_record(self, key: bytes) -> tuple[int, bytes, int]:
         """Return the sequence, tag and part in the key of a record."""

@@ -1,0 +1,54 @@
+"""What clients and nodes both know about SQL databases. It is internal, and loads SQLite."""
+
+from quorate.sqlcore.block_index import EMPTY_NODE, BlockIndex, find_block
+from quorate.sqlcore.changes import ZEROS, Changes, View
+from quorate.sqlcore.error_codes import temporary_failure, with_code
+from quorate.sqlcore.layout import (
+    BLOCK_BYTES,
+    FORMAT,
+    HEADER_BYTES,
+    LAST_PART,
+    NAME_BYTES,
+    NO_TAG,
+    PREFIX,
+    SCHEMA_COOKIE,
+    TAG_BYTES,
+    Head,
+    Layout,
+    ReaderNote,
+    Record,
+    block_count,
+    decode,
+    encode,
+    page_name,
+)
+from quorate.sqlcore.versions import NewVersion
+
+__all__ = [
+    "BLOCK_BYTES",
+    "EMPTY_NODE",
+    "FORMAT",
+    "HEADER_BYTES",
+    "LAST_PART",
+    "NAME_BYTES",
+    "NO_TAG",
+    "PREFIX",
+    "SCHEMA_COOKIE",
+    "TAG_BYTES",
+    "ZEROS",
+    "BlockIndex",
+    "Changes",
+    "Head",
+    "Layout",
+    "NewVersion",
+    "ReaderNote",
+    "Record",
+    "View",
+    "block_count",
+    "decode",
+    "encode",
+    "find_block",
+    "page_name",
+    "temporary_failure",
+    "with_code",
+]
