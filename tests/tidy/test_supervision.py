@@ -9,7 +9,6 @@ STARTERS = {"create_task", "ensure_future", "call_later", "call_at", "call_soon"
 ALLOWED = [
     "doors/etcd/grpc.py: feed",  # more input of one connection
     "doors/resp/access.py: awaited",  # the request takes the result of the task
-    "doors/resp/batons.py: _check",  # one deadline, which may be postponed
     "server/leaderless/key_listing.py: _spawn",  # the same
     "server/moves/mover.py: _try_to_switch",  # it awaits the task
     "server/node.py: _divide_cache",  # a few steps, which periodic work begins again

@@ -97,8 +97,8 @@ class Bed:
 
 class Campaign(Bed):
     def __init__(self, world, seed, monkeypatch):
-        # From this seed on, many clients with one writer each begin on one node, so that they pass turns directly.
-        self.is_crowded = CROWDED_SEED <= seed < REFUSING_SEED or (seed >= REFUSING_SEED and seed % 2 == 1)
+        # From this seed on, many clients with one writer each begin on one node, so that they pass the turn often.
+        self.is_crowded = CROWDED_SEED <= seed < REFUSING_SEED
         # From this seed on, commits are also refused, while others ask about their rows and roll back.
         self.is_refusing = seed >= REFUSING_SEED
         self.strike_chance = 0.005 if self.is_refusing else 0.025

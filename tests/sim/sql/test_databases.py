@@ -56,7 +56,7 @@ def around_writes(db, function):
 
 @pytest.mark.parametrize("seed", search(range(1, 25), quick_count=1))
 def test_clients_and_nodes_fail_without_an_anomaly_or_damage(seed, monkeypatch):
-    assert run_campaign(seed, monkeypatch, span_s=5 if seed == 1 else 15) > 10
+    assert run_campaign(seed, monkeypatch, span_s=10 if seed == 1 else 15) > 10
 
 
 @pytest.mark.parametrize("seed", search(range(REFUSING_SEED, REFUSING_SEED + 12), quick_count=1))

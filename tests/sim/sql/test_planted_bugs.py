@@ -15,14 +15,12 @@ from quorate.sql.databases import (
     connection,
     file,
     joined,
-    pages,
     reads,
     sessions,
     shared_transaction,
     writers,
 )
 from tests.sim.sql import test_databases as directed
-from tests.sim.sql import test_relay as relayed
 from tests.sim.sql.campaign import REFUSING_SEED, run_campaign
 
 pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("patched_once")]
@@ -127,30 +125,6 @@ BUGS = {
         "ticket.failure_count != self._failure_count",
         "False",
         directed.test_transactions_that_were_built_on_a_failed_commit_fail_too,
-    ),
-    "a version in progress is taken as committed": (
-        writers.Writers._pass_on,
-        "is_committed=pending is None",
-        "is_committed=True",
-        relayed.test_what_a_transaction_has_seen_stays_visible_after_its_rollback,
-    ),
-    "a lost commit of another client is taken as done": (
-        writers.Writers._ask_about_inherited,
-        "await is_committed(self._pages, inherited.head)",
-        "True",
-        lambda: relayed.test_a_transaction_on_top_of_a_lost_commit_fails_and_the_next_one_works(writes=False),
-    ),
-    "pages are staged before their base exists": (
-        commits.Commit._stage,
-        "await self._require_base(is_in_doubt=False)",
-        "pass",
-        relayed.test_a_large_commit_waits_for_the_one_before_it,
-    ),
-    "a page in progress is taken as removed": (
-        pages.Pages.load,
-        "await self.settle()",
-        "pass",
-        relayed.test_a_write_reads_such_pages_too,
     ),
     "a handler commits without its jobs": (
         joined.JoinedSession.commit,

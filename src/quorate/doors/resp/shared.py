@@ -6,7 +6,6 @@ from typing import Final, Generic, Protocol, TypeVar, cast
 
 from quorate.doors.access import Users, configured_users
 from quorate.doors.resp.accounts import AccountHolder, Accounts
-from quorate.doors.resp.batons import Batons
 from quorate.doors.resp.blocking import Blocking
 from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.memory import ClientMemory, Holder
@@ -69,7 +68,6 @@ class SharedState(Generic[C]):
         self.settings = Settings(self.config, Notifications(backend, self.pubsub), self.timings)
         self.memory = ClientMemory(self.config)
         self.blocking = Blocking(backend, self.clock)
-        self.batons = Batons(self.clock)
         self.address: Address | None = None
         # Open connections by id, oldest first / those that do not read their replies.
         self.connections: dict[int, C] = {}

@@ -6,13 +6,12 @@ succeeds has all its pages, whatever collectors and restores have done meanwhile
 """
 
 import asyncio
-import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
 from quorate.kernel import marks, seconds
-from quorate.kernel.errors import Conflict, IndefiniteError, QuorateError, TimedOut
+from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut
 from quorate.sql.databases.keys import PASSING, RETRY_S, Step, Unexpected, Write, repeated, span_of
 from quorate.sql.databases.pages import Pages
 from quorate.sqlcore import (
@@ -26,9 +25,6 @@ from quorate.sqlcore import (
 
 _RECORD_COUNT: Final = 256
 _RESOLVE_FOR: Final = seconds(30)
-# How long the commit of another client may take while the cluster answers and the database does not change.
-_LATE_S_MAX: Final = 5.0
-BASE_LOST: Final = "it was built on a transaction of another client, whose commit has failed"
 
 
 class Commit(NewVersion):
@@ -36,12 +32,8 @@ class Commit(NewVersion):
 
     _pages: Pages
 
-    def __init__(
-        self, pages: Pages, base: Head, changes: Changes, has_base: Callable[[], Awaitable[bool]] | None = None
-    ) -> None:
-        """Begin. If the commit of `base` may be in progress, `has_base` waits for it and returns its success."""
+    def __init__(self, pages: Pages, base: Head, changes: Changes) -> None:
         super().__init__(pages, base, changes)
-        self._has_base = has_base
         # The last write, after `prepare`.
         self.write = Write({pages.layout.head: base.stamp}, deletes=[pages.layout.cleanup] * self.is_cleanup)
 
@@ -59,7 +51,6 @@ class Commit(NewVersion):
 
     async def _stage(self) -> None:
         marks.hit("sql: a commit staged pages")
-        await self._require_base(is_in_doubt=False)
         pages, part = self._pages, len(self.write.expected)
         write = Write({pages.layout.head: self._base.stamp}, self._part(part), self.write.deletes)
         await repeated(pages.db, partial(pages.keys.write, write))
@@ -79,10 +70,6 @@ class Commit(NewVersion):
                 await self._pages.keys.write(self.write, steps)
             except QuorateError as cause:
                 is_in_doubt = is_in_doubt or isinstance(cause, IndefiniteError)
-                if isinstance(cause, Unexpected) and self._has_base is not None:
-                    marks.hit("sql: a commit overtook the one before it")
-                    await self._require_base(is_in_doubt=is_in_doubt)
-                    continue
                 if is_in_doubt and isinstance(cause, Unexpected):
                     if await _has_happened(self._pages, self.head):
                         marks.hit("sql: a commit in doubt had happened")
@@ -98,27 +85,6 @@ class Commit(NewVersion):
                 await asyncio.sleep(RETRY_S)
             else:
                 return
-
-    async def _require_base(self, *, is_in_doubt: bool) -> None:
-        has_base, self._has_base = self._has_base, None
-        if has_base is not None and not await has_base():
-            # Its commit may still arrive, and then an earlier attempt of this one.
-            raise TimedOut(BASE_LOST) if is_in_doubt else Conflict(BASE_LOST)
-
-
-async def is_committed(pages: Pages, version: Head) -> bool:
-    """Wait for the commit of another client, and return whether it has happened; False if that stays unknown."""
-    sequence, waited_s = -1, 0.0
-    with contextlib.suppress(QuorateError):
-        while (head := await pages.read_head()).sequence < version.sequence:
-            if head.sequence != sequence:
-                sequence, waited_s = head.sequence, 0.0
-            elif waited_s > _LATE_S_MAX:
-                return False
-            await asyncio.sleep(delay_s := min(0.001 + waited_s, RETRY_S))
-            waited_s += delay_s
-        return head.tag == version.tag or await _has_happened(pages, version)
-    return False
 
 
 async def _has_happened(pages: Pages, version: Head) -> bool:

@@ -1,6 +1,5 @@
 """Reads the head and the pages of one database, through a cache."""
 
-from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -66,8 +65,6 @@ class Pages(BlockIndex):
         self.layout = Layout(name)
         self.cache = cache
         self.owner: object = None
-        # Waits until the commit that this client's writer builds on has ended.
-        self.settle: Callable[[], Awaitable[object]] | None = None
         self._last = _NO_HEAD
 
     def new_tag(self) -> bytes:
@@ -119,9 +116,6 @@ class Pages(BlockIndex):
         if missing:
             keys = [self.layout.page(name) for name in missing.values()]
             pages = await repeated(self.db, partial(self.keys.get_many, keys))
-            if None in pages and self.settle is not None:
-                await self.settle()
-                pages = await repeated(self.db, partial(self.keys.get_many, keys))
             for (number, name), page in zip(missing.items(), pages, strict=True):
                 if page is None:
                     raise HistoryCollected(

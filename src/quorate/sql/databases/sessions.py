@@ -76,14 +76,14 @@ class Session:
         if self._earlier is not None:
             earlier, self._earlier = self._earlier, None
             if not earlier.is_set() and self.store.fork_count == fork_count():
-                self.runner.run(self.store.writers.wait_for(earlier))
+                self.runner.run(earlier.wait())
 
     def has_committed_base(self, ticket: Ticket) -> bool:
         """Wait for the commits on top of which a transaction began, and return whether they have happened."""
         if (after := ticket.after) is None:
             return True
         if not after.done.is_set() and self.store.fork_count == fork_count():
-            self.runner.run(self.store.writers.wait_for(after.done))
+            self.runner.run(after.done.wait())
         return after.is_committed
 
     def write_view(self) -> View:

@@ -6,10 +6,11 @@ renewals fail during a leader change: the commit still succeeds, unless another 
 
 import asyncio
 import contextlib
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from quorate.client import Transaction
+from quorate.client import KeyChange, Transaction
 from quorate.env import restarted
 from quorate.kernel.errors import Overloaded, QuorateError
 from quorate.sql.databases.keys import PASSING, RETRY_S, repeated
@@ -22,9 +23,10 @@ LEASE_MS: Final = 3_000
 _RENEW_S: Final = 0.75
 # A grant is announced by a watch. Asking is only a precaution, and many waiters that ask often slow down the writer.
 _ASK_S: Final = 2.0
+_WATCH_S: Final = 2.0
 _RELEASE_S_MAX: Final = 2.0
 # Another client keeps the turn for a moment after its commit. That must not fail a writer without a timeout.
-WAIT_S_MIN: Final = 0.2
+_WAIT_S_MIN: Final = 0.2
 
 
 class Busy(Overloaded):
@@ -36,20 +38,76 @@ def turn_name(pages: Pages) -> bytes:
     return pages.layout.turn(pages.keys.name)
 
 
+class Grants:
+    """Tells the turns of one client that their wait has ended.
+
+    All their names begin alike, so one watch serves them. It stays while they follow each other closely, which saves
+    three requests in each wait.
+    """
+
+    def __init__(self, pages: Pages) -> None:
+        self._pages = pages
+        self._prefix = self._holder = b""
+        self._count = 0
+        self._end: Callable[[], None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._changed = asyncio.Event()
+        self._is_granted = False
+
+    def next_holder(self) -> bytes:
+        """Return the name for the next turn. It is new, so that a late release cannot end a later turn."""
+        self._prefix = self._prefix or self._pages.new_tag().hex().encode()
+        self._count += 1
+        self._holder, self._is_granted = b"%b.%x" % (self._prefix, self._count), False
+        return self._holder
+
+    async def wait(self, is_held: Callable[[], Awaitable[bool]]) -> None:
+        """Wait until the latest holder has the tenure. The function is called when a grant may have been missed."""
+        if self._timer is not None:
+            self._timer.cancel()
+        try:
+            while not self._is_granted:
+                self._changed.clear()
+                try:
+                    if self._end is None:
+                        self._end = await self._pages.db.executor.watch(GRANTED_PREFIX + self._prefix, self._on_change)
+                    else:
+                        with contextlib.suppress(TimeoutError):
+                            async with asyncio.timeout(_ASK_S):
+                                await self._changed.wait()
+                    if not self._is_granted and await is_held():
+                        return
+                except PASSING:
+                    self._stop()
+                    await asyncio.sleep(RETRY_S)
+        finally:
+            self._timer = asyncio.get_running_loop().call_later(_WATCH_S, self._stop)
+
+    def _on_change(self, change: KeyChange | None) -> None:
+        if change is None:
+            self._stop()
+            self._changed.set()
+        elif change.key == GRANTED_PREFIX + self._holder:
+            self._is_granted = True
+            self._changed.set()
+
+    def _stop(self) -> None:
+        end, self._end = self._end, None
+        if end is not None:
+            end()
+
+
 class Turn:
     """One tenure, from the request for it until `end`."""
 
-    def __init__(self, pages: Pages, holder: bytes = b"") -> None:
-        """Begin a request; or with a `holder`, continue the turn that another client has passed on."""
+    def __init__(self, pages: Pages, grants: Grants) -> None:
         self._pages = pages
         self._db = pages.db
-        # A new name each time, so that a late release cannot end a later turn.
-        self.holder = holder or pages.new_tag().hex().encode()
+        self._grants = grants
+        self.holder = grants.next_holder()
         self._take = [b"QUORATE.TAKE", turn_name(pages), self.holder, b"%d" % LEASE_MS]
         self._release = [b"QUORATE.RELEASE", turn_name(pages), self.holder]
-        self._is_released = self.has_waited = False
-        # While it is set, the turn must not be passed on, because the renewal could outlive its release.
-        self.is_renewing = False
+        self._is_released = self._is_renewing = False
         self._ended = asyncio.Event()
         self._db.spawn(self._keep(), "keep the turn of a writer")
 
@@ -61,7 +119,6 @@ class Turn:
             if previous is not None:
                 previous.end()
         if not is_held:
-            self.has_waited = True
             await self._wait(timeout_s)
         return head if is_held and head is not None else await self._pages.read_head()
 
@@ -83,17 +140,8 @@ class Turn:
 
     async def _wait(self, timeout_s: float) -> None:
         try:
-            async with asyncio.timeout(max(timeout_s, WAIT_S_MIN)):
-                while True:
-                    with contextlib.suppress(*PASSING):
-                        async with self._db.watch(GRANTED_PREFIX + self.holder) as grants:
-                            while not await self._is_held():
-                                with contextlib.suppress(TimeoutError):
-                                    async with asyncio.timeout(_ASK_S):
-                                        await anext(grants, None)
-                                        return
-                            return
-                    await asyncio.sleep(RETRY_S)
+            async with asyncio.timeout(max(timeout_s, _WAIT_S_MIN)):
+                await self._grants.wait(self._is_held)
         except TimeoutError:
             raise Busy("database is locked") from None
 
@@ -110,20 +158,20 @@ class Turn:
     async def _keep(self) -> None:
         try:
             while not self._ended.is_set():
-                self.is_renewing = False
+                self._is_renewing = False
                 try:
                     async with asyncio.timeout(_RENEW_S):
                         await self._ended.wait()
                 except TimeoutError:
-                    self.is_renewing = True
+                    self._is_renewing = True
                     with contextlib.suppress(QuorateError):
                         await self._db.executor.write(list(self._take))
         except asyncio.CancelledError:  # the client is being closed
-            if self.is_renewing or not self._is_released:
+            if self._is_renewing or not self._is_released:
                 await self._give_up()
             raise
         # A renewal that was applied after the release has taken the tenure again.
-        if self.is_renewing or not self._is_released:
+        if self._is_renewing or not self._is_released:
             self._db.releases[task := asyncio.create_task(self._give_up(), name="release a turn")] = None
             task.add_done_callback(self._db.releases.pop)
 

@@ -3,23 +3,21 @@
 They share the turn of the client. A client that writes without pause keeps the turn for a short time, so that each
 commit is one request. A writer does not wait for the commit of the one before it: it begins on top of its changes, and
 all small transactions that end while a commit is in progress share the next one. If a commit fails, so does everything
-that was built on it. The same holds between clients that pass the turn directly; see `relay`.
+that was built on it.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final
 
 from quorate.kernel import marks
 from quorate.kernel.errors import Conflict, DiskFull, Stopped
-from quorate.sql.databases.commits import Commit, is_committed
+from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.keys import Step, Unexpected
 from quorate.sql.databases.pages import Pages
-from quorate.sql.databases.relay import Handover, Relay
-from quorate.sql.databases.turn import WAIT_S_MIN, Busy, Turn
+from quorate.sql.databases.turn import Busy, Grants, Turn
 from quorate.sqlcore import Changes, Head, View
 
 # A busy client queues again after about 50 commits, within these bounds; sooner if a round of all writers is long.
@@ -31,8 +29,6 @@ _ROUND_NS: Final = 1_500_000_000
 _PAUSE_NS_MIN: Final = 3_000_000
 _SHORT_NS: Final = 10_000_000_000
 _SHARING_COUNT_MAX: Final = 32
-# What passing a turn directly takes of its time.
-_PASS_NS: Final = 500_000
 EARLIER_FAILED: Final = "it was built on an earlier transaction, whose commit has failed"
 LOST_TURN: Final = (
     "another client has written the database, because this one did not renew its turn for some seconds, or the "
@@ -50,7 +46,7 @@ class Ticket:
     # Whether the cluster has confirmed its version since it asked.
     is_confirmed: bool
     # The last of the commits that it builds on.
-    after: "_Batch | _Inherited | None"
+    after: "_Batch | None"
 
 
 @dataclass(eq=False, slots=True)
@@ -70,17 +66,6 @@ class _Batch:
     def finish(self, outcome: Head | Exception) -> None:
         self.outcome = outcome
         self.done.set()
-
-
-@dataclass(eq=False, slots=True)
-class _Inherited:
-    """A version that another client has passed on before its commit had ended."""
-
-    head: Head
-    done: asyncio.Event = field(default_factory=asyncio.Event)
-    is_committed: bool = False
-    # The cluster is asked only if no commit on top of it answers the question.
-    is_asked: bool = False
 
 
 class Writers:
@@ -106,10 +91,7 @@ class Writers:
         self._head = Head()
         self._batches: deque[_Batch] = deque()
         self._failure_count = 0
-        self._relay = Relay(pages)
-        # Set while `_head` is not known to be committed.
-        self._inherited: _Inherited | None = None
-        pages.settle = self._settle
+        self._grants = Grants(pages)
         self._idle_since: int | None = None
         self._is_busy = False
         self._timer: asyncio.TimerHandle | None = None
@@ -150,97 +132,22 @@ class Writers:
         if self._batches and (is_alone or not has_time):
             await self._batches[-1].done.wait()
             has_time = self._has_time()
-        asked_ns = self._now()
-        if not has_time:
-            if self._relay.is_held:
-                self._pass_on(self._head, self._inherited)
-            await self._relay.settle()
-            if not self._has_time() and self._relay.is_wanted:
-                await self._inherit(timeout_s)
-            has_time = self._has_time()
-        if is_alone or not has_time:
-            await self._settle()
-            has_time = self._has_time()
         if has_time:
             layers = tuple(changes for batch in reversed(self._batches) for changes in reversed(batch.members))
-            last = self._batches[-1] if self._batches else self._inherited
+            last = self._batches[-1] if self._batches else None
             return Ticket(View(self._head, layers), self._failure_count, is_confirmed=False, after=last)
-        previous, self._turn, turn = self._last_turn, None, Turn(self._pages)
+        asked_ns = self._now()
+        previous, self._turn, turn = self._last_turn, None, Turn(self._pages, self._grants)
         self._last_turn = turn
         try:
-            self._head = await turn.take(previous, timeout_s - (self._now() - asked_ns) / 1e9)
+            self._head = await turn.take(previous, timeout_s)
         except BaseException:
             turn.end()
             raise
-        if turn.has_waited:
-            self._relay.note_contention()
         wanted_ns = min(max(_TURN_COMMIT_COUNT * self._commit_ns, _TURN_NS_MIN), _TURN_NS_MAX)
         self._turn_ns = min(wanted_ns, 1_000_000 + self._turn_ns * _ROUND_NS // max(1, self._now() - asked_ns))
         self._turn, self._turn_ends_ns = turn, self._now() + self._turn_ns
-        if turn.has_waited and self._relay.is_wanted:
-            self._turn_ends_ns = 0  # the next transaction queues for the baton
         return Ticket(View(self._head), self._failure_count, is_confirmed=True, after=None)
-
-    async def _inherit(self, timeout_s: float) -> None:
-        """Wait for the baton, and take the turn that comes with it."""
-        await self._settle()
-        self._drop_turn()
-        if (handover := await self._relay.take(max(timeout_s, WAIT_S_MIN))) is not None:
-            self._turn = self._last_turn = Turn(self._pages, handover.holder)
-            self._head, self._turn_ends_ns = handover.head, self._now() + handover.left_ns - _PASS_NS
-            self._inherited = None if handover.is_committed else _Inherited(handover.head)
-
-    def _pass_on(self, head: Head, pending: "_Batch | _Inherited | None") -> None:
-        """Give up the baton, and with it the turn. `pending` is the commit of `head` while that is in progress."""
-        turn = self._turn
-        if turn is None or turn.is_renewing:
-            self._drop_turn()
-            self._relay.pass_on(None)
-            return
-
-        def finish(is_taken: bool | None) -> None:  # noqa: FBT001
-            if is_taken is False and failure_count == self._failure_count:
-                self._turn = turn
-                self._rest()
-            elif is_taken or pending is None or pending.done.is_set():
-                turn.end(is_released=bool(is_taken))
-            elif not self._pages.db.is_closed:
-                self._pages.db.spawn(_end_after(turn, pending.done), "end the turn of a writer")
-
-        self._turn, failure_count = None, self._failure_count
-        handover = Handover(turn.holder, self._turn_ends_ns - self._now(), head, is_committed=pending is None)
-        self._relay.pass_on(handover, finish)
-
-    def _ask_about_inherited(self) -> None:
-        async def ask(inherited: _Inherited) -> None:
-            try:
-                inherited.is_committed |= await is_committed(self._pages, inherited.head)
-            finally:
-                if self._inherited is inherited:
-                    self._inherited = None
-                    if not inherited.is_committed:
-                        self._failure_count += 1
-                        self._drop_turn()
-                    self._rest()
-                inherited.done.set()
-
-        if (inherited := self._inherited) is not None and not inherited.is_asked and not self._pages.db.is_closed:
-            inherited.is_asked = True
-            self._pages.db.spawn(ask(inherited), "wait for the commit of another client")
-
-    async def _settle(self, inherited: _Inherited | None = None) -> bool:
-        """Wait until the commit of the inherited version has ended, and return whether it has happened."""
-        if (inherited := inherited or self._inherited) is None:
-            return True
-        self._ask_about_inherited()
-        if inherited.is_asked:
-            await inherited.done.wait()
-        return inherited.is_committed
-
-    async def wait_for(self, done: asyncio.Event) -> None:
-        """Wait for the commit that a ticket is `after`. That of another client ends only if the cluster is asked."""
-        self._ask_about_inherited()
-        await done.wait()
 
     def end(self, ticket: Ticket) -> None:
         """Pass the right to write to the next transaction. A second call does nothing."""
@@ -265,10 +172,7 @@ class Writers:
             self._idle_since = self._now()
             if self._timer is not None:
                 self._timer.cancel()
-            self._ask_about_inherited()
-            if self._relay.is_held:
-                self._pass_on(self._head, self._inherited)
-            elif self._turn is not None and self._inherited is None:
+            if self._turn is not None:
                 self._timer = asyncio.get_running_loop().call_later(self._pause_ns / 1e9, self._drop_turn)
 
     def _drop_turn(self) -> None:
@@ -280,7 +184,7 @@ class Writers:
         """End a transaction that has written nothing. Raise Conflict unless what it has read was committed."""
         try:
             if ticket.after is not None:
-                await self.wait_for(ticket.after.done)
+                await ticket.after.done.wait()
                 self._check(ticket)
             if not ticket.is_confirmed and (await self._pages.read_head()).tag != ticket.view.top.tag:
                 self._drop_turn()
@@ -329,9 +233,6 @@ class Writers:
             while self._batches:
                 began = self._now()
                 self._head = await self._send(self._batches[0])
-                if (inherited := self._inherited) is not None:
-                    inherited.is_committed, self._inherited = True, None
-                    inherited.done.set()
                 self._commit_ns = min(self._now() - began, _TURN_NS_MIN)
                 self._batches.popleft().finish(self._head)
                 self._on_commit()
@@ -358,17 +259,12 @@ class Writers:
             changes = Changes(self._head.size_bytes, self._head.header)
             for member in batch.members:
                 changes.absorb(member)
-        has_base = None if self._inherited is None else partial(self._settle, self._inherited)
-        commit = Commit(self._pages, self._head, changes, has_base)
+        commit = Commit(self._pages, self._head, changes)
         await commit.prepare()
-        self._relay.note_commit(commit.head.sequence, commit.added)
-        is_idle = self._user_count <= waiting_count and (self._relay.is_held or not self._is_busy)
+        is_idle = self._user_count <= waiting_count and not self._is_busy
         has_follower = self._owner is not None and self._owner.after is batch
         is_last = len(self._batches) == 1 and not has_follower and (is_idle or not self._has_time())
-        # Others must not build on a commit that the cluster may refuse.
-        if is_last and self._relay.is_held and not waiting_count and self._turn and not self._turn.is_renewing:
-            self._pass_on(commit.head, batch)
-        if not is_last or self._turn is None or self._pages.keys.name or self._relay.is_held:
+        if not is_last or self._turn is None or self._pages.keys.name:
             await commit.send(batch.steps)
             return commit.head
         turn, self._turn = self._turn, None
@@ -378,8 +274,3 @@ class Writers:
         finally:
             turn.end()
         return commit.head
-
-
-async def _end_after(turn: Turn, done: asyncio.Event) -> None:
-    await done.wait()
-    turn.end()

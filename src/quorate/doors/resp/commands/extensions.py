@@ -5,7 +5,7 @@ from hashlib import blake2b
 
 import msgspec
 
-from quorate.doors.resp import access, batons, once
+from quorate.doors.resp import access, once
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, DoorCommand, InMulti, NoReply, door_command, find_command
 from quorate.doors.resp.wire import DoorReply
@@ -58,21 +58,15 @@ def _once(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
 @door_command(
     "QUORATE.BATON",
     -2,
-    "Waits for a baton of this node, or passes it on with a message: QUORATE.BATON key [message].",
+    "Tells an SQL client of 0.2.0 to queue for its turn: QUORATE.BATON key [message].",
     "write",
     keys=(1, 1, 1),
     barrier=True,
     in_multi=InMulti.REFUSE,
 )
-def _baton(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
-    name = (connection.db, args[1])
-    if len(args) > 3 or max(map(len, args)) > batons.MESSAGE_BYTES_MAX:
-        return ReplyError("ERR", f"a baton has one key and one message, of at most {batons.MESSAGE_BYTES_MAX} bytes")
-    if len(args) == 2:
-        connection.server.batons.take(connection, name)
-    else:
-        connection.server.batons.pass_on(connection, name, args[2])
-    return NO_REPLY
+def _baton(_connection: Connection, _args: list[bytes]) -> DoorReply:
+    # After a refusal, such a client does not ask for a minute. After a null reply it would ask in every transaction.
+    return ReplyError("ERR", "this node passes no batons; queue for the turn with QUORATE.TAKE")
 
 
 @door_command(

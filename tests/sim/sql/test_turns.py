@@ -1,4 +1,4 @@
-"""Clients of one node pass the turn directly, and build on commits that are still in progress."""
+"""Clients queue for the turn, and the threads of one client build on commits that are still in progress."""
 
 import asyncio
 import contextlib
@@ -8,16 +8,13 @@ import time
 import pytest
 
 import quorate.sql
-from quorate.doors.resp.table import DOOR_COMMANDS
-from quorate.kernel import marks
+from quorate.client import Connection
 from quorate.kernel.errors import DiskFull
 from tests.searches import search
 from tests.sim.sql.campaign import CROWDED_SEED, QUESTIONS, run_campaign
 from tests.sim.sql.test_databases import around_writes, simulated
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
-
-PASSED = "sql: a turn was passed directly"
 
 
 def increments(count):
@@ -42,12 +39,12 @@ async def increment_together(bed, dbs, count):
 
 
 async def behind(bed, first_text, on_write, second):
-    """Run a function on top of a statement of another client, whose commit goes through `on_write`."""
-    async with clients(bed, [1, 1]) as (one, other):
-        await increment_together(bed, [one, other], 20)
-        await bed.query(one, "UPDATE t SET n = 0")
+    """Run a function on top of a statement of another thread, whose commit goes through `on_write`."""
+    async with bed.client() as db:
+        await bed.query(db, "UPDATE t SET n = 0")
         await asyncio.sleep(0.1)
-        around_writes(one, on_write)
+        first = [on_write]
+        around_writes(db, lambda write, send: first.pop()(write, send) if first else send())
 
         def write(sql):
             sql.execute("BEGIN IMMEDIATE")
@@ -59,9 +56,7 @@ async def behind(bed, first_text, on_write, second):
             time.sleep(0.015)
             return second(sql)
 
-        with marks.expect(PASSED):
-            both = bed.in_thread(one, write), bed.in_thread(other, follow)
-            return await asyncio.gather(*both, return_exceptions=True)
+        return await asyncio.gather(bed.in_thread(db, write), bed.in_thread(db, follow), return_exceptions=True)
 
 
 async def late(_write, send):
@@ -86,17 +81,27 @@ def read_and_then(ending):
 
 @pytest.mark.parametrize("seed", search(range(CROWDED_SEED, CROWDED_SEED + 24), quick_count=1))
 def test_crowded_clients_and_nodes_fail_without_an_anomaly_or_damage(seed, monkeypatch):
-    # Early faults can spread the clients of another seed over the nodes.
-    with marks.expect(PASSED) if seed == CROWDED_SEED else contextlib.nullcontext():
-        assert run_campaign(seed, monkeypatch, span_s=5 if seed == CROWDED_SEED else 10) > 10
+    assert run_campaign(seed, monkeypatch, span_s=5 if seed == CROWDED_SEED else 10) > 10
 
 
+@pytest.mark.parametrize(("pause_s", "count_max"), [(0, 2), (0.01, 4.3)])
 @simulated
-async def test_many_clients_of_the_leader_commit_faster_than_one(bed, db):
-    async with clients(bed, [bed.cluster.leader()] * 6) as dbs:
-        await increment_together(bed, dbs, 5)
-        assert await increment_together(bed, dbs, 30) < await increment_together(bed, dbs[:1], 180)
-    assert await bed.query(db, "SELECT n FROM t") == [(390,)]
+async def test_passing_the_turn_among_eight_clients_takes_few_requests(bed, db, pause_s, count_max):
+    """A turn with a single transaction takes four: to queue, for the head, for changed pages, and to commit."""
+
+    def work(sql):
+        for _ in range(20):
+            sql.execute("UPDATE t SET n = n + 1")
+            time.sleep(pause_s)
+
+    requests, send = [], Connection.send
+    async with clients(bed, [1] * 8) as dbs:
+        await increment_together(bed, dbs, 2)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Connection, "send", lambda *args: requests.append(args) or send(*args))
+            await asyncio.gather(*(bed.in_thread(one, work) for one in dbs))
+    assert 1 <= len(requests) / 160 <= count_max
+    assert await bed.query(db, "SELECT n FROM t") == [(176,)]
 
 
 @pytest.mark.parametrize("is_own_node", [False, True])
@@ -104,10 +109,9 @@ async def test_many_clients_of_the_leader_commit_faster_than_one(bed, db):
 async def test_the_loss_of_the_leader_is_invisible_to_them(bed, db, is_own_node):
     leader = bed.cluster.leader()
     async with clients(bed, [leader if is_own_node else leader % 3 + 1] * 5) as dbs:
-        with marks.expect(PASSED):
-            work = asyncio.ensure_future(increment_together(bed, dbs, 60))
-            while await bed.query(db, "SELECT n < 100 FROM t") == [(1,)]:
-                await asyncio.sleep(0.005)
+        work = asyncio.ensure_future(increment_together(bed, dbs, 60))
+        while await bed.query(db, "SELECT n < 100 FROM t") == [(1,)]:
+            await asyncio.sleep(0.005)
         assert not work.done()
         bed.cluster.host_of(leader).crash()
         await work
@@ -125,17 +129,10 @@ async def test_a_client_of_the_leader_gets_a_turn_while_those_of_another_node_ar
     async with clients(bed, [leader, *[leader % 3 + 1] * 3]) as (lone, *crowd):
         work = asyncio.gather(*(bed.in_thread(one, keep_writing) for one in crowd))
         await asyncio.sleep(0.3)
-        assert await increment_together(bed, [lone], 1) < 0.4
+        assert await increment_together(bed, [lone], 1) < 0.6, "each of the three keeps it for at most 150 ms"
         is_over.append(True)
         await work
-    assert await increment_together(bed, [db], 1) < 0.1, "the shared turn was released"
-
-
-@simulated
-async def test_a_commit_waits_for_the_one_that_it_has_overtaken(bed, db):
-    with marks.expect("sql: a commit overtook the one before it"):
-        assert await behind(bed, "UPDATE t SET n = 5", late, increments(1)) == [None, None]
-    assert await bed.query(db, "SELECT n FROM t") == [(6,)]
+    assert await increment_together(bed, [db], 1) < 0.1, "the turn was released"
 
 
 @simulated
@@ -145,22 +142,6 @@ async def test_a_large_commit_waits_for_the_one_before_it(bed, db):
 
     assert await behind(bed, "UPDATE t SET n = 5", late, grow) == [None, None]
     assert await bed.query(db, "SELECT substr(n, -2) FROM t") == [("5",), ("55",)]
-
-
-@simulated
-async def test_pages_that_did_not_come_with_the_turn_are_read_after_their_commit(bed, _db):
-    text = "x" * 200_000
-    results = await behind(bed, "UPDATE t SET n = printf('%.*c', 200000, 'x')", late, read_and_then("COMMIT"))
-    assert results == [None, ((len(text), text),) * 2]
-
-
-@simulated
-async def test_a_write_reads_such_pages_too(bed, db):
-    def shorten(sql):
-        sql.execute("UPDATE t SET n = length(n)")
-
-    assert await behind(bed, "UPDATE t SET n = printf('%.*c', 200000, 'x')", late, shorten) == [None, None]
-    assert await bed.query(db, "SELECT n FROM t") == [(200_000,)]
 
 
 @simulated
@@ -184,7 +165,7 @@ async def test_a_transaction_on_top_of_a_lost_commit_fails_and_the_next_one_work
 
 
 @simulated
-async def test_a_slow_writer_loses_the_baton_but_not_its_turn(bed, db):
+async def test_a_slow_writer_keeps_its_turn_beyond_the_lease(bed, db):
     def slow(sql):
         sql.executescript("BEGIN; UPDATE t SET n = n + 1000")
         time.sleep(3.5)
@@ -194,15 +175,6 @@ async def test_a_slow_writer_loses_the_baton_but_not_its_turn(bed, db):
         await increment_together(bed, dbs, 20)
         await asyncio.gather(bed.in_thread(dbs[0], slow), increment_together(bed, dbs[1:], 20))
     assert await bed.query(db, "SELECT n FROM t") == [(1100,)]
-
-
-@simulated
-async def test_clients_without_batons_take_turns_through_the_log(bed, db):
-    with pytest.MonkeyPatch.context() as patch:
-        patch.delitem(DOOR_COMMANDS, b"QUORATE.BATON")
-        async with clients(bed, [1] * 3) as dbs:
-            await increment_together(bed, dbs, 80)
-    assert await bed.query(db, "SELECT n FROM t") == [(240,)]
 
 
 @pytest.mark.parametrize("method", ["execute", "executemany"])
