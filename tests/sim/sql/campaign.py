@@ -46,15 +46,18 @@ QUESTIONS = {
 class Bed:
     """A cluster, with the keyspace `shop` if it is asked for. Its ranges separate the head, pages and records."""
 
-    def __init__(self, world, *, keyspace="", group_count=1, node_count=3):
+    def __init__(self, world, *, keyspace="", group_count=1, node_count=3, design="raft"):
         splits = (LAYOUT.pages.decode(), LAYOUT.records.decode())
         keyspaces = {keyspace: Keyspace(Placement("range", split_at=splits))} if keyspace else {}
         storage = Storage(checkpoint_entry_count=2_000, reserve_bytes=0, segment_bytes_max=1 << 20, free_bytes_min=1)
         self.world, self.keyspace, self.env = world, keyspace, make_env(world.lab)
         self.cluster = SimCluster(
-            world, node_count=node_count, keyspaces=keyspaces, group_count=group_count, storage=storage
+            world, node_count=node_count, keyspaces=keyspaces, group_count=group_count, storage=storage, design=design
         )
         self.cluster.start()
+
+    def later(self, delay_s, action):
+        self.world.at(self.world.now + int(delay_s * 1e9) + 1, action)
 
     def client(self, env=None, timeout_s=10, node=None):
         addresses = [self.cluster.address_of(place) for place in range(len(self.cluster.hosts))]
@@ -63,13 +66,13 @@ class Bed:
             executor._next = node - 2  # it connects to this node first
         return Client(executor)
 
-    async def in_thread(self, db, work):
+    async def in_thread(self, db, work, **options):
         """Call a function with a connection."""
         blocking = BorrowedDatabase(db, asyncio.get_running_loop())
 
         def run():
             source = blocking.ranges(self.keyspace) if self.keyspace else blocking
-            with contextlib.closing(quorate.sql.open(source, "app", isolation_level=None)) as sql:
+            with contextlib.closing(quorate.sql.open(source, "app", isolation_level=None, **options)) as sql:
                 sql.blocking = blocking
                 return work(sql)
 
@@ -117,9 +120,6 @@ class Campaign(Bed):
         monkeypatch.setattr(kind, "write", self.aimed(kind.write))
 
     # -- faults --------
-
-    def later(self, delay_s, action):
-        self.world.at(self.world.now + int(delay_s * 1e9) + 1, action)
 
     def aimed(self, write):
         """Strike a client around a write: a part of a commit, its end, or a removal."""
