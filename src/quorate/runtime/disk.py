@@ -186,8 +186,14 @@ class RealDisk:
                         self._synced_changes[path] = changed_ns
                 finally:
                     os.close(descriptor)
+            except FileNotFoundError:  # another thread has just removed this directory
+                continue
             except OSError as cause:
                 raise SyncFailed(f"{path}: sync failed: {cause.strerror}") from cause
+
+    async def sync_names_in_background(self) -> None:
+        """Like `sync_names`, in the sync thread."""
+        await asyncio.get_running_loop().run_in_executor(self._syncer, self.sync_names)
 
     def free_bytes(self) -> int:
         """Return the free space available to an unprivileged process."""

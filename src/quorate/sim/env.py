@@ -223,6 +223,12 @@ class SimDirectory:
         self._incarnation.stall(self._disk.sync_delay(self._incarnation.host.world.scheduler.now))
         self._disk.sync_names()
 
+    async def sync_names_in_background(self) -> None:
+        """Like `sync_names`, without stalling the host."""
+        await asyncio.sleep(self._disk.sync_delay(self._incarnation.host.world.scheduler.now) / 1e9)
+        self._incarnation.check()
+        self._disk.sync_names()
+
     def free_bytes(self) -> int:
         """Return the free space."""
         return self._disk.free_bytes

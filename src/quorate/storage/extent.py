@@ -60,7 +60,7 @@ class ExtentFile:
     """Writes the record. Its methods raise StorageError; a sync in the background reports it to `on_failed`."""
 
     def __init__(self, disk: Disk, on_failed: Callable[[StorageError], None]) -> None:
-        self._file = disk.open(EXTENT_FILE, create=True)
+        self.file = disk.open(EXTENT_FILE, create=True)
         self._on_failed = on_failed
         self._task: asyncio.Task[None] | None = None
         self._is_sync_wanted = False
@@ -68,14 +68,10 @@ class ExtentFile:
     def write(self, first_segment: int, last_segment: int, stable_ordinal: int) -> None:
         """Replace the record, without a sync."""
         try:
-            self._file.write(0, _encode(first_segment, last_segment, stable_ordinal))
+            self.file.write(0, _encode(first_segment, last_segment, stable_ordinal))
         except DiskFull:
             # The log must be able to delete segments on a full disk, and the old record would still claim them.
-            self._file.truncate(0)
-
-    def sync_now(self) -> None:
-        """Make the record durable, blocking the loop."""
-        self._file.sync_now()
+            self.file.truncate(0)
 
     def begin_sync(self, background: Background) -> None:
         """Make the record durable in the background."""
@@ -87,7 +83,7 @@ class ExtentFile:
         try:
             while self._is_sync_wanted:
                 self._is_sync_wanted = False
-                await self._file.sync()
+                await self.file.sync()
         except StorageError as cause:
             self._on_failed(cause)
 
@@ -95,4 +91,4 @@ class ExtentFile:
         """Wait for the sync in the background, and close the file."""
         if self._task is not None:
             await self._task
-        self._file.close()
+        self.file.close()

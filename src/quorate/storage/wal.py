@@ -54,6 +54,7 @@ from quorate.storage.blocks import (
 )
 from quorate.storage.extent import ExtentFile
 from quorate.storage.scan import Log, Segment, segment_name
+from quorate.storage.syncs import Syncs, run_in_background, run_inline
 
 log = logging.getLogger("quorate.wal")
 
@@ -61,7 +62,7 @@ log = logging.getLogger("quorate.wal")
 INLINE_BYTES_MAX = 262_144
 # … and recent syncs took at most this long on average. Greater: the event loop blocks longer.
 INLINE_SYNC_S_MAX = 0.004
-# A new segment costs four syncs on the event loop. After a slower sync than this, it waits for a calmer moment.
+# After a slower sync, a new segment (four syncs) is postponed, and segments are begun and removed in the background.
 ROLL_SYNC_S_MAX = 0.010
 # Delay before a write to a full disk is retried.
 RETRY_S = 0.2
@@ -126,6 +127,9 @@ class WriteAheadLog:
         self._floors: dict[GroupId, int] = {}
         self._releases: list[tuple[int, GroupId, int]] = []
         self._task: asyncio.Task[None] | None = None
+        # Segments that are no longer needed, and the task that removes them from a slow disk.
+        self._released: list[Segment] = []
+        self._remover: asyncio.Task[bool] | None = None
         self._sync_s = self._last_sync_s = 0.0
         self._is_full = False
         self._is_short = False
@@ -204,8 +208,8 @@ class WriteAheadLog:
         if found.segments:
             self._make_stable(found.segments[-1])
         else:
-            self._begin_segment(1)
-        self._record_extent(is_synced=True)
+            run_inline(disk, self._begin_segment(1))
+        self._record_extent().sync_now()
         return self
 
     def _make_stable(self, segment: Segment) -> None:
@@ -266,7 +270,11 @@ class WriteAheadLog:
             return
         is_light = self._waiting_bytes <= self._inline_bytes_max and self._sync_s <= INLINE_SYNC_S_MAX
         try:
-            self._roll_if_due()
+            if self._is_roll_due():
+                if self._last_sync_s > ROLL_SYNC_S_MAX:
+                    self._task = self.background.spawn(self._roll_in_background(), "wal roll", is_vital=True)
+                    return
+                run_inline(self._disk, self._roll())
             self._write_block()
         except DiskFull as cause:
             self._become_full(cause)
@@ -379,11 +387,10 @@ class WriteAheadLog:
             self._timer = asyncio.get_running_loop().call_later(MARK_S, self.background.call, self._on_timer)
         self.on_stable(ordinal)
 
-    def _record_extent(self, *, is_synced: bool = False) -> None:
+    def _record_extent(self) -> File:
         first_segment = self._segments[0].number if self._may_record_start() else 0
         self._extent.write(first_segment, self._segments[-1].number, self.stable_ordinal)
-        if is_synced:
-            self._extent.sync_now()
+        return self._extent.file
 
     def _on_timer(self) -> None:
         """Sync the extent. Write a mark if the log is idle, or retry after a full disk."""
@@ -443,18 +450,28 @@ class WriteAheadLog:
         assert self._file is not None, "an open log has a last segment"
         return self._file
 
-    def _roll_if_due(self) -> None:
-        """Begin a new segment if the last one has reached its size; called only while no sync is in flight.
-
-        Raises:
-            DiskFull: nothing has changed.
-        """
+    def _is_roll_due(self) -> bool:
         segment = self._segments[-1]
         bytes_max = self._segment_bytes_max // 16 if self.is_tight else self._segment_bytes_max
         if segment.end_offset < bytes_max or segment.last_ordinal < segment.first_ordinal:
-            return
-        if self._last_sync_s > ROLL_SYNC_S_MAX and segment.end_offset < 2 * bytes_max and not self.is_tight:
-            return
+            return False
+        return self._last_sync_s <= ROLL_SYNC_S_MAX or segment.end_offset >= 2 * bytes_max or self.is_tight
+
+    async def _roll_in_background(self) -> None:
+        has_rolled, self._task = await self._maybe_complete(self._roll()), None
+        if has_rolled:
+            self.flush()
+
+    async def _maybe_complete(self, work: Syncs) -> bool:
+        try:
+            await run_in_background(self._disk, work)
+        except (DiskFull, StorageError) as cause:
+            self._become_full(cause) if isinstance(cause, DiskFull) else self._fail(cause)
+            return False
+        return True
+
+    def _roll(self) -> Syncs:
+        """Begin a new segment, while no block is written or synced. After DiskFull, nothing has changed."""
         assert self.stable_ordinal == self._written_ordinal, "a segment must be stable before the next one begins"
         file = self._open_file()
         if self._marked_ordinal < self.stable_ordinal:
@@ -465,12 +482,12 @@ class WriteAheadLog:
                 self._parts = parts
         self._truncate_reserved(file)
         # Needed even if no mark was written above: the mark of an idle log is not synced when written.
-        file.sync_now()
-        self._begin_segment(segment.number + 1)
+        yield file
+        yield from self._begin_segment(self._segments[-1].number + 1)
         file.close()
-        self._record_extent(is_synced=True)
+        yield self._record_extent()
 
-    def _begin_segment(self, number: int) -> None:
+    def _begin_segment(self, number: int) -> Syncs:
         """Create a new last segment, with its header stable before any block is written."""
         name = segment_name(number)
         header = encode_segment_header(
@@ -491,8 +508,7 @@ class WriteAheadLog:
             file.close()
             self._disk.remove(name)
             raise
-        file.sync_now()
-        self._disk.sync_names()
+        yield from (file, None)
         self._file = file
         self._reserved_offset = HEADER_BYTES
         self._segments.append(
@@ -520,18 +536,25 @@ class WriteAheadLog:
             else:
                 kept.append((barrier, group, ordinal))
         self._releases = kept
-        released = []
         while len(self._segments) > 1 and not self.holding_back():
-            released.append(self._segments.pop(0))
+            self._released.append(self._segments.pop(0))
+        if not self._released or (self._remover is not None and not self._remover.done()):
+            return
+        if self._last_sync_s > ROLL_SYNC_S_MAX:
+            self._remover = self.background.spawn(self._maybe_complete(self._remove()), "wal removal", is_vital=True)
+            return
         try:
-            if released:
-                self._record_extent(is_synced=True)
-            for segment in released:
-                # Each removal is stable before the next, so a crash leaves no gap.
-                self._disk.remove(segment.name)
-                self._disk.sync_names()
+            run_inline(self._disk, self._remove())
         except StorageError as cause:
             self._fail(cause)
+
+    def _remove(self) -> Syncs:
+        while self._released and self._failure is None:
+            released, self._released = self._released, []
+            yield self._record_extent()
+            for segment in released:
+                self._disk.remove(segment.name)
+                yield None  # each removal is stable before the next, so a crash leaves no gap
 
     def holding_back(self) -> tuple[GroupId, ...]:
         """Return the groups that still need frames of the oldest segment, sorted.
@@ -570,6 +593,8 @@ class WriteAheadLog:
             except (StorageError, DiskFull) as cause:
                 log.warning("could not write the final mark of the log: %s", cause)
         file.close()
+        if self._remover is not None:
+            await self._remover
         if self._failure is None:
             self._extent.begin_sync(self.background)
         await self._extent.close()
