@@ -10,15 +10,16 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from quorate.api import member_addresses
+from quorate.api import member_addresses, range_backup
 from quorate.api.backups import Archiver, Repository, Timeline, images
 from quorate.api.backups.repository import Segment
 from quorate.api.backups.timeline import Point
-from quorate.client import RemoteExecutor
+from quorate.client import RangeKeyspace, RemoteExecutor
 from quorate.kernel import NodeId, seconds
-from quorate.kernel.errors import Conflict, Corrupt, Fenced, Refused, Unreachable, UsageError
+from quorate.kernel.errors import Conflict, Corrupt, Fenced, HistoryCollected, Refused, Unreachable, UsageError
 from quorate.lab.campaigns import SimCluster
 from quorate.server import SYSTEM_DB, Keyspace, Placement, Replication, exports, founding_mark
+from quorate.server.ranges import retention
 from quorate.sim import World, make_env
 from quorate.storage import MemoryBase
 from quorate.store import Command
@@ -307,3 +308,41 @@ async def test_neither_stale_state_nor_uncommitted_entries_are_saved(bed: Bed, m
     async with bed.following():
         assert await bed.keys(bed.timeline.of_backup(1)) == {"a": 1, "b": 1}
     assert bed.timeline.reach(bed.repository.backup(1).images[0]).position == replicas[1].machine.commit_index
+
+
+@simulated(keyspaces={name: Keyspace(Placement("range", split_at=("b", "c")), history_s=2) for name in ("a", "shop")})
+async def test_backups_and_exports_may_take_longer_than_the_history(bed: Bed, monkeypatch, tmp_path) -> None:
+    async def slowly(self, *args):
+        async for row in stored_rows(self, *args):
+            yield row
+            await asyncio.sleep(3)
+            await RangeKeyspace(self._channel.executor, "shop").put("c", 2)
+
+    monkeypatch.setattr(retention, "_KEEP_FOR", seconds(5))
+    monkeypatch.setattr(retention, "_RENEW_AFTER", seconds(1))
+    monkeypatch.setattr(range_backup, "_KEEP_INTERVAL_S", 1)
+    monkeypatch.setattr(exports, "_CHUNK_BYTES", 1)
+    shop, stored_rows = RangeKeyspace(bed.admin, "shop"), RangeKeyspace.stored_rows
+    monkeypatch.setattr(RangeKeyspace, "stored_rows", slowly)
+    await bed.db.ranges("a").put("a", 1)
+    for key in "abc":
+        await shop.put(key, 1)
+    image = (await bed.archiver().create()).images[-1]
+    assert [value[1:] for _, value in bed.timeline.range_pairs(bed.timeline.latest(), image)] == [b"1"] * 3
+    time = await range_backup.save_backup(shop, tmp_path / "full")
+    await asyncio.sleep(6)
+    await shop.put("c", 3)
+    with pytest.raises(HistoryCollected):
+        await shop.get("c", as_of=time)
+
+
+@simulated(keyspaces={"shop": Keyspace(Placement("range"), history_s=2)})
+async def test_a_node_that_restarts_learns_which_time_a_backup_reads(bed: Bed) -> None:
+    time = await (shop := bed.db.ranges("shop")).put("k", 1)
+    await bed.admin.admin([b"BACKUP", b"KEEP", b"shop", b"%d" % time])
+    for host in bed.cluster.hosts:
+        await asyncio.sleep(2)
+        host.crash()
+        host.restart()
+        await shop.put("k", 2)
+    assert await shop.get("k", as_of=time) == b"1"

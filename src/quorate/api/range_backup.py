@@ -7,11 +7,12 @@
 A full backup has the values as of one time. An incremental one has all writes since the time of another backup.
 """
 
+import asyncio
 import os
 import struct
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import islice, pairwise, product
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, TypeAlias
@@ -43,6 +44,7 @@ MARKER: Final = range_calls.rows.RESTORE_MARKER
 # Each block is restored by one transaction.
 BLOCK_ROW_COUNT: Final = 1_000
 _BLOCK_BYTES: Final = 512 << 10
+_KEEP_INTERVAL_S: Final = 20
 _FRAME: Final = struct.Struct("<II")
 _is_page_row: Final = range_calls.rows.is_page_row
 
@@ -113,7 +115,7 @@ async def _export(keyspace: RangeKeyspace, header: Header) -> AsyncIterator[tupl
     yield _HEADERS.encode(header), False
     block: list[Row] = []
     size_bytes, is_new = 0, False
-    async for key, time, value in keyspace.stored_rows(header.since or None, header.until):
+    async for key, time, value in _kept_rows(keyspace, header):
         if key == MARKER:
             raise Refused("nothing was saved, because it would include a restore; save a full backup after its end")
         row_bytes = len(key) + len(value or b"")
@@ -128,6 +130,23 @@ async def _export(keyspace: RangeKeyspace, header: Header) -> AsyncIterator[tupl
     if block:
         yield _ROWS.encode(block), is_new
     yield _END, is_new
+
+
+async def _kept_rows(keyspace: RangeKeyspace, header: Header) -> AsyncIterator[Row]:
+    """Yield the rows of a file, and ask the nodes to keep their history meanwhile."""
+    executor, loop = keyspace._channel.executor, asyncio.get_running_loop()
+
+    async def keep() -> float:
+        # An older node, or one that denies this user, still keeps `history_s`.
+        with suppress(OperationError):
+            await executor.admin([b"BACKUP", b"KEEP", keyspace.name.encode(), b"%d" % (header.since or header.until)])
+        return loop.time() + _KEEP_INTERVAL_S
+
+    due_at = await keep()
+    async for row in keyspace.stored_rows(header.since or None, header.until):
+        if loop.time() > due_at:
+            due_at = await keep()
+        yield row
 
 
 def _payloads(file: Path) -> Iterator[bytes]:

@@ -6,6 +6,7 @@
                                  With ALL, it is after all acknowledged commits, which costs an entry in each range
     OPEN history part AT time  → `Opened`: a view of a keyspace in ranges at such a time
     READ handle                → the next chunks of a view (see `storage.chunks`); empty at the end
+    KEEP keyspace time         keeps a time of a keyspace in ranges readable for two minutes
     DONE history (name ms)*    stores the times that all nodes report as metrics
 
 A part is `group.N` or `keyspace.NAME`. A position is a log index, or a commit time in a keyspace in ranges.
@@ -146,11 +147,15 @@ class Exports:
                 return encode(await self._open(part.decode(errors="replace"), at=int(time)))
             case [b"READ", handle] if _is_number(handle):
                 return await self._read(int(handle))
+            case [b"KEEP", name, time] if _is_number(time) and int(time) < 1 << 63:
+                if isinstance(ranges := self._node.keyspaces.get(name.decode(errors="replace")), RangesPart):
+                    ranges.shared.retention.keep(int(time))
+                return OK
             case [b"DONE", history, *times] if all(name in BACKUP_TIMES for name in times[::2]):
                 await self._require(history)
                 await self._node.members.run([b"MSET", *times])
                 return OK
-        raise Refused("QUORATE.BACKUP is for `quorate backup`; its subcommands are DESCRIBE, CUT, OPEN, READ and DONE")
+        raise Refused("QUORATE.BACKUP is for `quorate backup`; it takes DESCRIBE, CUT, OPEN, READ, KEEP and DONE")
 
     async def _describe(self) -> Description:
         node, config = self._node, self._node.config
@@ -210,10 +215,23 @@ class Exports:
             node.keyspaces[name].observe(at)
             opened.position = opened.time_us = at or max(await keyspace.now(), since or 0)
             chunks = _rows(keyspace, since, opened.position)
+            if since is None:
+                self._keep(opened.position)
+                chunks = self._keeping(opened.position, chunks)
         if len(self._views) >= _VIEW_COUNT_MAX:
             self._views.pop(next(iter(self._views)))[1].close()
         self._views[opened.handle] = (chunks, stack, self._clock.now())
         return opened
+
+    def _keep(self, time: int) -> None:
+        """Keep a time in all keyspaces, because a backup reads one after the other at the same time."""
+        for part in self._ranges():
+            part.shared.retention.keep(time)
+
+    async def _keeping(self, time: int, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        async for chunk in chunks:
+            self._keep(time)
+            yield chunk
 
     async def _read(self, handle: int) -> bytes:
         if handle not in self._views:

@@ -120,7 +120,14 @@ class Vitals(Tagged):
     peers: list[NodeId]
 
 
-Note: TypeAlias = RaftMessage | Ask | Answer | Report | Sleep | Missing | Move | Survey | Vitals
+class Keep(Tagged):
+    """A backup reads the keyspace at a time, whose versions must stay for a span. Since format 4."""
+
+    time: int
+    span_ns: int
+
+
+Note: TypeAlias = RaftMessage | Ask | Answer | Report | Sleep | Missing | Move | Survey | Vitals | Keep
 # The time of the sender, its number of awake ranges, and notes with the ids of their ranges.
 _FRAMES: Final[Codec[tuple[int, int, list[tuple[int, Note]]]]] = Codec(tuple[int, int, list[tuple[int, Note]]])
 

@@ -17,6 +17,7 @@ from quorate.server.part import PartContext
 from quorate.server.ranges.copies import Copies, Copy
 from quorate.server.ranges.directory import Directory
 from quorate.server.ranges.exchange import Exchange
+from quorate.server.ranges.retention import Retention
 from quorate.store import limits as store_limits
 
 _TRAILING_BYTES_MAX: Final = 4 << 20
@@ -43,6 +44,10 @@ class Shared:
     touched: dict[int, None] = field(default_factory=dict)
     # Ordinals in the write-ahead log that hosts wait for, ascending.
     writes: deque[tuple[int, Host]] = field(default_factory=deque)
+    retention: Retention = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.retention = Retention(self.context, self.exchange, self.keyspace.history_s)
 
     @property
     def election_timeout(self) -> int:

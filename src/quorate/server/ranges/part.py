@@ -23,7 +23,7 @@ from quorate.server.ranges import subscription
 from quorate.server.ranges.clients import Clients
 from quorate.server.ranges.copies import FIRST_RANGE, Copies
 from quorate.server.ranges.directory import Report
-from quorate.server.ranges.exchange import Answer, Ask, Exchange, Missing, Move, Note, Piece, Survey, Vitals
+from quorate.server.ranges.exchange import Answer, Ask, Exchange, Keep, Missing, Move, Note, Piece, Survey, Vitals
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.index_builder import IndexBuilder
@@ -188,6 +188,8 @@ class RangesPart(KeyspacePart):
                 self.context.fail(cause)
         elif isinstance(note, Report):
             self.shared.directory.learn(note)
+        elif isinstance(note, Keep):
+            self.shared.retention.receive(note)
         elif isinstance(note, (Survey, Vitals)):
             self._steward.receive(sender, note)
         elif replica is None:
@@ -244,6 +246,7 @@ class RangesPart(KeyspacePart):
 
     def peer_found(self, peer: NodeId) -> None:
         """Report all local ranges to a peer, and wake those in which it follows this node."""
+        self.shared.retention.inform(peer)
         for replica in self.replicas.values():
             self.exchange.send(peer, replica.id, replica.report())
             if replica.is_leader and peer in replica.raft.configuration.members:

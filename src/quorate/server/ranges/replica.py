@@ -32,7 +32,6 @@ from quorate.protocols.transactions import (
     BUNDLE_COUNT_MAX,
     DONE,
     END,
-    SECOND_US,
     Change,
     Check,
     Claim,
@@ -241,7 +240,7 @@ class RangeReplica:
         self._needs_entry = bool(self._queued)
         time = self._clock.now()
         ceiling = max(self._clock.wall() + _LEAD_US, time + _LEAD_US_MIN)
-        floor = time - self._shared.keyspace.history_s * SECOND_US
+        floor = self._shared.retention.floor(time)
         self.host.call(Propose((BATCHES.encode((time, ceiling, floor, encoded)),), 0))  # a `Batch`
         if self.raft.log.last_index != index:  # refused, during a transfer of leadership
             self._redirect_all()

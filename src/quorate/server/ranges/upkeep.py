@@ -97,7 +97,7 @@ class Upkeep:
             replica.host.call(Compact(replica.holds.compactable(index, bytes_max), is_whole))
 
     def _floor(self) -> int:
-        return self._gateway.clock.now() - self._shared.keyspace.history_s * SECOND_US
+        return self._shared.retention.floor(self._gateway.clock.now())
 
     def _maybe_remove(self) -> bool:
         """Remove this copy if a report proves that the range was merged, or has moved to other nodes."""
