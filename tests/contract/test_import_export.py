@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 
 from quorate.lab.processes.programs import program
 from quorate.runtime import make_certificates
+from quorate.sync import connect
 from tests.contract.conftest import RealCluster, free_ports
 from tests.searches import sized
 
@@ -241,6 +242,19 @@ def test_a_hyperloglog_knows_its_elements_after_the_import(quorate, cluster, sou
             "PFCOUNT {h}all {h}sparse",
         ):
             assert ours.execute_command(*line.split()) == theirs.execute_command(*line.split()), line
+
+
+def test_the_prefix_of_a_keyspace_does_not_count_towards_the_length_of_a_key(quorate, cluster, tmp_path):
+    with connect(cluster.url) as db, client(cluster.port) as ours, client(cluster.port, 5) as carts:
+        db.ranges("shop").put("k" * 480, "v")
+        ours.rpush(long := "shop:" + "l" * 480, *range(3_000))
+        carts.set("c" * 600, "v")
+        quorate("export", tmp_path / "all.jsonl", "--etcd", cluster.etcd)
+        assert (ours.delete("shop:" + "k" * 480, long), carts.delete("c" * 600)) == (2, 1)
+        quorate("import", tmp_path / "all.jsonl", "--etcd", cluster.etcd)
+        assert (db.ranges("shop").get("k" * 480), ours.llen(long), carts.get("c" * 600)) == (b"v", 3_000, b"v")
+        with pytest.raises(redis.ResponseError, match="480 bytes"):
+            ours.set(long + "l", 1)
 
 
 def test_what_is_not_copied_is_named_and_other_data_stays(quorate, cluster, source):

@@ -203,7 +203,7 @@ def parse_call(args: list[bytes], keyspace: str, prefix: bytes, cluster_format: 
         keys += keys_of(spec, command)
     if len(keys) > KEY_COUNT_MAX:
         return ReplyError("TOOLARGE", f"a request may have {KEY_COUNT_MAX:,} keys, not {len(keys):,}; split it")
-    if any(len(key) > KEY_BYTES_MAX for key in keys):
+    if any(len(key) - len(prefix) > KEY_BYTES_MAX for key in keys):
         return ReplyError("TOOLARGE", f"a key may have at most {KEY_BYTES_MAX} bytes")
     if any(key.startswith(RESERVED, len(prefix)) for key in keys):
         return ReplyError("UNSUPPORTED", f"keys that begin with {len(RESERVED)} bytes 0xff are reserved for indexes")
@@ -229,8 +229,9 @@ class Setting(NamedTuple):
 
 
 @cache
-def _limits(cluster_format: int, page_limits: PageLimits) -> Limits:
+def _limits(cluster_format: int, page_limits: PageLimits, prefix_bytes: int) -> Limits:
     limits = Limits(database_count=2, system_database=1, pages=page_limits if cluster_format >= rows.FORMAT else None)
+    limits = replace(limits, key_bytes_max=KEY_BYTES_MAX + prefix_bytes)
     return limits if cluster_format >= LONG_VALUES_FORMAT else replace(limits, value_bytes_max=OLD_VALUE_BYTES_MAX)
 
 
@@ -263,7 +264,7 @@ class _Store(KeyValueStore):
     """The store for one run of calls. The random numbers of a command do not depend on the results of earlier ones."""
 
     def __init__(self, read: Rows, setting: Setting, snapshot: Snapshot, *, is_probing: bool = False) -> None:
-        super().__init__(MemoryBase(), _limits(setting.cluster_format, setting.page_limits))
+        super().__init__(MemoryBase(), _limits(setting.cluster_format, setting.page_limits, len(setting.prefix)))
         self.apply(LogIndex(setting.seed), setting.now_ms, [])
         self.log_time.offset_ms = setting.ahead_ms
         self.revision = UNCOMMITTED

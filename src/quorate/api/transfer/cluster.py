@@ -90,7 +90,8 @@ class Cluster:
             if isinstance(name.place, str):
                 return "the cluster has no such keyspace without a database and a prefix"
             return f"the cluster has databases 0 to {_DATABASE_COUNT - 1}; choose one with --database"
-        if len(name.key) > KEY_BYTES_MAX:
+        keyspace = self.route(name).keyspace
+        if len(name.key) - len(keyspace.prefix) > KEY_BYTES_MAX and not isinstance(keyspace, Leaderless):
             return f"the key is longer than {KEY_BYTES_MAX} bytes"
         return "keys that begin with quorate: belong to services" if self.is_service_key(name) else ""
 
