@@ -12,7 +12,7 @@ import pytest
 from quorate.doors.http import render_metrics
 from quorate.kernel.errors import Denied, IndefiniteError, NotLeader, Unreachable, UsageError
 from quorate.lab.campaigns import Fleet
-from quorate.services.workflows import Undo, repair, signal, sleep, workflow
+from quorate.services.workflows import Undo, listing, repair, signal, sleep, workflow
 from quorate.sim import World
 
 pytestmark = pytest.mark.slow
@@ -179,3 +179,19 @@ def test_counts_equal_the_runs_after_faults(seed):
         fleet = Fleet(world)
         fleet.start(work, 2)
         fleet.run(main)
+
+
+def test_a_list_does_not_read_every_workflow_for_every_page(fleet, monkeypatch):
+    async def main(db):
+        for number in range(40):
+            await db.start(workflow(name=f"w{number % 2 * number}")(behave), "running", id=str(number))
+        await (selection := listing._Selection(db, None, None, None)).open(None)
+        read, commands, after, found = db.executor.read, [], b"", []
+        monkeypatch.setattr(db.executor, "read", lambda args, level: commands.append(args[0]) or read(args, level))
+        while after is not None:
+            runs, after = await selection.page(after, 4)
+            found += [int(info.address.id) for info in runs]
+        assert found == list(reversed(range(40)))
+        assert commands.count(b"QUORATE.SCAN") <= 5 * (21 + 5)
+
+    fleet.run(main)

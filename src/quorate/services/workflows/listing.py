@@ -2,7 +2,9 @@
 
 import asyncio
 import base64
+import bisect
 import contextlib
+import heapq
 import itertools
 import math
 from collections.abc import AsyncIterator
@@ -55,6 +57,8 @@ class _Selection:
         self._end = _LAST if since is None else position_at(_to_ms(since, "since", now) - 1)
         self._records: dict[str, Records] = {}
         self._unlisted: dict[_Entry, RunInfo] = {}
+        # By workflow: the entries that no page has used yet, and the position up to which they are complete.
+        self._ahead: dict[str, tuple[list[_Entry], bytes]] = {}
 
     async def open(self, workflow: AnyWorkflow | str | None) -> None:
         """Find the workflows, and let their indexes catch up with what an earlier release has written."""
@@ -75,27 +79,40 @@ class _Selection:
             ]
             if is_repaired or not wrong:
                 break
+            for entry in wrong:
+                self._ahead.pop(entry.workflow, None)
             with contextlib.suppress(*CANNOT_WRITE):
                 await asyncio.gather(*(correct(self._records[name], status, at) for at, status, name in wrong))
         found = {info.address: info for info in infos.values() if info and info.status in self._statuses}
         return list(found.values()), entries[limit - 1].position if len(entries) > limit else None
 
     async def _entries(self, start: bytes, count: int) -> list[_Entry]:
-        async def scan(name: str, status: Status) -> list[_Entry]:
-            records = self._records[name]
+        """Merge the entries of all workflows. Read only those workflows again whose known entries end too early."""
+        if start >= self._end:
+            return []
+        for entries, _ in self._ahead.values():
+            del entries[: bisect.bisect_left(entries, start, key=lambda entry: entry.position)]
+        names = [name for name in self._records if name not in self._ahead]
+        while True:
+            await asyncio.gather(*(self._read_ahead(name, start, count) for name in names))
+            merged = list(itertools.islice(heapq.merge(*(entries for entries, _ in self._ahead.values())), count))
+            last = merged[-1].position if len(merged) == count else _LAST
+            if not (names := [name for name, (_, reach) in self._ahead.items() if reach < last]):
+                return merged
+
+    async def _read_ahead(self, name: str, start: bytes, count: int) -> None:
+        async def scan(status: Status) -> list[_Entry]:
             prefix = records.index.prefix_of(status)
             rows = await records.read(b"QUORATE.SCAN", prefix + start, prefix + self._end, count)
             return [_Entry(key.removeprefix(prefix), status, name) for key, _, _ in rows]
 
-        if start >= self._end:
-            return []
-        entries: list[_Entry] = []
+        records, entries = self._records[name], list[_Entry]()
         for is_live in (True, False):  # in this order, so that a run that ends meanwhile is not missed
             statuses = [status for status in self._statuses if (status in LIVE) == is_live]
-            scans = itertools.starmap(scan, itertools.product(self._records, statuses))
-            entries += itertools.chain(*await asyncio.gather(*scans))
-        entries += (entry for entry in self._unlisted if start <= entry.position < self._end)
-        return sorted({entry.position: entry for entry in entries}.values())[:count]
+            entries += itertools.chain(*await asyncio.gather(*map(scan, statuses)))
+        entries += (entry for entry in self._unlisted if entry.workflow == name and start <= entry.position < self._end)
+        entries = sorted({entry.position: entry for entry in entries}.values())[:count]
+        self._ahead[name] = entries, entries[-1].position if len(entries) == count else _LAST
 
     async def _infos(self, entries: list[_Entry]) -> dict[_Entry, RunInfo | None]:
         infos = {entry: self._unlisted.get(entry) for entry in entries}
