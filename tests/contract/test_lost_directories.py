@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 import quorate.sync
+from quorate.cli import access
 from quorate.kernel.errors import Corrupt, OperationError
 from quorate.runtime import lock_directory
 from tests.contract.conftest import ADMIN_PASSWORD
@@ -69,3 +70,16 @@ def test_a_client_keeps_running_through_a_restore(make_cluster, quorate_command,
         assert quorate_command("backup", "restore", backups, "--config", node.path).returncode == 0
         cluster.start()
         assert db.increment("invoice") == 2
+
+
+def test_a_change_of_members_says_that_it_waits_for_a_leader(make_cluster, run_main, monkeypatch):
+    cluster = make_cluster(2)
+    cluster.start()
+    cluster.nodes[2].end()
+    cluster.wait(lambda: (cluster.nodes[1].status() or {}).get("why_no_leader"), "loss of the leader")
+    monkeypatch.setitem(access.Access.ask.__kwdefaults__, "timeout", 2.1)
+    monkeypatch.setattr(access, "KNOCK_TIMEOUT_S", 2)
+    done = run_main("members", "remove", 2, "--at", cluster.nodes[1].redis, "--admin-password", ADMIN_PASSWORD)
+    assert done.returncode == 1
+    assert "node 1 knows no leader: " in done.stderr
+    assert "no leader, so nothing was done" in done.stderr

@@ -169,6 +169,22 @@ def test_a_running_client_refuses_the_cluster_that_replaces_its_own(world, node_
     assert world.run(cluster.connect(env).executor.write([b"INCR", b"invoice"])) == 1
 
 
+@pytest.mark.parametrize("emptied", [(1, 2, 3), (1,)])
+def test_a_worker_says_once_why_it_waits(world, caplog, emptied):
+    async def handle(_job): ...
+
+    async def start():
+        db.queue("q").worker()(handle)
+        await db.put("k", 1)
+
+    cluster = started(world)
+    db = cluster.connect(make_env(world.lab))
+    world.run(start())
+    empty(cluster, *emptied)
+    world.run_for(seconds(40))
+    assert caplog.text.count("workers wait until the data is back") == (len(emptied) == 3)
+
+
 def test_a_client_that_connects_before_the_founding_learns_its_cluster_too(world):
     cluster = started(world)
     cluster.host_of(3).crash()

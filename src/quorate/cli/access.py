@@ -4,12 +4,14 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 
+from quorate.cli.output import echo
 from quorate.deprecated import old_code
 from quorate.kernel import BYTE_ORDER_MARK, decode_text
 from quorate.kernel.errors import Denied, QuorateError, UsageError
@@ -62,7 +64,9 @@ class Access(NamedTuple):
         from quorate.api import connect
 
         if timeout > KNOCK_TIMEOUT_S:
-            self.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S)
+            status = json.loads(self.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S))
+            if why := status.get("why_no_leader"):
+                echo(f"node {status['node']} knows no leader: {why}; this may wait for up to {timeout:g} s", err=True)
 
         async def go() -> Any:
             async with connect(f"quorate://{self.at}", timeout=timeout, **self.login) as database:

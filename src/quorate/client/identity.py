@@ -28,6 +28,7 @@ class ClusterIdentity:
         self._former_ids: set[bytes] = set()
         # Why the last node that answered was refused; None if it was accepted.
         self._refusal: str | None = None
+        self._is_reported = False
 
     def check(self, address: Address | None, cluster_id: bytes) -> None:
         """Remember the first id, and raise Unreachable for a node without that id."""
@@ -37,7 +38,7 @@ class ClusterIdentity:
             self._former_ids.add(self._id)
             self._id = cluster_id
         if cluster_id == self._id:
-            self._refusal = None
+            self._refusal, self._is_reported = None, False
             return
         found = f"belongs to the cluster with the id {cluster_id.decode()}" if cluster_id else "is in no cluster"
         self._refusal = (
@@ -50,6 +51,9 @@ class ClusterIdentity:
         """Return the error of a request that gives up. Its last attempt may have gone to a node that is merely down."""
         if self._refusal is None:
             return failure
+        if not self._is_reported:  # workers take the error for an outage, and wait without a word
+            self._is_reported = True
+            log.error("requests fail and workers wait until the data is back or restored: %s", self._refusal)
         if isinstance(failure, IndefiniteError):
             return ConnectionLost(f"{failure}; {self._refusal}")
         return Unreachable(self._refusal)

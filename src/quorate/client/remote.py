@@ -456,14 +456,15 @@ class RemoteExecutor:
         name = args[0] if args[0] == b"ACL" else b"QUORATE." + args[0]
         deadline = self._deadline()
         address = self._next_address()
+        failure: QuorateError | None = None
         while True:
-            failure: QuorateError
             try:
                 return await self.ask_node(address, [name, *args[1:]], deadline)
             except NotLeader as cause:
                 failure, address = cause, await self._leader() or self._next_address()
             except Unreachable as cause:
-                failure, address = cause, self._next_address()
+                # That a node is down says less than that the others have no leader.
+                failure, address = failure if isinstance(failure, NotLeader) else cause, self._next_address()
             if self.env.clock.now() + _RETRY_S * 1e9 >= deadline:
                 raise failure
             await asyncio.sleep(_RETRY_S)

@@ -306,6 +306,8 @@ class Members:
 
     def require_leadership(self) -> None:
         """Raise NotLeader with the address of the leader if this node does not lead the first group."""
+        if not self.is_leader and self.first.group.leader is None:
+            raise NotLeader("this node knows no leader, so nothing was done; `quorate status` says why")
         if not self.is_leader:
             raise NotLeader(f"this node is not the leader; the leader is at {self._leader_address()}")
 
