@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from heapq import nlargest
 from itertools import islice
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -16,16 +16,16 @@ from quorate.server.drills import Drills
 from quorate.server.event_log import recent_events
 from quorate.server.history import History, request_totals
 from quorate.server.node import Node
-from quorate.server.raft_part import Replica
+from quorate.server.queue_census import WORKFLOW, QueueCensus
 from quorate.server.raft_recovery import BACKUP_TIMES
-from quorate.store import Command, queue_counts, tenure_counts
+from quorate.store import tenure_counts
 
 _RANGE_COUNT_MAX: Final = 50
 _SLOW_COUNT_MAX: Final = 128
 _UNAPPLIED_COUNT_MAX: Final = 10_000
 _SHOWN_SAMPLE_COUNT: Final = 61
 _JUDGED_SAMPLE_COUNT: Final = 5
-_WORKFLOW: Final = "workflow."
+_NAMED_COUNT_MAX: Final = 1_000
 _SEVERITIES: Final = ("page", "ticket", "info")
 # Listed one by one, so that a new setting with a secret is not reported by default.
 _REPORTED_SETTINGS: Final = (
@@ -36,12 +36,18 @@ _REPORTED_SETTINGS: Final = (
 
 
 def overview_of(
-    node: Node, numbers: dict[str, int | float], history: History, drills: Drills, *, has_names: bool
+    node: Node,
+    numbers: dict[str, int | float],
+    history: History,
+    drills: Drills,
+    census: QueueCensus,
+    *,
+    has_names: bool,
 ) -> Overview:
     """Return the state of a node; the names of users' data and the log are included only with `has_names`."""
     groups = [node.audit.group] if node.audit else [replica.group for replica in node.replicas.values()]
     spaces = [replica.state.spaces[0] for replica in node.replicas.values()]
-    queues = [queue for replica in node.replicas.values() for queue in _queues(replica, node)]
+    queues = census.rows().items()
     totals = {} if node.audit else _summed(replica.counters() for replica in node.replicas.values())
     totals.pop("replicas_in_sync", None)
     totals |= {
@@ -58,6 +64,9 @@ def overview_of(
 
     def table(rows: Iterable[tuple[str, dict[str, int]]]) -> dict[str, dict[str, int]]:
         named = dict(rows)
+        if len(named) > _NAMED_COUNT_MAX:
+            rest = sorted(named, key=lambda name: (name != "*", _urgency(named[name])))[:-_NAMED_COUNT_MAX]
+            named["*"] = _summed(map(named.pop, rest))
         return named if has_names or not named else {"*": _summed(named.values())}
 
     overview = Overview(
@@ -71,8 +80,8 @@ def overview_of(
         histograms=[(*key, histogram) for key, histogram in node.timings.histograms.items()],
         slow=list(islice(node.timings.slow, _SLOW_COUNT_MAX)),
         has_names=has_names,
-        queues=table(queue for queue in queues if not queue[0].startswith(_WORKFLOW)),
-        workflows=table((name.removeprefix(_WORKFLOW), row) for name, row in queues if name.startswith(_WORKFLOW)),
+        queues=table(queue for queue in queues if not queue[0].startswith(WORKFLOW)),
+        workflows=table((name.removeprefix(WORKFLOW), row) for name, row in queues if name.startswith(WORKFLOW)),
         locks=table(tenure for space in spaces for tenure in tenure_counts(space)),
         events=recent_events() if has_names else [],
     )
@@ -90,16 +99,9 @@ def report_of(overview: Overview, config: Config, history: History) -> bytes:
     return msgspec.json.encode({"overview": overview, "metrics": render_metrics(overview).decode(), "config": settings})
 
 
-def _queues(replica: Replica, node: Node) -> Iterator[tuple[str, dict[str, int]]]:
-    """Yield the counts of the queues of a group; those of a workflow include its runs, as `runs_STATUS`."""
-    for name, counts in queue_counts(replica.state.spaces[0], node.time.clock.wall_ns() // 1_000_000):
-        if name.startswith(_WORKFLOW):
-            from quorate.services import count_runs, run_counts_key  # slow to import
-
-            fields: Any = replica.query(Command(0, [b"HGETALL", run_counts_key(name.removeprefix(_WORKFLOW))]))
-            runs = count_runs(fields if isinstance(fields, dict) else {}, node.env.clock.wall_ns() / 1e9)
-            counts.update({f"runs_{status}": count for status, count in runs.items()}, paused=runs["paused"])
-        yield name, counts
+def _urgency(counts: dict[str, int]) -> tuple[bool, int]:
+    is_stuck = counts.get("failed") or counts.get("paused") or (counts.get("ready") and not counts.get("workers"))
+    return bool(is_stuck), counts.get("ready", 0)
 
 
 def _summed(rows: Iterable[dict[str, int]]) -> dict[str, int]:

@@ -19,6 +19,7 @@ from quorate.server.drills import Drills
 from quorate.server.history import History
 from quorate.server.monitor import overview_of, report_of
 from quorate.server.node import Node
+from quorate.server.queue_census import QueueCensus
 from quorate.server.user_table import UserTable, users_of
 from quorate.services import Catalog
 from quorate.store import limits as store_limits
@@ -50,6 +51,7 @@ class Server:
         self.process_usage: Callable[[], dict[str, int | float]] = dict
         self.drills = Drills(node)
         self.history = History(node)
+        self._census = QueueCensus(node)
         self.tls = tls
         # Called with the new configuration after a reload; they must not fail.
         self.on_reload: list[Callable[[Config], None]] = []
@@ -147,7 +149,7 @@ class Server:
 
     def overview(self, has_names: bool) -> Overview:  # noqa: FBT001  (a callback of the HTTP port)
         """Return the state of this node, with or without the names of users' data."""
-        return overview_of(self.node, self._numbers(), self.history, self.drills, has_names=has_names)
+        return overview_of(self.node, self._numbers(), self.history, self.drills, self._census, has_names=has_names)
 
     def _numbers(self) -> dict[str, int | float]:
         node, resp = self.node, self._resp

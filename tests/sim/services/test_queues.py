@@ -133,6 +133,25 @@ def test_failed_jobs_can_be_listed_retried_and_discarded(fleet: Fleet) -> None:
     fleet.run(main)
 
 
+def test_metrics_count_all_queues_and_name_the_longest(fleet: Fleet, monkeypatch) -> None:
+    async def main(db: Client) -> None:
+        await asyncio.gather(*(db.queue(name).put(1) for name in [*map(str, range(250)), "z", "z"]))
+        server = fleet.cluster.live()[NodeId(1)]
+        server.overview(has_names=False)
+        await asyncio.sleep(4)
+        assert server.overview(has_names=False).queues["*"]["ready"] == 252
+        assert {name: row["ready"] for name, row in server.overview(has_names=True).queues.items()} == {
+            "z": 2,
+            "*": 250,
+        }
+        await db.delete("quorate:queues:{z}")
+        await asyncio.sleep(5)
+        assert server.overview(has_names=False).queues["*"]["ready"] == 250
+
+    monkeypatch.setattr("quorate.server.monitor._NAMED_COUNT_MAX", 1)
+    fleet.run(main)
+
+
 def test_a_job_can_put_its_successor_into_a_full_queue(fleet: Fleet) -> None:
     async def main(db: Client) -> None:
         queue = db.queue("q", capacity=1)

@@ -200,17 +200,20 @@ def _counts(space: Space, args: list[bytes]) -> Reply:
     return {name.encode(): count for name, count in count_jobs(queue, store.time_ms).items()}
 
 
-def queue_counts(space: Space, wall_ms: int = 0) -> Iterator[tuple[str, dict[str, int]]]:
+def queue_counts(
+    space: Space, wall_ms: int = 0, *, keys: list[bytes] | None = None
+) -> Iterator[tuple[str, dict[str, int]]]:
     """Yield the names and counts of the first queues of a database, and of its first workflows, for metrics.
 
     Args:
         space: The database.
         wall_ms: The time at which jobs must be due to count as ready, in ms since 1970; 0: that of the last entry.
+        keys: Count the queues with these keys instead.
     """
     time_ms = max(space.store.time_ms, wall_ms and wall_ms + space.store.log_time.offset_ms)
     # Workflows have a share of their own, so that other queues cannot hide their paused runs.
     prefixes = (HEADER_PREFIX, HEADER_PREFIX + b"{workflow.")
     shares = (islice(keys_in_order(space, prefix, prefix_end(prefix)), _REPORTED_COUNT_MAX) for prefix in prefixes)
-    for key in dict.fromkeys(key for share in shares for key in share):
+    for key in dict.fromkeys(key for share in shares for key in share) if keys is None else keys:
         with contextlib.suppress(CommandError):  # clients can write anything to such a key
             yield name_of(key), count_jobs(Jobs(space, key), time_ms)

@@ -1,0 +1,69 @@
+"""QueueCensus: the counts of all queues and workflows of a node, for metrics, without blocking it.
+
+A request counts the first ones itself. Once it has met more, a timer keeps counting all of them, a page at a time.
+"""
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Any, Final, TypeAlias
+
+from quorate.kernel import MILLISECOND, seconds
+from quorate.server.node import Node
+from quorate.server.raft_part import Replica
+from quorate.store import Command, keys_in_order, prefix_end, queue_counts, queue_messages
+
+WORKFLOW: Final = "workflow."
+_FIRST_COUNT: Final = 100
+_PAGE_COUNT: Final = 200
+
+_Rows: TypeAlias = dict[str, dict[str, int]]
+
+
+class QueueCensus:
+    """Counts jobs by queue and state. The queue of a workflow also has its runs, as `runs_STATUS`."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._rows: _Rows = {}
+        self._steps: Iterator[bool] | None = None
+
+    def rows(self) -> _Rows:
+        """Return the counts by the name of the queue."""
+        node, first = self._node, dict[str, dict[str, int]]()
+        for replica in node.replicas.values():
+            first |= self._with_runs(replica, queue_counts(replica.state.spaces[0], self._wall_ms()))
+        if len(first) < _FIRST_COUNT:
+            return first
+        if self._steps is None:
+            node.env.background.every(node.env.clock, seconds(1), self._step, "count the queues")
+            self._step()
+        return self._rows | first
+
+    def _step(self) -> None:
+        if not self._node.is_stopped and (self._steps is None or not next(self._steps, False)):
+            self._steps = self._count_all()
+            next(self._steps, False)
+
+    def _count_all(self) -> Iterator[bool]:
+        found: _Rows = {}
+        for replica in list(self._node.replicas.values()):
+            start, end = queue_messages.HEADER_PREFIX, prefix_end(queue_messages.HEADER_PREFIX)
+            while keys := list(islice(keys_in_order(replica.state.spaces[0], start, end), _PAGE_COUNT)):
+                page, start = queue_counts(replica.state.spaces[0], self._wall_ms(), keys=keys), keys[-1] + b"\0"
+                found |= (rows := self._with_runs(replica, page))
+                self._rows |= rows
+                yield True
+        self._rows = found
+
+    def _wall_ms(self) -> int:
+        return self._node.time.clock.wall_ns() // MILLISECOND
+
+    def _with_runs(self, replica: Replica, queues: Iterable[tuple[str, dict[str, int]]]) -> _Rows:
+        for name, counts in (rows := dict(queues)).items():
+            if name.startswith(WORKFLOW):
+                from quorate.services import count_runs, run_counts_key  # slow to import
+
+                fields: Any = replica.query(Command(0, [b"HGETALL", run_counts_key(name.removeprefix(WORKFLOW))]))
+                runs = count_runs(fields if isinstance(fields, dict) else {}, self._node.env.clock.wall_ns() / 1e9)
+                counts.update({f"runs_{status}": count for status, count in runs.items()}, paused=runs["paused"])
+        return rows
