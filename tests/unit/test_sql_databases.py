@@ -139,7 +139,7 @@ def test_a_transaction_writes_after_other_commits_if_what_it_read_is_unchanged(t
 
 
 @pytest.mark.parametrize("how", ["query", "blob", "script"])
-def test_no_update_is_lost_and_the_repetition_cannot_fail(two, how):
+def test_no_update_is_lost_and_the_next_reader_blocks_no_writer(two, how):
     first, second = two
     second.execute("UPDATE t SET n = x'00'")
     first.executescript("BEGIN; SELECT n FROM t") if how == "script" else first.execute("BEGIN")
@@ -155,9 +155,8 @@ def test_no_update_is_lost_and_the_repetition_cannot_fail(two, how):
     first.rollback()
     first.execute("BEGIN")
     assert rows(first) == [(1, 5), (2, 5)]
-    second.execute("PRAGMA busy_timeout = 0")
-    with pytest.raises(sqlite3.OperationalError, match="locked"):
-        second.execute("UPDATE t SET n = 6")
+    second.execute("UPDATE t SET n = 6")
+    assert rows(first) == [(1, 5), (2, 5)]
 
 
 def test_a_loop_over_a_cursor_writes_while_others_do(two):

@@ -12,7 +12,7 @@ from quorate.client.identity import cluster_id_in
 from quorate.client.items import Item, Siblings, Versioned
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level
 from quorate.client.local import LocalExecutor
-from quorate.client.lock_cycles import enclosing_blocks, set_enclosing_blocks
+from quorate.client.lock_cycles import enclosing_blocks, enclosing_names, set_enclosing_blocks
 from quorate.client.locks import Held, Lock
 from quorate.client.moves import MoveStatus, move_keys
 from quorate.client.participants import SqlConnection, add_command
@@ -77,6 +77,7 @@ __all__ = [
     "cluster_id_in",
     "direct_call",
     "enclosing_blocks",
+    "enclosing_names",
     "encode_request",
     "encode_value",
     "entry_of",

@@ -34,6 +34,8 @@ _CYCLE_LENGTH_MAX: Final = 1_000
 class Block(Protocol):
     """The block of a lock with one place."""
 
+    _name: bytes
+
     @property
     def holder(self) -> bytes | None:
         """The name under which this process holds the lock; None if it does not."""
@@ -53,6 +55,11 @@ def enclosing_blocks() -> tuple[Block, ...]:
     """Return the blocks that cannot end before the calling code continues."""
     runner, blocks = _blocks.get()
     return tuple(block for block in blocks if block.holder) if blocks and runner is _runner() else ()
+
+
+def enclosing_names() -> set[bytes]:
+    """Return the names of the locks around the calling code, also if another task or thread has entered them."""
+    return {block._name for block in _blocks.get()[1] if block.holder}
 
 
 def set_enclosing_blocks(blocks: tuple[Block, ...]) -> None:

@@ -79,6 +79,8 @@ class Transaction:
         self._scans: list[_Scanned] = []
         self._commands: list[Command] = []
         self._holds = [while_held.hold] if while_held is not None else []
+        # If it belongs to a handler, which a conflict would repeat: the lock under which that runs.
+        self._handler_lock: bytes | None = None
         self._has_ended = self._is_applied = self._is_left = False
         # The end of the block does not repeat a commit that has failed: it may have happened.
         self._has_tried = False

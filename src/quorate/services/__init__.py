@@ -34,7 +34,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.registry.sigterm import leaving_on_sigterm
     from quorate.services.registry.traffic import ReleaseState
     from quorate.services.rpc import RemoteError
-    from quorate.services.running import OUTAGES, RETRY_S, is_final, run_function
+    from quorate.services.running import OUTAGES, RETRY_S, current_work, is_final, run_function
     from quorate.services.stopping import stop_on_sigterm
     from quorate.services.streams.consumer import Consumer
     from quorate.services.streams.events import Event, StoredEvent
@@ -113,6 +113,7 @@ __all__ = [
     "check_handler",
     "check_label",
     "count_runs",
+    "current_work",
     "decode",
     "decode_for_display",
     "encode",

@@ -95,8 +95,8 @@ class Claim:
         """Do the work and record its result, again after each conflict of its transaction."""
         with self.db._contender() as contender:
             while True:
-                work = self._work if self.may_repeat else functools.partial(self._try, held)
-                tx, result = await work(is_in_doubt=is_in_doubt)
+                work = self._work if self.may_repeat else self._try
+                tx, result = await work(held, is_in_doubt=is_in_doubt)
                 try:
                     await self._write(tx, held, result)
                 except DefiniteError as cause:
@@ -110,7 +110,7 @@ class Claim:
 
     async def _try(self, held: Held, *, is_in_doubt: bool) -> tuple[Transaction, bytes]:
         try:
-            return await self._work(is_in_doubt=is_in_doubt)
+            return await self._work(held, is_in_doubt=is_in_doubt)
         except self.no_effect:
             if not is_in_doubt:
                 with contextlib.suppress(OperationError):
@@ -120,15 +120,16 @@ class Claim:
         except DefiniteError as cause:  # one step did not happen, but earlier ones may have
             raise InDoubt(f"the call for {self.key!r} began, then failed: {cause}") from cause
 
-    async def _work(self, *, is_in_doubt: bool) -> tuple[Transaction, bytes]:
-        attempt, outer = Attempt(self.db, is_in_doubt, self.db.transaction()), _attempt.get()
+    async def _work(self, held: Held, *, is_in_doubt: bool) -> tuple[Transaction, bytes]:
+        tx, kept = self.db.transaction(), None
+        tx._handler_lock = held.name
+        attempt, outer = Attempt(self.db, is_in_doubt, tx), _attempt.get()
         _attempt.set(attempt)
-        tx, kept = attempt.tx, None
         try:
             result, kept = await self.work(attempt), attempt.tx
             return kept or self.db.transaction(), result
         finally:
-            if tx is not None and kept is None:
+            if kept is None:
                 tx.leave()
             attempt.tx = None
             _attempt.set(outer)

@@ -52,6 +52,8 @@ log = logging.getLogger("quorate.services")
 # deadlock, and long ones would block name lookups. A thread starts only if no other is idle.
 _THREAD_COUNT_MAX: Final = 10_000
 
+current_work: Final = contextvars.ContextVar("quorate_work", default="")
+"""The queue, stream or workflow whose handler the calling code belongs to, as messages name it."""
 _waiting_loop: Final[contextvars.ContextVar[asyncio.AbstractEventLoop | None]] = contextvars.ContextVar(
     "quorate_waiting_loop", default=None
 )
@@ -108,6 +110,7 @@ def work_transaction(db: Database, held: Held) -> Transaction:
     """Return the transaction of a job, step or event. An outage is no failure of the work, so its reads wait."""
     tx = db.transaction(while_held=held)
     tx._executor = cast("Executor", _PatientExecutor(db, held))
+    tx._handler_lock = held.name
     return tx
 
 

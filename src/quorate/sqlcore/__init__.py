@@ -5,6 +5,7 @@ from quorate.sqlcore.changes import ZEROS, Changes, View
 from quorate.sqlcore.error_codes import temporary_failure, with_code
 from quorate.sqlcore.layout import (
     BLOCK_BYTES,
+    FANOUT,
     FORMAT,
     HEADER_BYTES,
     LAST_PART,
@@ -27,6 +28,7 @@ from quorate.sqlcore.versions import NewVersion
 __all__ = [
     "BLOCK_BYTES",
     "EMPTY_NODE",
+    "FANOUT",
     "FORMAT",
     "HEADER_BYTES",
     "LAST_PART",

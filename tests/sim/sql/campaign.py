@@ -18,7 +18,7 @@ from quorate.lab.campaigns.cluster import SimCluster
 from quorate.server import Keyspace, Placement, Storage
 from quorate.services import Client
 from quorate.sim import World, make_env
-from quorate.sql.databases import collector, keys
+from quorate.sql.databases import collector, keys, reads
 from quorate.sql.databases.store import cache_of, store_of
 from quorate.sqlcore import layout, versions
 
@@ -113,6 +113,8 @@ class Campaign(Bed):
         self.host_of = {}
         # The numbers of claims that were tried, and of those that an error, a count or a row has shown to exist.
         self.claim_count, self.shown_claims = 0, {}
+        if seed % 5 == 2:
+            monkeypatch.setattr(reads, "_SLOW_S", 0.0)
         monkeypatch.setattr(collector, "KEEP_S", 1.0)
         monkeypatch.setattr(versions, "PART_PAGE_COUNT", 4)
         monkeypatch.setattr(versions, "RECENT_COUNT_MAX", 6)

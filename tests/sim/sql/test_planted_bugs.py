@@ -21,6 +21,7 @@ from quorate.sql.databases import (
     writers,
 )
 from tests.sim.sql import test_databases as directed
+from tests.sim.sql import test_waits as waits
 from tests.sim.sql.campaign import REFUSING_SEED, run_campaign
 
 pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("patched_once")]
@@ -72,7 +73,7 @@ BUGS = {
         directed.test_a_slow_reader_keeps_its_pages_until_it_ends,
     ),
     "a reader uses the last known head": (
-        sessions.Session.read_view,
+        sessions.Session.latest_view,
         "View(run(",
         "View(pages._last if pages._last.sequence else run(",
         1,
@@ -80,7 +81,7 @@ BUGS = {
     "SQLite keeps the pages of an old version": (file.DatabaseFile._show, "self._counter + 2", "self._counter or 2", 1),
     "changed reads are accepted": (reads.catch_up, "seen.is_repeated_by(engine)", "True", 1),
     "two repetitions are compared with each other": (
-        reads.catch_up,
+        reads._move,
         "log.is_replaying = True",
         (
             "file.forced = old; "
@@ -89,7 +90,7 @@ BUGS = {
         ),
         1,
     ),
-    "a repetition calls volatile functions again": (reads.catch_up, "log.is_replaying = True", "pass", 1),
+    "a repetition calls volatile functions again": (reads._move, "log.is_replaying = True", "pass", 1),
     "an error is about a commit in progress": (
         connection.Database._translated,
         "self._lost_base() or",
@@ -125,6 +126,24 @@ BUGS = {
         "ticket.failure_count != self._failure_count",
         "False",
         directed.test_transactions_that_were_built_on_a_failed_commit_fail_too,
+    ),
+    "a slow query is not checked with the turn": (
+        reads.catch_up,
+        "not changed.isdisjoint(blocks[seen])",
+        "False",
+        lambda: waits.test_a_change_during_the_repetition_of_a_slow_query_is_a_conflict(case="row"),
+    ),
+    "a slow query misses a commit in progress": (
+        reads._changed,
+        "in new.layers",
+        "in ()",
+        lambda: waits.test_a_change_during_the_repetition_of_a_slow_query_is_a_conflict(case="in progress"),
+    ),
+    "a repetition does not borrow the turn": (
+        sessions.Session._view_with_loan,
+        "if loan_s and",
+        "if False and",
+        lambda: waits.test_a_repeated_transaction_wins_against_a_busy_writer(pause_s=0.5, attempt_count_max=3),
     ),
     "a handler commits without its jobs": (
         joined.JoinedSession.commit,

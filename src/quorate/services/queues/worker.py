@@ -25,7 +25,7 @@ from quorate.kernel.errors import (
 from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.objects.payloads import encode_large
 from quorate.services.queues.lookup import NOT_RETURNED
-from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
+from quorate.services.running import OUTAGES, RETRY_S, current_work, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import is_recorded, observe
 from quorate.services.values import PAYLOAD_BYTES_MAX, check_type, decode
@@ -383,6 +383,7 @@ class _Shift:
                 self._keep_result(tx, delivery.id, NOT_RETURNED)  # remains only if the handler commits
             return tx
 
+        current_work.set(f"queue {self._queue.name}")
         running_job.set(asyncio.current_task(self._loop))
         outcome = messages.Outcome(delivery.id, step, "done")
         try:

@@ -17,7 +17,7 @@ from quorate.env import restarted
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
 from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.queues.worker import Drop, check_handler, payload_type
-from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
+from quorate.services.running import OUTAGES, RETRY_S, current_work, is_final, work_transaction
 from quorate.services.stopping import Stoppable, worker_threads
 from quorate.services.streams.events import Event, Record, read_page
 from quorate.services.telemetry import observe
@@ -206,6 +206,7 @@ class _Reader:
             self._is_busy = True
 
     async def _handle(self, event: Event[Any]) -> None:
+        current_work.set(f"stream {self._consumer.stream.name}")
         async with ExecutorCalls():
             await self._consumer.handler(event)
 

@@ -9,7 +9,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, cast
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
 from quorate.services.executor_calls import ExecutorCalls
-from quorate.services.running import is_final, run_function
+from quorate.services.running import current_work, is_final, run_function
 from quorate.services.telemetry import observe
 from quorate.services.values import decode
 from quorate.services.workflows.arguments import copied
@@ -120,6 +120,7 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pul
     own = tx if inspect.iscoroutinefunction(step.function) else cast("Transaction", watched)
     loop = asyncio.get_running_loop()
     _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, own, original, loop, pulse, db))
+    current_work.set(f"workflow {run.workflow}")
     args, options = copied(*call.arguments)  # a replay would not repeat the step's changes to them
     try:
         with observe(f"workflow.{call.kind}", step.name):

@@ -71,12 +71,14 @@ class DatabaseFile(Plain):
         self.encodings: set[bytes] = set()
         self.keeps_turn = False
         self.forced: View | None = None
+        # While it is a set, it gets the numbers of the blocks that are read, and each lock empties SQLite's cache.
+        self.traced: set[int] | None = None
         # Commands of services that belong to the open transaction.
         self.steps: list[Step] = []
         self.level = apsw.SQLITE_LOCK_NONE
         self.view = View(Head())
         self._changes: Changes | None = None
-        self._is_retrying = self._was_stale = self._is_committing = False
+        self._is_retrying = self._is_committing = False
         # The header that SQLite sees, and the tags of the content and the schema that it has in memory.
         self._header = _NO_HEADER
         self._tag: bytes | None = None
@@ -120,18 +122,17 @@ class DatabaseFile(Plain):
 
     def _first_view(self) -> View:
         is_writer, self.expects_write, self._is_retrying = self.expects_write or self._is_retrying, False, False
-        if self._was_stale and self.engine.in_transaction:  # probably a repetition, which must not fail again
-            self._was_stale = False
-            if not is_writer and not self.session.ticket:
-                return self.session.read_view_with_turn()
-        return self.session.write_view() if is_writer or self.session.ticket else self.session.read_view()
+        if is_writer or self.session.ticket:
+            return self.session.write_view()
+        return self.session.deferred_view() if self._is_in_transaction() else self.session.read_view()
 
     def _reserve(self) -> None:
         view = self.session.write_view()
         if view.top.tag == self._tag:
             self.view = view
         elif self.engine.txn_state("main") != apsw.SQLITE_TXN_NONE:
-            self._was_stale = self.engine.in_transaction
+            if self.engine.in_transaction:
+                self.session.note_conflict()
             raise stale_snapshot()
         else:
             # SQLite has read only the header. It unlocks the file and begins again, while the session keeps the turn.
@@ -178,7 +179,7 @@ class DatabaseFile(Plain):
         """Make a state the content of the file."""
         self.view, top = view, view.top
         self.session.keep(view.head)
-        if top.tag == self._tag:
+        if top.tag == self._tag and self.traced is None:
             return
         self._note_encoding()
         cookie = int.from_bytes(top.header[SCHEMA_COOKIE])
@@ -213,6 +214,8 @@ class DatabaseFile(Plain):
         return (self._changes or self.view.top).size_bytes
 
     def _block(self, number: int) -> bytes:
+        if self.traced is not None:
+            self.traced.add(number)
         if self._changes is not None and (block := self._changes.get(number)) is not None:
             return block
         for layer in self.view.layers:

@@ -3,26 +3,27 @@
 SQLite's own commits stay in this process, and become one commit of the database when that transaction is applied.
 Reads take no turn. The first write takes it, and moves to the current version if the reads are still valid there.
 Otherwise the handler continues on its old version, and its transaction ends with Conflict, which repeats it.
+A handler waits for the turn without a time limit of its own, unless that could be a deadlock.
 """
 
-import contextlib
+import asyncio
 import sqlite3
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from quorate.client import Transaction
-from quorate.kernel import marks, seconds
+from quorate.client import Transaction, enclosing_names
+from quorate.kernel import marks
 from quorate.kernel.errors import Conflict, HistoryCollected, Refused, UsageError
 from quorate.services import run_function
 from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.keys import PASSING, Step, Write
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store
-from quorate.sql.databases.turn import Busy
+from quorate.sql.databases.turn import Busy, turn_name
 from quorate.sqlcore import Changes, Head, View
 
-_CONTENDED_FOR: Final = seconds(2)
+_FOREVER_S: Final = 1e9
 
 
 class JoinedSession(Session):
@@ -30,8 +31,11 @@ class JoinedSession(Session):
 
     is_joined = True
 
-    def __init__(self, runner: Runner, store: Store, timeout_s: float) -> None:
+    def __init__(self, runner: Runner, store: Store, timeout_s: float, tx: Transaction) -> None:
         super().__init__(runner, store, timeout_s)
+        self._tx = weakref.ref(tx)
+        self._wait: asyncio.Timeout | None = None
+        self._busy = ""
         self._head: Head | None = None
         self._changes: Changes | None = None
         self._steps: list[Step] = []
@@ -53,15 +57,15 @@ class JoinedSession(Session):
     def read_view(self) -> View:
         """See `Session`."""
         if self._head is None and not self._is_over:
-            if self.store.pages.db.executor.env.clock.now() < self.store.contended_until_ns:
-                self.runner.run(self._take_turn())
-            self._head = (self.ticket.view if self.ticket else super().read_view()).head
+            self._head = self._view_with_loan(self.store.conflicts.loan_s, self._wait_s()).head
         return self._view()
+
+    deferred_view = read_view
 
     def reserve(self) -> View | None:
         """See `Session`."""
         if self.ticket is None and not self._is_doomed and not self._is_over:
-            self.runner.run(self._take_turn())
+            self.runner.run(self._take_turn(self._wait_s()))
             self._is_doomed = self.ticket is None
         return None if self.ticket is None else self.ticket.view
 
@@ -69,7 +73,7 @@ class JoinedSession(Session):
         """See `Session`."""
         if view is None:
             self._is_doomed = True
-            super().stop_writing()
+            self.give_up_turn()
         else:
             self._head = view.head
 
@@ -79,13 +83,41 @@ class JoinedSession(Session):
             self.adopt(current if self._head is None or self._head.tag == current.head.tag else None)
         return self.read_view()
 
-    read_view_with_turn = write_view
+    def _wait_s(self) -> float:
+        """Return how long to wait for the turn. Transactions that take turns in the order of names form no cycle."""
+        tx = self._tx()
+        if tx is None or tx._handler_lock is None or enclosing_names() - {tx._handler_lock}:
+            return self.timeout_s
+        others = [one._session for one in list(tx.participants.values()) if isinstance(one, Participant)]
+        name = turn_name(self.store.pages)
+        is_in_order = all(one.ticket is None or turn_name(one.store.pages) < name for one in others)
+        return _FOREVER_S if is_in_order else self.timeout_s
 
-    async def _take_turn(self) -> None:
-        with contextlib.suppress(Busy):
-            await self._begin(is_alone=True)
+    async def _take_turn(self, wait_s: float) -> None:
+        try:
+            await self._until_over(self._begin(is_alone=True, wait_s=wait_s))
+        except Busy as busy:
+            self._busy = str(busy)
+
+    async def _borrow(self, loan_s: float, wait_s: float) -> None:
+        await self._until_over(super()._borrow(loan_s, wait_s))
+
+    async def _until_over(self, waiting: Awaitable[object]) -> None:
+        self._loop = asyncio.get_running_loop()
+        try:
+            async with asyncio.timeout(0 if self._is_over else None) as self._wait:
+                await waiting
+        except TimeoutError:
+            if not self._is_over:
+                raise
+        finally:
+            self._wait = None
         if self._is_over:
-            super().stop_writing()
+            self.give_up_turn()
+
+    def _stop_waiting(self) -> None:
+        if self._wait is not None and not self._wait.expired():
+            self._wait.reschedule(0)
 
     def commit(self, view: View, changes: Changes | None, steps: Sequence[Step]) -> View:
         """Add a transaction of SQLite to the changes of the handler."""
@@ -113,8 +145,10 @@ class JoinedSession(Session):
             return part
         if self.ticket is None or self.ticket.view.head.tag != self._head.tag:
             marks.hit("sql: a handler had a conflict")
-            self.store.contended_until_ns = pages.db.executor.env.clock.now() + _CONTENDED_FOR
-            raise Conflict(f"another transaction has written the database {self.store.name!r}; nothing was applied")
+            if not self._busy:
+                self.store.conflicts.note(self._read_for_ns if self._read_at_ns else 0)
+            cause = self._busy or f"another transaction has written the database {self.store.name!r}"
+            raise Conflict(f"{cause}; nothing was applied")
         if self._changes is None:
             self._new_head, write = self._head, Write({pages.layout.head: self._head.stamp})
         else:
@@ -134,6 +168,9 @@ class JoinedSession(Session):
         if ticket is not None:
             head = ticket.view.head if self._new_head is None else self._new_head if is_applied else None
             self._call_soon(lambda: self.store.writers.end_after(ticket, head))
+        else:
+            self.give_up_turn()
+            self._call_soon(self._stop_waiting)
 
 
 class Participant:

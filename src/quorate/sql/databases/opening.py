@@ -102,7 +102,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     options["autocommit"] = autocommit
     if place.tx is not None:
         if not isinstance(joined := place.tx.participants.get(store), Participant):
-            owner = EngineOwner(session := JoinedSession(place.runner, store, timeout), cached_statements)
+            owner = EngineOwner(session := JoinedSession(place.runner, store, timeout, place.tx), cached_statements)
             # Another thread of the handler may have been first.
             place.tx.enlist(store, Participant(owner, session, owner.end))
             joined = place.tx.participants[store]

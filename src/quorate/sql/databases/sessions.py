@@ -7,8 +7,10 @@ from typing import Any, Protocol, TypeVar
 
 from quorate.client import fork_count
 from quorate.kernel.errors import UsageError
+from quorate.sql.databases.conflicts import ConnectionConflicts
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.store import Store, store_of
+from quorate.sql.databases.turn import Busy
 from quorate.sql.databases.writers import Ticket
 from quorate.sqlcore import Changes, Head, View, block_count
 
@@ -42,6 +44,11 @@ class Session:
         self.ticket: Ticket | None = None
         # The ticket of the current transaction, while the version that it began on is not known to be committed.
         self.unconfirmed: Ticket | None = None
+        self._borrowed: Ticket | None = None
+        self._conflicts = ConnectionConflicts()
+        self._now = store.pages.db.executor.env.clock.now
+        # When the current transaction began to read, and how much later it first asked for the turn.
+        self._read_at_ns = self._read_for_ns = 0
         self._loop: asyncio.AbstractEventLoop | None = None
         self._earlier: asyncio.Event | None = None
         # The block after the last ones that were fetched, and how many were fetched ahead.
@@ -49,13 +56,17 @@ class Session:
 
     def _leave_parent(self) -> None:
         pages = self.store.pages
-        self._earlier = self.unconfirmed = None
+        self._earlier = self.unconfirmed = self._borrowed = None
         if self.ticket is not None:
             raise UsageError("this transaction began before fork(), and belongs to the parent process")
         self.store = store_of(pages.db, pages.keys.name, self.store.name)
 
     def read_view(self) -> View:
         """Return the state for a transaction that begins."""
+        return self.latest_view()
+
+    def latest_view(self) -> View:
+        """Return the current committed state."""
         if self.store.fork_count != fork_count():
             self._leave_parent()
         self.settle()
@@ -64,12 +75,26 @@ class Session:
         run = self.runner.run if pages.keys.name else self.runner.run_direct  # the client of ranges needs the loop
         return View(run(pages.read_head()))
 
-    def read_view_with_turn(self) -> View:
-        """Wait for the turn, and return a committed state: the transaction may end without a write to confirm it."""
-        if self.store.fork_count != fork_count():
-            self._leave_parent()
-        self.runner.run(self._begin(is_alone=True))
-        return self.read_view()
+    def deferred_view(self) -> View:
+        """Like `read_view`, for a transaction that may write later. See `conflicts.py`."""
+        loan_s = self._conflicts.next_loan_s()
+        return self._view_with_loan(loan_s, min(self._conflicts.wait_s, self.timeout_s))
+
+    def _view_with_loan(self, loan_s: float, wait_s: float) -> View:
+        if loan_s and self.store.fork_count == fork_count():
+            self.runner.run(self._borrow(loan_s, wait_s))
+        self._read_at_ns, self._read_for_ns = self._now(), 0
+        return self.latest_view()
+
+    async def _borrow(self, loan_s: float, wait_s: float) -> None:
+        self._loop = asyncio.get_running_loop()
+        with contextlib.suppress(Busy):
+            ticket = self._borrowed = await self.store.writers.begin(wait_s, is_alone=True)
+            self.store.writers.limit(ticket, loan_s)
+
+    def note_conflict(self) -> None:
+        """Note that the transaction cannot write, because what it has read has changed."""
+        self._conflicts.note(self._read_for_ns)
 
     def settle(self) -> None:
         """Wait for the commits on top of which the last writer began, so that what it has seen is visible to all."""
@@ -99,9 +124,13 @@ class Session:
     def adopt(self, view: View | None) -> None:
         """Note that the reads so far are valid for the state from `reserve`; None: that they were lost."""
 
-    async def _begin(self, *, is_alone: bool) -> Ticket:
+    async def _begin(self, *, is_alone: bool, wait_s: float = 0.0) -> Ticket:
         self._loop = asyncio.get_running_loop()
-        self.ticket = await self.store.writers.begin(self.timeout_s, is_alone=is_alone)
+        self._read_for_ns = self._read_for_ns or max(1, self._now() - self._read_at_ns)
+        writers, ticket, self._borrowed = self.store.writers, self._borrowed, None
+        if ticket is None or not writers.claim(ticket):
+            ticket = await writers.begin(wait_s or self.timeout_s, is_alone=is_alone)
+        self.ticket = ticket
         self._earlier = None if self.ticket.after is None else self.ticket.after.done
         self.unconfirmed = None if self.ticket.after is None else self.ticket
         return self.ticket
@@ -147,8 +176,12 @@ class Session:
         return View(head) if head.tag == changes.tag else View(view.head, (changes, *view.layers))
 
     def stop_writing(self) -> None:
+        """Note that SQLite no longer needs the turn."""
+        self.give_up_turn()
+
+    def give_up_turn(self) -> None:
         """Give up the turn. It does not wait, because the garbage collector may call it in any thread."""
-        ticket, self.ticket = self.ticket, None
+        ticket, self.ticket, self._borrowed = self.ticket or self._borrowed, None, None
         if ticket is not None:
             self._call_soon(lambda: self.store.writers.end(ticket))
 

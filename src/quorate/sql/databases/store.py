@@ -7,6 +7,7 @@ from typing import Final
 
 from quorate.client import Database, fork_count
 from quorate.sql.databases.collector import Collector
+from quorate.sql.databases.conflicts import HandlerConflicts
 from quorate.sql.databases.keys import DefaultKeys, Keys, RangeKeys, repeated, span_of
 from quorate.sql.databases.pages import PageCache, Pages
 from quorate.sql.databases.writers import Writers
@@ -25,8 +26,7 @@ class Store:
         self.collector = Collector(self.pages)
         self.writers = Writers(self.pages, self._on_commit)
         self.is_checked = False
-        # Until this time, handlers take the turn before they read, because one of them has had a conflict.
-        self.contended_until_ns = 0
+        self.conflicts = HandlerConflicts(db.executor.env.clock.now)
         # All background work refers to the pages, and so keeps the store in the table of its client.
         self.pages.owner = self
 

@@ -26,7 +26,7 @@ _ASK_S: Final = 2.0
 _WATCH_S: Final = 2.0
 _RELEASE_S_MAX: Final = 2.0
 # Another client keeps the turn for a moment after its commit. That must not fail a writer without a timeout.
-_WAIT_S_MIN: Final = 0.2
+WAIT_S_MIN: Final = 0.2
 
 
 class Busy(Overloaded):
@@ -140,7 +140,7 @@ class Turn:
 
     async def _wait(self, timeout_s: float) -> None:
         try:
-            async with asyncio.timeout(max(timeout_s, _WAIT_S_MIN)):
+            async with asyncio.timeout(max(timeout_s, WAIT_S_MIN)):
                 await self._grants.wait(self._is_held)
         except TimeoutError:
             raise Busy("database is locked") from None

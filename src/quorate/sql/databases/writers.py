@@ -17,7 +17,7 @@ from quorate.kernel.errors import Conflict, DiskFull, Stopped
 from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.keys import Step, Unexpected
 from quorate.sql.databases.pages import Pages
-from quorate.sql.databases.turn import Busy, Grants, Turn
+from quorate.sql.databases.turn import WAIT_S_MIN, Busy, Grants, Turn
 from quorate.sqlcore import Changes, Head, View
 
 # A busy client queues again after about 50 commits, within these bounds; sooner if a round of all writers is long.
@@ -47,6 +47,8 @@ class Ticket:
     is_confirmed: bool
     # The last of the commits that it builds on.
     after: "_Batch | None"
+    # Ends a ticket that is only borrowed.
+    expiry: asyncio.TimerHandle | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -102,6 +104,8 @@ class Writers:
         self._is_busy = self._idle_since is not None and began - self._idle_since < self._pause_ns
         if self._timer is not None:
             self._timer.cancel()
+        if self._owner is not None and self._owner.expiry is not None:
+            timeout_s = max(timeout_s, WAIT_S_MIN)
         self._user_count += 1
         try:
             try:
@@ -149,9 +153,20 @@ class Writers:
         self._turn, self._turn_ends_ns = turn, self._now() + self._turn_ns
         return Ticket(View(self._head), self._failure_count, is_confirmed=True, after=None)
 
+    def limit(self, ticket: Ticket, span_s: float) -> None:
+        """End a ticket after some time, unless `claim` comes first."""
+        ticket.expiry = asyncio.get_running_loop().call_later(span_s, self.end, ticket)
+
+    def claim(self, ticket: Ticket) -> bool:
+        """Take back `limit`, and return whether the ticket is still valid."""
+        if ticket.expiry is not None:
+            ticket.expiry.cancel()
+            ticket.expiry = None
+        return self._owner is ticket
+
     def end(self, ticket: Ticket) -> None:
         """Pass the right to write to the next transaction. A second call does nothing."""
-        if self._owner is ticket:
+        if self.claim(ticket):
             self._owner = None
             self._user_count -= 1
             self._queue.release()

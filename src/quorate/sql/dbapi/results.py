@@ -2,6 +2,7 @@
 
 import hashlib
 import marshal
+import time
 from collections.abc import Iterable
 from contextlib import closing
 from itertools import islice
@@ -16,7 +17,17 @@ MARSHAL_VERSION: Final = 2
 class SeenResult:
     """A query, and a hash of the rows that were fetched from it."""
 
-    __slots__ = ("_digest", "_is_complete", "_parameters", "_row_count", "_text", "has_failed", "is_needed")
+    __slots__ = (
+        "_began_s",
+        "_digest",
+        "_is_complete",
+        "_parameters",
+        "_row_count",
+        "_text",
+        "has_failed",
+        "is_needed",
+        "took_s",
+    )
 
     def __init__(self, text: str, parameters: Any) -> None:
         self._text, self._parameters = text, parameters
@@ -24,6 +35,8 @@ class SeenResult:
         self._row_count = 0
         self._is_complete = False
         self.has_failed = False
+        # The time until its last row was fetched.
+        self._began_s, self.took_s = time.monotonic(), 0.0
         # False once it will not be compared.
         self.is_needed = True
 
@@ -33,7 +46,7 @@ class SeenResult:
             for row in rows:
                 self._digest.update(marshal.dumps(row, MARSHAL_VERSION))
                 self._row_count += 1
-            self._is_complete = is_complete
+            self._is_complete, self.took_s = is_complete, time.monotonic() - self._began_s
 
     def is_repeated_by(self, engine: apsw.Connection) -> bool:
         """Run the query again, as far as it was fetched, and return whether it gives the same rows."""
