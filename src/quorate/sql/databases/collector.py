@@ -2,6 +2,9 @@
 
 Collectors need no lock. Each removal expects the records on which it relies, so it is refused if another collector or
 a restore has changed them. Time decides only when a page goes: a reader or writer that is too slow gets an error.
+
+A collector sleeps until the oldest record is due. If that record is gone by then, another collector is at work, and
+this one only looks again much later. So one client does the work, and another takes over when it stops.
 """
 
 import asyncio
@@ -55,6 +58,9 @@ class Collector:
         # A sequence and when it was seen. Its records become due even if their writer's clock was far ahead.
         self._seen = (0, self._now())
         self._due_sequence = 0
+        # The key of the oldest record after the last round, if there was one, and the time for the next round.
+        self._oldest: bytes | None = None
+        self._next_round_ns: int = self._now()
         # Two rounds at once would refuse each other's removals, and `drop` would stop early.
         self._collecting = asyncio.Lock()
 
@@ -71,9 +77,10 @@ class Collector:
         notes = asyncio.create_task(self._note_often(), name="note slow readers")
         try:
             while True:
-                if self._has_work and not self._is_denied:
+                if self._has_work and not self._is_denied and self._now() >= self._next_round_ns:
                     await self._try_round()
-                await asyncio.sleep(self.keep_s / _ROUNDS_PER_KEEP)
+                # Processes that were started together must not have their rounds together.
+                await asyncio.sleep(self.keep_s / _ROUNDS_PER_KEEP * self._pages.db.executor.rng.uniform(0.5, 1))
                 # In this order, a thread that begins to read either is seen here, or sees that it has to start this.
                 self.is_running = False
                 if not (self.reading or self._has_note or (self._has_work and not self._is_denied)):
@@ -85,12 +92,31 @@ class Collector:
     async def _try_round(self) -> None:
         self._has_work, has_left = False, True
         try:
-            has_left = await self.collect(self.keep_s)
+            wait_s = await self._round()
+            self._next_round_ns = self._now() + int(wait_s * SECOND)
+            has_left = self._oldest is not None
         except QuorateError as error:
             self._is_denied = isinstance(error, Denied)
             log.debug("replaced pages of %r were not removed: %s", self._pages.layout.prefix, error)
         finally:
             self._has_work |= has_left
+
+    async def _round(self) -> float:
+        """Remove what is due, unless another collector does. Return the time until the next round."""
+        before, wait_s = self._oldest, await self._find_oldest()
+        if self._oldest is None or before not in (None, self._oldest):
+            return max(wait_s, self.keep_s / 2)
+        if before is None and wait_s > 0:
+            return wait_s
+        await self.collect(self.keep_s)
+        return await self._find_oldest()
+
+    async def _find_oldest(self) -> float:
+        """Note the oldest record, and return the time before which none is due."""
+        rows = await self._pages.keys.scan(*span_of(self._pages.layout.records), 1)
+        self._oldest = rows[0][0] if rows else None
+        age_ms = self._pages.wall_ms() - decode(rows[0][1], Record).wall_ms if rows else 0
+        return self.keep_s - max(0, age_ms) / 1000
 
     @restarted
     async def _note_often(self) -> None:
@@ -121,7 +147,9 @@ class Collector:
             self._due_sequence, self._seen = self._seen[0], (head.sequence, self._now())
         start, end = span_of(pages.layout.records)
         needed = await self._oldest_needed(head, keep_s)
-        while rows := await self._read_rows(start, end):
+        # While a slow reader holds up the removals, every collector gets here in each round.
+        count = _RECORD_COUNT if needed == head.sequence else 1
+        while rows := await self._read_rows(start, end, count):
             due = list(itertools.takewhile(lambda row: self._is_due(row, needed, keep_s), rows))
             if any(row.sequence > head.sequence for row in due) and await self._is_written():
                 due = [row for row in due if row.sequence <= head.sequence]
@@ -132,12 +160,12 @@ class Collector:
                 return True
             if len(due) < len(rows):
                 return True
-            start = rows[-1].key + b"\0"
+            start, count = rows[-1].key + b"\0", _RECORD_COUNT
         return False
 
-    async def _read_rows(self, start: bytes, end: bytes) -> list[_Row]:
+    async def _read_rows(self, start: bytes, end: bytes, count: int) -> list[_Row]:
         layout, keys, rows = self._pages.layout, self._pages.keys, []
-        found = await keys.scan(start, end, _RECORD_COUNT)
+        found = await keys.scan(start, end, count)
         values: dict[bytes, bytes | None] = dict(found)
         for key, value in found:
             sequence, tag, _part = layout.parse_record(key)
