@@ -18,7 +18,7 @@ async def write(db, keyspace, name):
 
 async def read(db, keyspace, name):
     pages = store_of(db, keyspace, name).pages
-    return await pages.block(await pages.read_head(), 0)
+    return (await pages.blocks(await pages.read_head(), [0]))[0]
 
 
 @pytest.mark.parametrize("keyspace", ["", "shop"])

@@ -88,7 +88,7 @@ def test_random_statements_leave_the_same_rows_as_in_sqlite3_and_no_garbage(
         script += [f"PRAGMA page_size = {page_bytes}", "VACUUM", "PRAGMA page_size", "SELECT * FROM t"]
     assert [text for text in script if rows(ours, text) != rows(theirs, text)] == []
     collect(ours)
-    ours._file.session.store.pages.cache.__init__()
+    ours._file.session.store.pages.cache.shared.__init__()
     other = quorate.sql.open(source, name)
     assert rows(other) == rows(theirs)
     assert rows(other, "PRAGMA integrity_check") == [("ok",)]
@@ -192,6 +192,7 @@ def test_a_reader_whose_pages_are_gone_gets_an_error(two):
     reader.execute("PRAGMA shrink_memory")
     writer.execute("UPDATE t SET n = 1")
     collect(writer)
+    reader._file.session.store.pages.cache.shared.__init__()
     with pytest.raises(sqlite3.OperationalError, match="no longer exists"):
         rows(reader)
     reader.rollback()

@@ -1,8 +1,9 @@
 """What clients and nodes both know about SQL databases. It is internal, and loads SQLite."""
 
-from quorate.sqlcore.block_index import EMPTY_NODE, BlockIndex, find_block
+from quorate.sqlcore.block_index import EMPTY_NODE, BlockIndex, find_block, find_tag
 from quorate.sqlcore.changes import ZEROS, Changes, View
 from quorate.sqlcore.error_codes import temporary_failure, with_code
+from quorate.sqlcore.free_pages import page_bytes_of
 from quorate.sqlcore.layout import (
     BLOCK_BYTES,
     FANOUT,
@@ -50,6 +51,8 @@ __all__ = [
     "decode",
     "encode",
     "find_block",
+    "find_tag",
+    "page_bytes_of",
     "page_name",
     "temporary_failure",
     "with_code",

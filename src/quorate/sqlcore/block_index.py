@@ -40,17 +40,20 @@ class BlockIndex(ABC):
 
 def find_block(head: Head, number: int, page: Callable[[bytes], bytes | None]) -> bytes | None:
     """Return a block; None if `page` does not have it, or a page of the index above it."""
-    tag = head.recent.get(number)
-    if tag is None:
-        tag = root_tag(head, number // FANOUT**2)
-        for level in (2, 1):
-            if tag == NO_TAG:
-                break
-            node = page(page_name(level, number // FANOUT**level, tag))
-            if node is None:
-                return None
-            tag = tag_at(node, number // FANOUT ** (level - 1))
-    return ZEROS if tag == NO_TAG else page(page_name(0, number, tag))
+    tag = find_tag(head, 0, number, page)
+    return None if tag is None else ZEROS if tag == NO_TAG else page(page_name(0, number, tag))
+
+
+def find_tag(head: Head, level: int, number: int, page: Callable[[bytes], bytes | None]) -> bytes | None:
+    """Return the tag of a page of level 0 or 1; None if `page` does not have a page of the index above it."""
+    if not level and number in head.recent:
+        return head.recent[number]
+    parent = number // FANOUT
+    tag = root_tag(head, parent) if level else find_tag(head, 1, parent, page)
+    if tag is None or tag == NO_TAG:
+        return tag
+    node = page(page_name(level + 1, parent, tag))
+    return None if node is None else tag_at(node, number)
 
 
 def root_tag(head: Head, number: int) -> bytes:

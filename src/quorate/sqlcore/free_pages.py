@@ -19,13 +19,14 @@ _FREE_COUNT: Final = slice(36, 40)
 _WITH_RECORDS: Final = (2, 10, 13)
 
 
-def _page_bytes(header: bytes) -> int:
+def page_bytes_of(header: bytes) -> int:
+    """Return the size of SQLite's pages."""
     stored = int.from_bytes(header[_PAGE_SIZE])
     return 65_536 if stored == 1 else stored or BLOCK_BYTES
 
 
 def _used_bytes(state: Head | Changes) -> int:
-    return state.size_bytes - int.from_bytes(state.header[_FREE_COUNT]) * _page_bytes(state.header)
+    return state.size_bytes - int.from_bytes(state.header[_FREE_COUNT]) * page_bytes_of(state.header)
 
 
 def _record_count(number: int, block: bytes, page_bytes: int) -> int:
@@ -46,7 +47,7 @@ def is_shrinking(base: Head, changes: Changes, old_block: Callable[[int], bytes 
     before, after = (_used_bytes(base), base.size_bytes), (_used_bytes(changes), changes.size_bytes)
     if after != before:
         return after < before
-    page_bytes, added_count, is_same = _page_bytes(base.header), 0, True
+    page_bytes, added_count, is_same = page_bytes_of(base.header), 0, True
     for number in changes.numbers():
         old, new, start = old_block(number), changes.get(number) or ZEROS, 0 if number else HEADER_BYTES
         is_same = is_same and old is not None and old[start:] == new[start:]
@@ -59,7 +60,7 @@ def without_freed_pages(base: Head, changes: Changes) -> Changes:
     """Return the changes with zeros in the pages that they free. Complexity: O(these pages)."""
     freed_count = int.from_bytes(changes.header[_FREE_COUNT]) - int.from_bytes(base.header[_FREE_COUNT])
     # Smaller pages share their block with others, and stay until VACUUM.
-    if freed_count <= 0 or not (width := _page_bytes(changes.header) // BLOCK_BYTES):
+    if freed_count <= 0 or not (width := page_bytes_of(changes.header) // BLOCK_BYTES):
         return changes
     cleared = _Cleared(changes)
     for page in islice(_newest_free_pages(changes, width), freed_count):

@@ -43,8 +43,6 @@ class Commit(NewVersion):
 
     def _part(self, part: int, transactions: bytes = b"") -> dict[bytes, bytes]:
         cache = self._pages.cache
-        for name in self._replaced:
-            cache.discard(name)
         for name, page in self._added.items():
             cache.put(name, page)
         return super()._part(part, transactions)

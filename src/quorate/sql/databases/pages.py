@@ -1,15 +1,17 @@
 """Reads the head and the pages of one database, through a cache."""
 
+from collections.abc import Collection, Iterable, Iterator
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from quorate.client import Database
 from quorate.kernel.errors import HistoryCollected
 from quorate.sql.databases.keys import Keys, repeated
+from quorate.sql.databases.page_cache import CachedPages, PageCache
 from quorate.sqlcore import (
-    BLOCK_BYTES,
     EMPTY_NODE,
+    FANOUT,
     NO_TAG,
     TAG_BYTES,
     ZEROS,
@@ -18,52 +20,22 @@ from quorate.sqlcore import (
     Layout,
     decode,
     find_block,
+    find_tag,
     page_name,
 )
 
-CACHE_BYTES: Final = 64 << 20
 _NO_HEAD: Final = Head()
-_TOGETHER_COUNT_MAX: Final = 16
-
-
-class PageCache:
-    """Pages by name, for all databases and threads of a client. A page never changes, so none is ever stale.
-
-    A page that is used moves to the young half. When that is full, the old half is dropped. This needs no lock.
-    """
-
-    def __init__(self, size_bytes: int = CACHE_BYTES) -> None:
-        self.size_bytes = size_bytes
-        self._young: dict[bytes, bytes] = {}
-        self._old: dict[bytes, bytes] = {}
-
-    def get(self, name: bytes) -> bytes | None:
-        """Return a page, or None."""
-        page = self._young.get(name)
-        if page is None and (page := self._old.get(name)) is not None:
-            self.put(name, page)
-        return page
-
-    def put(self, name: bytes, page: bytes) -> None:
-        """Add a page."""
-        if len(self._young) * 2 * BLOCK_BYTES >= self.size_bytes:
-            self._old, self._young = self._young, {}
-        self._young[name] = page
-
-    def discard(self, name: bytes) -> None:
-        """Remove a page that was replaced, so that a busy writer does not fill the cache with old versions."""
-        self._young.pop(name, None)
-        self._old.pop(name, None)
+_REACH_COUNT_MAX: Final = 16
 
 
 class Pages(BlockIndex):
-    """The stored form of one database. Only `cached` and `read_head` may run outside of the event loop."""
+    """The stored form of one database. In the default keyspace, its coroutines may be direct calls."""
 
     def __init__(self, db: Database, keys: Keys, name: str, cache: PageCache) -> None:
         self.db = db
         self.keys = keys
         self.layout = Layout(name)
-        self.cache = cache
+        self.cache = CachedPages(cache, f"{keys.name}/{name}".encode())
         self.owner: object = None
         self._last = _NO_HEAD
 
@@ -92,17 +64,46 @@ class Pages(BlockIndex):
         """Return a block; None if it, or a page of the index above it, has to be fetched."""
         return find_block(head, number, self.cache.get)
 
-    async def block(self, head: Head, number: int, ahead_count: int = 0) -> bytes:
-        """Return a block, and bring some of the following ones into the cache, and those that were written with it.
+    async def blocks(
+        self, head: Head, numbers: Collection[int], renewed_count: int = 0, reach_count: int = 0
+    ) -> dict[int, bytes]:
+        """Return blocks, with at most one request for each level. Raise HistoryCollected.
 
-        A client that needs one page of a recent commit usually needs the others, such as those of the table's indexes.
+        A client that finds one of its pages replaced usually needs other replaced ones soon. So the request for such a
+        page also renews up to `renewed_count` others. A page of the index comes with `reach_count` on each side.
         """
-        tags = await self.tags(head, 0, range(number, number + 1 + ahead_count))
-        tags.update(islice((pair for pair in head.recent.items() if pair[1] == tags[number]), _TOGETHER_COUNT_MAX))
-        return (await self.load(0, tags))[number]
+        for level in (2, 1, 0):
+            wanted = (number // FANOUT**level for number in numbers if not level or number not in head.recent)
+            tags = await self.tags(head, level, dict.fromkeys(wanted))
+            others: Iterable[bytes] = ()
+            if renewed_count and any(self.cache.is_outdated(level, *pair) for pair in tags.items()):
+                others = islice(self._outdated(head, level, min(numbers)), renewed_count)
+            elif level == 1 and tags and (reach := min(reach_count, _REACH_COUNT_MAX)):
+                around = self._known_tags(head, 1, range(max(0, min(tags) - reach), min(tags) + reach))
+                others = (name for pair in around if self.cache.get(name := page_name(1, *pair)) is None)
+            found = await self.load(level, tags, others)
+        return found
 
-    async def load(self, level: int, tags: dict[int, bytes]) -> dict[int, bytes]:
-        """Return pages of one level by their number, with at most one request. Raise HistoryCollected."""
+    def _known_tags(self, head: Head, level: int, numbers: Iterable[int]) -> Iterator[tuple[int, bytes]]:
+        return ((number, tag) for number in numbers if (tag := find_tag(head, level, number, self.cache.get)))
+
+    def _outdated(self, head: Head, level: int, block: int) -> Iterator[bytes]:
+        """Yield names to fetch together with an outdated page on the way to a block."""
+        pairs: Iterable[tuple[int, bytes]]
+        if level == 2:
+            # The pages below it that the same commit wrote have the same tag. Trying that tag often saves a request.
+            level, run, tag = 1, block // FANOUT, head.roots[block // FANOUT**2]
+            pairs = ((run ^ distance, tag) for distance in range(16))
+        else:
+            changed = self._known_tags(head, level, self.cache.take_changed(level))
+            pairs = changed if level else chain(head.recent.items(), changed)
+        yield from (page_name(level, *pair) for pair in pairs if self.cache.is_outdated(level, *pair))
+
+    async def load(self, level: int, tags: dict[int, bytes], others: Iterable[bytes] = ()) -> dict[int, bytes]:
+        """Return pages of one level by their number, with at most one request. Raise HistoryCollected.
+
+        If there is a request, it also brings the pages with the names `others` into the cache, if they exist.
+        """
         found: dict[int, bytes] = {}
         missing: dict[int, bytes] = {}
         for number, tag in tags.items():
@@ -114,14 +115,17 @@ class Pages(BlockIndex):
             else:
                 missing[number] = name
         if missing:
-            keys = [self.layout.page(name) for name in missing.values()]
+            names = dict.fromkeys(chain(missing.values(), others))
+            keys = [self.layout.page(name) for name in names]
             pages = await repeated(self.db, partial(self.keys.get_many, keys))
-            for (number, name), page in zip(missing.items(), pages, strict=True):
+            for name, page in zip(names, pages, strict=True):
+                if page is not None:
+                    self.cache.put(name, page)
+            for number, page in zip(missing, pages, strict=False):
                 if page is None:
                     raise HistoryCollected(
                         "the version that this transaction reads no longer exists: the transaction is too old, or "
                         "the database was dropped or restored; run it again"
                     )
-                self.cache.put(name, page)
                 found[number] = page
         return found

@@ -9,14 +9,13 @@ from quorate.client import fork_count
 from quorate.kernel.errors import UsageError
 from quorate.sql.databases.conflicts import ConnectionConflicts
 from quorate.sql.databases.keys import Step
+from quorate.sql.databases.read_ahead import ReadAhead
 from quorate.sql.databases.store import Store, store_of
 from quorate.sql.databases.turn import Busy
 from quorate.sql.databases.writers import Ticket
-from quorate.sqlcore import Changes, Head, View, block_count
+from quorate.sqlcore import Changes, Head, View
 
 T = TypeVar("T")
-
-_AHEAD_COUNT_MAX = 255
 
 
 class Runner(Protocol):
@@ -51,8 +50,8 @@ class Session:
         self._read_at_ns = self._read_for_ns = 0
         self._loop: asyncio.AbstractEventLoop | None = None
         self._earlier: asyncio.Event | None = None
-        # The block after the last ones that were fetched, and how many were fetched ahead.
-        self._next_number = self._ahead_count = 0
+        # The client of ranges needs the loop.
+        self._read_ahead = ReadAhead(store.pages, runner.run if store.pages.keys.name else runner.run_direct)
 
     def _leave_parent(self) -> None:
         pages = self.store.pages
@@ -60,6 +59,7 @@ class Session:
         if self.ticket is not None:
             raise UsageError("this transaction began before fork(), and belongs to the parent process")
         self.store = store_of(pages.db, pages.keys.name, self.store.name)
+        self._read_ahead.pages = self.store.pages
 
     def read_view(self) -> View:
         """Return the state for a transaction that begins."""
@@ -145,17 +145,11 @@ class Session:
     def stop_reading(self) -> None:
         """End `keep`."""
         self.store.collector.reading.pop(self, None)
+        self._read_ahead.forget()
 
     def block(self, head: Head, number: int) -> bytes:
-        """Return a block of a version. The more a connection reads in order, the further this reads ahead."""
-        if (block := self.store.pages.cached(head, number)) is not None:
-            return block
-        is_in_order = 0 <= number - self._next_number <= 8 + self._ahead_count
-        self._ahead_count = min(4 * self._ahead_count + 3, _AHEAD_COUNT_MAX) if is_in_order else self._ahead_count // 4
-        count = max(0, min(self._ahead_count if is_in_order else 0, block_count(head.size_bytes) - number - 1))
-        if is_in_order or not self._ahead_count:  # a scan also visits the inner pages of its tree, which are elsewhere
-            self._next_number = number + count + 1
-        return self.runner.run(self.store.pages.block(head, number, count))
+        """Return a block of a version."""
+        return self._read_ahead.block(head, number)
 
     def commit(self, view: View, changes: Changes | None, steps: Sequence[Step]) -> View:
         """Commit what was written on top of a view, and return the state right after it."""

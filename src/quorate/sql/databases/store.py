@@ -9,7 +9,8 @@ from quorate.client import Database, fork_count
 from quorate.sql.databases.collector import Collector
 from quorate.sql.databases.conflicts import HandlerConflicts
 from quorate.sql.databases.keys import DefaultKeys, Keys, RangeKeys, repeated, span_of
-from quorate.sql.databases.pages import PageCache, Pages
+from quorate.sql.databases.page_cache import PageCache
+from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.writers import Writers
 from quorate.sqlcore import PREFIX, Changes, Head, Layout, decode
 

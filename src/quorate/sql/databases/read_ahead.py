@@ -1,0 +1,276 @@
+"""Fetches the blocks that SQLite is about to read, many with one request.
+
+SQLite asks for one page at a time, and does not say why. After a miss, this module guesses how the query goes on: along
+the leaves of a tree, along the rows that an index lists, or along the file, each in both directions. A guess fetches
+nothing until SQLite asks for a block that it has predicted, and then three times as much whenever that happens again.
+So the bytes that are wasted are proportional to those that are used.
+
+A guess only fills the cache. SQLite always gets the block that the index of its version names.
+"""
+
+import contextlib
+import math
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import chain, islice
+from typing import Any, Final
+
+from quorate.kernel.errors import HistoryCollected
+from quorate.sql.databases import btrees
+from quorate.sql.databases.pages import Pages
+from quorate.sqlcore import BLOCK_BYTES, HEADER_BYTES, Head, block_count, page_bytes_of
+
+_FETCHED_COUNT_MAX: Final = 480
+# Most transactions miss fewer blocks than this, and spend no time on guesses.
+_QUIET_MISS_COUNT: Final = 3
+# How many outdated pages come with the first miss of a transaction.
+_RENEWED_COUNT: Final = 24
+# A query may skip this many blocks of a guess that has been right.
+_SKIPPED_COUNT: Final = 6
+# A small tree that is read in no known order is fetched whole, after one miss for this many of its pages.
+_PAGES_PER_MISS: Final = 64
+_REMEMBERED_COUNT: Final = 128
+_CHAIN_COUNT_MAX: Final = 32
+_DEPTH_MAX: Final = 8
+
+_Path = list[tuple[int, list[int], int]]
+"""For each page above a block, from its parent to the root: its number, its children, and the child on the way."""
+
+
+@dataclass(slots=True)
+class _Guess:
+    # Blocks or rowids, in the order in which the query would need them.
+    targets: Iterator[int]
+    # Returns the first block on the way to a target that is not cached, or None.
+    missing: Callable[[int], int | None]
+    count: int = 2
+    # The next targets, by their missing blocks.
+    expected: dict[int, int] = field(default_factory=dict)
+
+
+class ReadAhead:
+    """The reads of one connection. `run` runs a coroutine of `pages`."""
+
+    def __init__(self, pages: Pages, run: Callable[[Any], Any]) -> None:
+        self.pages = pages
+        self._run = run
+        self._head = Head()
+        # Pages that SQLite has read. They outlast a version, because SQLite keeps its own copies after its commits.
+        self._inner: dict[int, bytes] = {}
+        self._index_leaves: deque[tuple[int, bytes]] = deque(maxlen=3)
+        self._leaves: deque[bytes] = deque(maxlen=64)
+        self._guesses: dict[int, _Guess] = {}
+        # Leaves that were fetched ahead, and that SQLite has not asked for yet.
+        self._unread: dict[int, None] = {}
+        self._misses_by_root: dict[int, int] = {}
+        self._miss_count = self._overflow_count = self._last_miss = 0
+        self._has_ended = False
+
+    def forget(self) -> None:
+        """Note that a transaction has ended, so that the next one begins without guesses. Any thread may call it."""
+        self._has_ended = True
+
+    def block(self, head: Head, number: int) -> bytes:
+        """Return a block of a version."""
+        if self._has_ended or head is not self._head:
+            self._head, self._has_ended, self._miss_count, self._overflow_count = head, False, 0, 0
+            self._guesses, self._unread, self._misses_by_root = {}, {}, {}
+        if number in self._guesses:
+            with contextlib.suppress(HistoryCollected, *btrees.MALFORMED):
+                self._follow(self._guesses.pop(number))
+        if (block := self.pages.cached(head, number)) is None:
+            block = self._miss(number)
+        if self._unread:
+            self._unread.pop(number, None)
+        if (kind := block[0]) in btrees.LEAVES:
+            self._leaves.appendleft(block)
+            if kind == btrees.INDEX_LEAF:
+                self._index_leaves.appendleft((number, block))
+        elif kind in btrees.INNER:
+            _remember(self._inner, number, block)
+        elif number:
+            self._overflow_count += 1
+        elif block[HEADER_BYTES] == btrees.TABLE_INNER:  # the root of the schema, which follows the file's header
+            end = HEADER_BYTES + 12 + 2 * int.from_bytes(block[HEADER_BYTES + 3 : HEADER_BYTES + 5])
+            _remember(self._inner, 0, block[HEADER_BYTES:end].ljust(end) + block[end:])
+        return block
+
+    # -- fetching --------
+
+    @property
+    def _room(self) -> int:
+        """The number of blocks that one connection may bring into the cache before it reads them."""
+        return self.pages.cache.shared.size_bytes // BLOCK_BYTES // 4
+
+    def _limited(self, count: int) -> int:
+        return min(count, _FETCHED_COUNT_MAX, self._room // 2)
+
+    def _miss(self, number: int) -> bytes:
+        width = block_count(page_bytes_of(self._head.header))
+        page = range(number, number + width - number % width)
+        renewed_count = self._limited(_RENEWED_COUNT << 2 * min(self._miss_count, 3))
+        block: bytes = self._run(self.pages.blocks(self._head, page, renewed_count, self._miss_count // 16))[number]
+        self._miss_count += 1
+        # When guesses keep failing, few misses are worth the time.
+        if self._miss_count >= _QUIET_MISS_COUNT and (self._miss_count < 256 or self._miss_count % 16 < 3):
+            with contextlib.suppress(HistoryCollected, *btrees.MALFORMED):
+                self._guess(page, block)
+            self._last_miss = number
+        return block
+
+    def _fetch(self, numbers: Iterable[int | None]) -> bool:
+        """Bring blocks into the cache, and return whether any was missing."""
+        wanted = {number: None for number in numbers if number is not None and self._missing(number) is not None}
+        if wanted:
+            blocks = self._run(self.pages.blocks(self._head, wanted, 0, len(wanted) // 32))
+            if len(self._unread) > self._room:
+                self._unread.clear()
+            self._unread |= {number: None for number in wanted if blocks[number][0] in btrees.LEAVES}
+        return bool(wanted)
+
+    def _cached(self, number: int) -> bytes | None:
+        return self.pages.cached(self._head, number) if 0 <= number * BLOCK_BYTES < self._head.size_bytes else b"\0"
+
+    def _missing(self, number: int) -> int | None:
+        return number if self._cached(number) is None else None
+
+    def _missing_for_row(self, number: int, rowid: int) -> int | None:
+        for _ in range(_DEPTH_MAX):
+            if (page := self._cached(number)) is None:
+                return number
+            if page[0] != btrees.TABLE_INNER:
+                break
+            number = btrees.child_with(page, rowid)
+        return None
+
+    # -- guesses --------
+
+    def _follow(self, guess: _Guess) -> None:
+        for number in guess.expected:
+            self._guesses.pop(number, None)
+        guess.count = self._limited(3 * guess.count)
+        targets = [*guess.expected.values(), *(target for _, target in _take(guess, guess.count))]
+        for _ in range(_DEPTH_MAX):
+            if not self._fetch(map(guess.missing, targets)):
+                break
+        self._expect(guess, _SKIPPED_COUNT)
+
+    def _expect(self, guess: _Guess, count: int = 1) -> None:
+        guess.expected = dict(_take(guess, count))
+        for number in guess.expected:
+            if self._guesses.get(number, guess).count <= guess.count:
+                _remember(self._guesses, number, guess)
+
+    def _guess(self, page: range, block: bytes) -> None:
+        number, end = page.start, block_count(self._head.size_bytes)
+        path: _Path = []
+        if page_bytes_of(self._head.header) != BLOCK_BYTES:
+            self._count_miss(0, end, range(end))
+        elif block[0] in btrees.INNER or (block[0] not in btrees.LEAVES and self._fetch_chains(number)):
+            return
+        else:
+            path = self._path(number)
+        if path:
+            root, children, _ = path[-1]
+            for step in (1, -1):
+                self._expect(_Guess(self._beside(path, step), self._missing))
+            if block[0] == btrees.TABLE_LEAF:
+                self._guess_rows(root, btrees.rowid_span(block))
+            self._count_miss(root, math.prod(len(one[1]) for one in path), children)
+        if not path or number == self._last_miss + 1:
+            for numbers in (range(page.stop, end), range(number - 1, 0, -1)):
+                self._expect(_Guess(iter(numbers), self._missing), _SKIPPED_COUNT)
+
+    def _guess_rows(self, root: int, span: range) -> None:
+        """Guess that an entry of an index has led to a leaf with these rowids, and that its neighbours come next."""
+        for number, leaf in self._index_leaves:
+            rowids = btrees.indexed_rowids(leaf)
+            if places := [place for place, rowid in enumerate(rowids) if rowid in span]:
+                path = self._path(number)
+                for place, step in ((places[0], 1), (places[-1], -1)):
+                    targets = chain(rowids[place::step], self._rowids_beside(path, step))
+                    self._expect(_Guess(targets, partial(self._missing_for_row, root)), 2)
+
+    def _count_miss(self, root: int, page_count: int, numbers: Sequence[int]) -> None:
+        """After enough misses in a tree of about `page_count` pages, fetch some of its pages and all below them."""
+        count = self._misses_by_root[root] = self._misses_by_root.get(root, 0) + 1
+        if page_count > self._room or count < 2 * _QUIET_MISS_COUNT + page_count // _PAGES_PER_MISS:
+            return
+        self._misses_by_root[root], left_count = 0, min(4 * page_count, self._room)
+        while numbers := numbers[:left_count]:
+            left_count -= len(numbers)
+            for first in range(0, len(numbers), _FETCHED_COUNT_MAX):
+                self._fetch(numbers[first : first + _FETCHED_COUNT_MAX])
+            inner = [page for page in map(self._cached, numbers) if page and page[0] in btrees.INNER]
+            numbers = [child for page in inner for child in btrees.children(page)]
+
+    def _fetch_chains(self, number: int) -> bool:
+        """Fetch the overflow pages of the last and the next leaves. Return whether a block begins such a chain."""
+        leaves = chain(self._leaves, map(self._cached, islice(self._unread, 2 * _FETCHED_COUNT_MAX)))
+        chains = (one for leaf in leaves if leaf for one in btrees.chains(leaf))
+        own = [one for leaf in islice(self._leaves, 2) for one in btrees.chains(leaf) if one[0] == number]
+        numbers = chain.from_iterable(self._rest_of_chain(*one) for one in chain(own, chains))
+        self._fetch(islice(numbers, self._limited(2 * self._overflow_count)))
+        return bool(own)
+
+    # -- walks --------
+
+    def _rest_of_chain(self, number: int, count: int) -> range:
+        """Return the first missing page of a chain and those after it, where SQLite puts the rest if it can."""
+        for left_count in range(min(count, _CHAIN_COUNT_MAX), 0, -1):
+            if (page := self._cached(number)) is None:
+                return range(number, number + left_count)
+            number = btrees.pointer(page)
+        return range(0)
+
+    def _path(self, number: int) -> _Path:
+        path: _Path = []
+        for _ in range(_DEPTH_MAX):
+            stored = (number + 1).to_bytes(4)
+            pages = reversed(self._inner.items())
+            parent = next((one for one, page in pages if stored in page and number in btrees.children(page)), None)
+            if parent is None:
+                break
+            _remember(self._inner, parent, page := self._inner[parent])
+            path.append((parent, btrees.children(page), number))
+            number = parent
+        return path
+
+    def _beside(self, path: _Path, step: int) -> Iterator[int]:
+        """Yield the pages that a scan reads after the leaf of a path."""
+        for height, (_, children, child) in enumerate(path):
+            yield from self._below(children[children.index(child) :: step][1:], height, step)
+
+    def _below(self, numbers: list[int], height: int, step: int) -> Iterator[int]:
+        """Yield the pages of some subtrees. Fetch the inner ones that this needs."""
+        for place, number in enumerate(numbers):
+            yield number
+            if height:
+                if self._cached(number) is None:
+                    self._fetch(numbers[place : place + self._limited(8 + 2 * place)])
+                if (page := self._cached(number)) and page[0] in btrees.INNER:
+                    yield from self._below(btrees.children(page)[::step], height - 1, step)
+
+    def _rowids_beside(self, path: _Path, step: int) -> Iterator[int]:
+        numbers, count = self._beside(path, step), 1
+        while some := list(islice(numbers, count)):
+            self._fetch(some)
+            count = self._limited(2 * count)
+            for page in map(self._cached, some):
+                if page and page[0] == btrees.INDEX_LEAF:
+                    yield from btrees.indexed_rowids(page)[::step]
+
+
+def _take(guess: _Guess, count: int) -> Iterator[tuple[int, int]]:
+    """Return the next targets that are not cached, each after its missing block. Give up if nearly all are cached."""
+    pairs = ((guess.missing(target), target) for target in islice(guess.targets, 16 * max(count, guess.count)))
+    return islice(((number, target) for number, target in pairs if number is not None), count)
+
+
+def _remember(table: dict[int, Any], number: int, value: object) -> None:
+    table.pop(number, None)
+    table[number] = value
+    if len(table) > _REMEMBERED_COUNT:
+        del table[next(iter(table))]
