@@ -116,7 +116,7 @@ def test_clients_cannot_make_the_metrics_large_or_invalid():
         bed.world.run_for(seconds(0.2))
         lines = [line for line in bed.http(1, "GET /metrics").split("\n") if "quorate_queue_workers" in line]
     (family,) = text_string_to_metric_families("\n".join(lines))
-    assert [one.labels["queue"].lstrip("0123456789") for one in family.samples] == ['"\n\\\\xff'] * 100
+    assert [one.labels["queue"].lstrip("0123456789") for one in family.samples] == ['"\n\\\\xff'] * 100 + ["*"]
 
 
 def test_samples_count_each_request_once_and_show_a_slow_minority():

@@ -25,7 +25,7 @@ _SLOW_COUNT_MAX: Final = 128
 _UNAPPLIED_COUNT_MAX: Final = 10_000
 _SHOWN_SAMPLE_COUNT: Final = 61
 _JUDGED_SAMPLE_COUNT: Final = 5
-_NAMED_COUNT_MAX: Final = 1_000
+_NAMED_COUNT_MAX: Final = 100
 _SEVERITIES: Final = ("page", "ticket", "info")
 # Listed one by one, so that a new setting with a secret is not reported by default.
 _REPORTED_SETTINGS: Final = (
@@ -64,8 +64,8 @@ def overview_of(
 
     def table(rows: Iterable[tuple[str, dict[str, int]]]) -> dict[str, dict[str, int]]:
         named = dict(rows)
-        if len(named) > _NAMED_COUNT_MAX:
-            rest = sorted(named, key=lambda name: (name != "*", _urgency(named[name])))[:-_NAMED_COUNT_MAX]
+        if len(named) > (count_max := _NAMED_COUNT_MAX * len(spaces)):
+            rest = sorted(named, key=lambda name: (name != "*", _urgency(named[name])), reverse=True)[count_max:]
             named["*"] = _summed(map(named.pop, rest))
         return named if has_names or not named else {"*": _summed(named.values())}
 
