@@ -1,6 +1,7 @@
 """The command line: `python -m benchmarks check` and `python -m benchmarks parts`."""
 
 import importlib
+import re
 import sys
 from pathlib import Path
 from typing import Annotated, Literal
@@ -14,6 +15,7 @@ from benchmarks.timing import to_text
 from quorate.kernel.errors import QuorateError
 
 PARTS = ("anti_entropy", "clocks", "crdt", "leaderless", "sketches", "placement", "resilience")
+WRITER_CASES = ("accounts:1", "accounts:8", "accounts:8:20", "pgbench:1", "pgbench:8")
 
 app = typer.Typer(add_completion=False, help="Benchmarks of single parts.", pretty_exceptions_enable=False)
 
@@ -283,6 +285,31 @@ def sql(
     from quorate.runtime import run
 
     run(compare_sql(rounds, seconds, megabytes, typer.echo))
+
+
+@app.command()
+def writers(
+    cases: Annotated[
+        list[str] | None, typer.Argument(help=f"WORKLOAD:WRITERS[:PAUSE_MS]; none: {' '.join(WRITER_CASES)}.")
+    ] = None,
+    *,
+    nodes: Annotated[int, typer.Option(min=1, help="With 3, PostgreSQL waits for one of two standbys.")] = 1,
+    rows: Annotated[int, typer.Option(min=1)] = 100_000,
+    rounds: Annotated[int, typer.Option(min=1)] = 3,
+    seconds: Annotated[float, typer.Option(min=0.01)] = 2.0,
+    exclusive: Annotated[bool, typer.Option(help="Open without isolation=, and use BEGIN IMMEDIATE.")] = False,
+) -> None:
+    """Benchmark processes that write one SQL database, compared with PostgreSQL."""
+    from benchmarks.writers import WORKLOADS, Case, compare_writers
+    from quorate.runtime import run
+
+    parsed = []
+    for text in cases or WRITER_CASES:
+        if not (match := re.fullmatch(rf"({'|'.join(WORKLOADS)}):([1-9]\d?)(?::(\d+))?", text)):
+            raise typer.BadParameter(f"a case must be like accounts:8:20 or pgbench:64, got {text!r}")
+        parsed.append(Case(match[1], int(match[2]), int(match[3] or 0)))
+    sizes = {"node_count": nodes, "row_count": rows, "round_count": rounds}
+    run(compare_writers(parsed, typer.echo, is_exclusive=exclusive, span_s=seconds, **sizes))
 
 
 @app.command()
