@@ -26,6 +26,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         restore_backup_sync,
         save_backup_sync,
     )
+    from quorate.api.blocking.sockets import Socket
     from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
     from quorate.api.blocking.streams import SyncEvent
     from quorate.api.blocking.workflows import SyncRun, current_step
@@ -50,6 +51,7 @@ __all__ = [
     "Member",
     "ObjectFile",
     "SkippingDatabase",
+    "Socket",
     "SyncBucket",
     "SyncDatabase",
     "SyncEvent",

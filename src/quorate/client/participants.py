@@ -1,7 +1,7 @@
 """How SQL databases and transactions of the store commit together. Either one can be the outer transaction."""
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
     from quorate.client.transaction import Transaction
@@ -15,6 +15,16 @@ class Participant(Protocol):
 
     def finish(self, *, is_applied: bool) -> None:
         """Release what it holds. Any thread may call this, several times."""
+
+
+@runtime_checkable
+class RankedParticipant(Participant, Protocol):
+    """A participant that locks something in `prepare`. These are prepared after all others, in the order of ranks."""
+
+    rank: tuple[str, ...]
+
+    async def maybe_begin_again(self) -> bool:
+        """After a Conflict, return whether `prepare` will return other commands, with which the commit may succeed."""
 
 
 class SqlConnection(Protocol):

@@ -13,7 +13,7 @@ from quorate.client.items import items_in, to_bounds
 from quorate.client.keyspace import to_ttl_ms
 from quorate.client.locks import Held, check_held
 from quorate.client.origins import Origins
-from quorate.client.participants import Participant
+from quorate.client.participants import Participant, RankedParticipant
 from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
@@ -254,19 +254,23 @@ class Transaction:
         self._has_tried = True
         if not self.participants:
             return await self._commit([])
-        try:
-            replies = await self._commit(await self._prepare())
-        except Conflict:
-            self.has_conflict = True
+        while True:
+            try:
+                replies = await self._commit(await self._prepare())
+            except Conflict:
+                ranked = [one for one in self.participants.values() if isinstance(one, RankedParticipant)]
+                if any([await one.maybe_begin_again() for one in ranked]):
+                    continue
+                self.has_conflict = True
+                self.leave()
+                raise
             self.leave()
-            raise
-        self.leave()
-        return replies
+            return replies
 
     async def _prepare(self) -> list["Transaction"]:
         """Return the parts of the participants. A part may have participants too."""
         parts: list[Transaction] = []
-        for participant in list(self.participants.values()):
+        for participant in sorted(self.participants.values(), key=lambda one: getattr(one, "rank", ())):
             part = await participant.prepare()
             parts += [*await part._prepare(), part]
         return parts

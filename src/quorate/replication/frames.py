@@ -58,6 +58,9 @@ class Kind(IntEnum):
     SPOOLED = 16
     # A page of a scan in a leaderless keyspace, or the question for it; see `server/leaderless/key_listing.py`.
     LISTING = 20
+    # A request for the coordinator of an SQL database, and its reply; see `server/sql/desk.py`.
+    SQL_REQUEST = 24
+    SQL_REPLY = 25
 
 
 def frame(kind: int, payload: bytes) -> bytes:

@@ -36,6 +36,7 @@ from quorate.server.part import KeyspacePart, Part, PartContext
 from quorate.server.raft_part import Replica
 from quorate.server.routing import Chooser, Gate, RouteAgreement, StoredKeys, check_routes, join_lanes, without_scripts
 from quorate.server.space import DiskSpace
+from quorate.server.sql.desk import Desk
 from quorate.server.status import keyspace_infos
 from quorate.server.timekeeping import Timekeeping
 from quorate.storage import Base, WriteAheadLog
@@ -108,6 +109,7 @@ class Node:
         self.replicas: dict[GroupId, Replica] = {}
         self.keyspaces: dict[str, KeyspacePart] = {}
         self.audit: AuditPart | None = None
+        self.sql: Desk | None = None
         self.moves: Supervisor | None = None
         self.members = Members(env, config, self.links, self.replicas, self.parts)
         self.formats = Formats(self.links, self.replicas)
@@ -186,6 +188,8 @@ class Node:
             for kind in (Kind.FORWARD, Kind.FORWARD_RESULT, Kind.SNAPSHOT, Kind.SPOOLED, Kind.TRACE, Kind.LISTING):
                 self.links.on_frame(kind, partial(self._on_frame, kind))
             self.links.on_frame(Kind.PUBLISH, self._on_published)
+            self.sql = Desk(context, self, list(self.replicas.values()))
+            self.on_look.append(self.sql.look)
         self.links.on_lost(self._on_lost)
         self.links.on_found(self._on_found)
         await self._find_cluster()
@@ -322,6 +326,8 @@ class Node:
             self._early.stop()
         if self._founding is not None:
             await self._founding.stop()
+        if self.sql is not None:
+            self.sql.stop()
         await self._administration.stop()
         if self.moves is not None:
             await self.moves.stop()
@@ -548,4 +554,7 @@ class Node:
 
     def admin(self, name: bytes, args: list[bytes], caller: Caller) -> None:
         """Start an administrative command (see `Administration`). The caller gets the reply later."""
-        self._administration.begin(name, args, caller)
+        if name == b"SQL" and self.sql is not None:
+            self.sql.ask(args, caller)
+        else:
+            self._administration.begin(name, args, caller)

@@ -48,11 +48,32 @@ class OperationalError(DatabaseError):
 class SerializationFailure(OperationalError):
     """The transaction conflicted with another one and was rolled back. Run it again."""
 
+    sqlstate = "40001"
+
+
+class Deadlock(SerializationFailure):
+    """Transactions waited for each other, and this one has given way. Roll it back, and run it again."""
+
+    sqlstate = "40P01"
+
+
+class LockTimeout(OperationalError):
+    """A lock was not free in time, or at once with NOWAIT."""
+
+    sqlstate = "55P03"
+
+
+class StatementTimeout(OperationalError):
+    """The statement took too long."""
+
+    sqlstate = "57014"
+
 
 class CommitUnknown(OperationalError):
     """The transaction may have committed, completely."""
 
     exit_status = 2
+    sqlstate = "08007"
 
 
 def unsupported(what: str) -> NotSupportedError:

@@ -1,7 +1,8 @@
 """What clients and nodes both know about SQL databases. It is internal, and loads SQLite."""
 
+from quorate.sqlcore import messages
 from quorate.sqlcore.block_index import EMPTY_NODE, BlockIndex, find_block, find_tag
-from quorate.sqlcore.changes import ZEROS, Changes, View
+from quorate.sqlcore.changes import ZEROS, Changes, View, read_blocks, write_blocks
 from quorate.sqlcore.error_codes import temporary_failure, with_code
 from quorate.sqlcore.free_pages import page_bytes_of
 from quorate.sqlcore.layout import (
@@ -24,6 +25,21 @@ from quorate.sqlcore.layout import (
     encode,
     page_name,
 )
+from quorate.sqlcore.row_log import (
+    ROW_LOGS,
+    RowChange,
+    RowDiffersError,
+    Values,
+    added_references,
+    broken_reference,
+    children_clause,
+    picked,
+    read_row,
+    removed_parents,
+    replay,
+)
+from quorate.sqlcore.schema import ROWID_NAMES, ColumnFacts, ForeignKey, Schema, TableFacts, pragma_rows
+from quorate.sqlcore.tokens import Tokens, folded, quoted, without_literals
 from quorate.sqlcore.versions import NewVersion
 
 __all__ = [
@@ -36,24 +52,48 @@ __all__ = [
     "NAME_BYTES",
     "NO_TAG",
     "PREFIX",
+    "ROWID_NAMES",
+    "ROW_LOGS",
     "SCHEMA_COOKIE",
     "TAG_BYTES",
     "ZEROS",
     "BlockIndex",
     "Changes",
+    "ColumnFacts",
+    "ForeignKey",
     "Head",
     "Layout",
     "NewVersion",
     "ReaderNote",
     "Record",
+    "RowChange",
+    "RowDiffersError",
+    "Schema",
+    "TableFacts",
+    "Tokens",
+    "Values",
     "View",
+    "added_references",
     "block_count",
+    "broken_reference",
+    "children_clause",
     "decode",
     "encode",
     "find_block",
     "find_tag",
+    "folded",
+    "messages",
     "page_bytes_of",
     "page_name",
+    "picked",
+    "pragma_rows",
+    "quoted",
+    "read_blocks",
+    "read_row",
+    "removed_parents",
+    "replay",
     "temporary_failure",
     "with_code",
+    "without_literals",
+    "write_blocks",
 ]

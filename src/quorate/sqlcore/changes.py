@@ -3,11 +3,11 @@
 import os
 import tempfile
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from quorate.sqlcore.error_codes import temporary_failure
-from quorate.sqlcore.layout import BLOCK_BYTES, FANOUT, NO_TAG, SCHEMA_COOKIE, Head, block_count
+from quorate.sqlcore.layout import BLOCK_BYTES, FANOUT, HEADER_BYTES, NO_TAG, SCHEMA_COOKIE, Head, block_count
 
 ZEROS: Final = bytes(BLOCK_BYTES)
 MEMORY_BLOCK_COUNT_MAX: Final = 2_048
@@ -103,6 +103,33 @@ class Changes:
         for number in later.numbers():
             self.put(number, later.get(number) or ZEROS)
         self.size_bytes, self.header, self.tag = later.size_bytes, later.header, later.tag
+
+
+def read_blocks(block: Callable[[int], bytes], header: bytes, offset: int, end: int) -> bytes:
+    """Return a span of the file that has these blocks and this header."""
+    if end <= HEADER_BYTES:
+        return header[offset:end]
+    first, start = divmod(offset, BLOCK_BYTES)
+    if first and not start and end - offset == BLOCK_BYTES:
+        return block(first)
+    data = b"".join([block(number) for number in range(first, block_count(end))])
+    return (data if first else header + data[HEADER_BYTES:])[start : start + max(0, end - offset)]
+
+
+def write_blocks(old_block: Callable[[int], bytes], changes: Changes, data: bytes, offset: int) -> None:
+    """Write one page of SQLite, which is a part of a block, a block, or several. The caller keeps the header."""
+    if offset == 0:
+        data = ZEROS[:HEADER_BYTES] + data[HEADER_BYTES:]
+    for done in range(0, len(data), BLOCK_BYTES):
+        number, start = divmod(offset + done, BLOCK_BYTES)
+        block = data[done : done + BLOCK_BYTES]
+        if len(block) < BLOCK_BYTES or not number:
+            old = old_block(number)
+            block = old[:start] + block + old[start + len(block) :]
+            if block == old:
+                continue
+        changes.put(number, block)
+    changes.size_bytes = max(changes.size_bytes, offset + len(data))
 
 
 class View(NamedTuple):

@@ -63,7 +63,7 @@ class Head(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return self.stamp + msgspec.msgpack.encode(self)
 
 
-class Record(msgspec.Struct, array_like=True, frozen=True, gc=False, omit_defaults=True):
+class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What can be removed later: `replaced` if the commit has happened, otherwise `added`. Both are joined names."""
 
     wall_ms: int

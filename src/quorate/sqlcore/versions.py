@@ -30,8 +30,7 @@ class NewVersion:
         self.head = base
         # The pages of the last write, by name.
         self.added: dict[bytes, bytes] = {}
-        # Whether it may be written while the disks are short of space.
-        self.is_cleanup = is_shrinking(base, changes, partial(pages.cached, base))
+        self._given = changes
         self._pages = pages
         self._base = base
         self._changes = without_freed_pages(base, changes)
@@ -39,6 +38,11 @@ class NewVersion:
         # What the next part will contain.
         self._added: dict[bytes, bytes] = {}
         self._replaced: list[bytes] = []
+
+    @property
+    def is_cleanup(self) -> bool:
+        """Whether it may be written while the disks are short of space."""
+        return is_shrinking(self._base, self._given, partial(self._pages.cached, self._base))
 
     async def build(self, transactions: bytes = b"") -> dict[bytes, bytes]:
         """Set `head`, and return the keys and values of the last write. See `Record` for the argument."""

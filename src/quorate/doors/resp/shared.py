@@ -19,7 +19,7 @@ from quorate.doors.resp.watches import Watches
 from quorate.env import Address, Env, Timer, Tracer
 from quorate.kernel import Duration
 from quorate.replication import Timings
-from quorate.store import Backend, CommandSpec, ReplyError
+from quorate.store import Answer, Backend, CommandSpec, ReplyError
 
 # The end of this event loop iteration.
 _SOON: Final = Duration(0)
@@ -68,6 +68,8 @@ class SharedState(Generic[C]):
         self.settings = Settings(self.config, Notifications(backend, self.pubsub), self.timings)
         self.memory = ClientMemory(self.config)
         self.blocking = Blocking(backend, self.clock)
+        # What the node is told when a connection with an SQL transaction ends, by the id of that connection.
+        self.last_messages: dict[int, list[bytes]] = {}
         self.address: Address | None = None
         # Open connections by id, oldest first / those that do not read their replies.
         self.connections: dict[int, C] = {}
@@ -119,6 +121,8 @@ class SharedState(Generic[C]):
         self.blocked.pop(connection.id, None)
         self._unflushed.pop(connection, None)
         self.memory.update(connection, 0)
+        if (last := self.last_messages.pop(connection.id, None)) is not None:
+            self.backend.admin(b"SQL", last, Answer())
         if self._closed is not None and not self.connections:
             self._closed.set()
 

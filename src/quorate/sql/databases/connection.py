@@ -1,5 +1,6 @@
 """A connection to a database: it takes the turn before writes, and records what queries have shown."""
 
+import sqlite3
 import weakref
 from collections.abc import Callable
 from functools import partial
@@ -13,6 +14,9 @@ from quorate.api import (
 )
 from quorate.kernel.errors import Conflict, QuorateError
 from quorate.sql import dbapi
+from quorate.sql.concurrent.driver import Driver
+from quorate.sql.concurrent.options import checked_level
+from quorate.sql.concurrent.workspace import PinnedSession
 from quorate.sql.databases.errors import new_encoding, to_sqlite
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.keys import Step
@@ -22,7 +26,7 @@ from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.vfs import open_engine
 from quorate.sql.databases.writers import EARLIER_FAILED, Ticket
 from quorate.sql.dbapi.results import SeenResult
-from quorate.sql.dbapi.statements import Statement, words_of
+from quorate.sql.dbapi.statements import Statement, statements_in, words_of
 
 # For statements that SQLite has marked as not read-only.
 _SCHEMA_VERBS: Final = ("create", "drop", "alter", "analyze", "reindex")
@@ -38,14 +42,55 @@ class Database(dbapi.Connection):
     _app: App | None = None
     # Whether SQLAlchemy has it, which rolls back without being asked to.
     _is_pooled = False
+    _is_in_script = False
+    _driver: Driver | None
 
     def __init__(self, session: Session, *, cached_statements: int = 128, **options: Any) -> None:
         self.name, self._cached_statement_count = session.store.name, cached_statements
         self._file = DatabaseFile(session)
         self._outbox: Outbox | None = None
         self._unfinished = weakref.WeakSet()
+        engine = open_engine(self._file, cached_statements)
+        if isinstance(session, PinnedSession):
+            self._driver = Driver(engine, self._file, session)
         # The session waits for other writers. SQLite's own timeout only has to allow one more attempt.
-        super().__init__(open_engine(self._file, cached_statements), timeout=max(session.timeout_s, 0.001), **options)
+        super().__init__(engine, timeout=max(session.timeout_s, 0.001), **options)
+
+    @property
+    def isolation(self) -> str | None:
+        """The level of its transactions; None if it was opened without one, and writes with the turn."""
+        return None if self._driver is None else self._driver.level
+
+    @isolation.setter
+    def isolation(self, level: str) -> None:
+        if self._driver is None:
+            raise sqlite3.ProgrammingError("this connection has no isolation level; pass `isolation` when you open it")
+        self._driver.set_level(checked_level(level))
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+        engine = self._opened()
+        return engine.in_transaction if self._driver is None else self._driver.in_transaction
+
+    def interrupt(self) -> None:
+        """Abort the statement that is running. Any thread may call this."""
+        if self._driver is None:
+            super().interrupt()
+        else:
+            self._opened()
+            self._driver.clock.is_interrupted = True
+
+    def close(self) -> None:
+        """Close the connection. An open transaction is rolled back."""
+        if self._driver is not None and self._refusal is None:
+            with self._using():
+                self._driver.close()
+        super().close()
+
+    def _before_driven(self, *, is_write: bool, is_rows: bool) -> None:
+        if is_rows and not self._is_in_script:
+            self._begin_implicitly()
 
     @property
     def _has_old_client(self) -> bool:
@@ -88,7 +133,12 @@ class Database(dbapi.Connection):
         """Continue on a new engine with the same settings. Return False if that would lose local tables."""
         old = self._file
         old.take_failure()
-        if old.session.is_joined or len(self.engine.db_names()) > 2 or self.engine.db_filename("temp") is not None:
+        if (
+            self._driver
+            or old.session.is_joined
+            or len(self.engine.db_names()) > 2
+            or self.engine.db_filename("temp") is not None
+        ):
             return False
         settings = old.pragmas.settings | {"foreign_keys": self.engine.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, -1)}
         self.engine.close()
@@ -142,11 +192,11 @@ class Database(dbapi.Connection):
         """The number of rows that this connection has inserted, updated or deleted."""
         count = super().total_changes
         self._confirm_base()
-        return count
+        return count - (0 if self._driver is None else self._driver.space.uncounted)
 
     def _statement(self, sql: str) -> Statement:
         statement = super()._statement(sql)
-        if statement.pragma not in _OUTSIDE_PRAGMAS:
+        if statement.pragma not in _OUTSIDE_PRAGMAS or self._driver is not None:
             return statement
         engine, file = self.engine, self._file
         is_implied = file.pragmas.is_transaction_implied and engine.in_transaction
@@ -159,6 +209,11 @@ class Database(dbapi.Connection):
         return statement
 
     def _run(self, sql: str) -> None:
+        if self._driver is not None:
+            with self._using():
+                self._trace(sql, ())
+                self._driver.control(sql)
+            return
         if sql in ("BEGIN IMMEDIATE", "BEGIN EXCLUSIVE"):
             self._expect_write(is_certain=True)
         self._before_control(sql)
@@ -194,7 +249,7 @@ class Database(dbapi.Connection):
         return None
 
     def _volatile(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
-        return self._file.reads.recorded(name, function)
+        return (self._file.reads if self._driver is None else self._driver.calls).recorded(name, function)
 
     def _before_write(self, statement: Statement) -> None:
         if statement.changes_rows or statement.verb in ("begin", "with"):
@@ -232,6 +287,8 @@ class Database(dbapi.Connection):
             return True
 
     def _finish_cursors(self) -> None:
+        if self._driver is not None:
+            self._driver.space.finish_queries()
         for cursor in list(self._unfinished or ()):
             cursor._buffer()
 
@@ -241,7 +298,19 @@ class Database(dbapi.Connection):
         except QuorateError as cause:
             raise to_sqlite(cause) from cause
 
+    def _run_each(self, script: str) -> None:
+        self._is_in_script = True
+        try:
+            for text in statements_in(script):
+                for _ in self.execute(text):
+                    pass
+        finally:
+            self._is_in_script = False
+
     def _run_script(self, script: str) -> None:
+        if self._driver is not None:
+            self._run_each(script)
+            return
         try:
             super()._run_script(script)
         finally:
@@ -250,20 +319,32 @@ class Database(dbapi.Connection):
         if self._file.level == apsw.SQLITE_LOCK_NONE:
             self._file.session.unconfirmed = None
 
+    def _expect_pages(self, *, is_write: bool) -> None:
+        if self._driver is not None:
+            with self._using():
+                self._driver.guarded("", partial(self._driver.expect_pages, is_write=is_write))
+
     def _before_reading_pages(self) -> None:
+        self._expect_pages(is_write=False)
         with self._using():
             self._confirm_base()
             self._file.reads.is_repeatable = False
 
     def blobopen(self, table: str, column: str, row: int, /, *, readonly: bool = False, name: str = "main") -> Any:
         """Open one value, to read or write it in pieces."""
+        self._expect_pages(is_write=True)  # a transaction cannot move to another version while a blob is open
         blob = super().blobopen(table, column, row, readonly=readonly, name=name)
-        self._before_reading_pages()
+        if self._driver is None:
+            self._before_reading_pages()
         return blob
 
     def _join(self, step: Step) -> None:
         """Add the commands of a service to the open transaction, as an INSERT would add a row."""
         with self._using() as engine:
+            if self._driver is not None:
+                self._begin_implicitly()
+                self._driver.join(step)
+                return
             self._outbox = self._outbox or Outbox(engine, self._file.steps)
             self._outbox.waiting.append(step)
             try:

@@ -21,6 +21,50 @@ class SerializationFailure(errors.SerializationFailure, sqlite3.OperationalError
     """The transaction cannot commit, because of another one. Roll it back and run it again."""
 
 
+class Deadlock(errors.Deadlock, SerializationFailure):
+    """Transactions waited for each other, and this one has given way."""
+
+
+class LockTimeout(errors.LockTimeout, sqlite3.OperationalError):
+    """A lock was not free in time. The statement has done nothing."""
+
+
+class StatementTimeout(errors.StatementTimeout, sqlite3.OperationalError):
+    """The statement took too long, and has done nothing."""
+
+
+def not_serializable(why: str) -> Exception:
+    """Return the error for a transaction with row locks that has a conflict."""
+    text = f"could not serialize access: {why}; roll back, and run the transaction again"
+    return with_code(SerializationFailure(text), apsw.SQLITE_BUSY_SNAPSHOT)
+
+
+def deadlock(other: str) -> Exception:
+    """Return the error for the transaction that would close a cycle of waits."""
+    text = f"deadlock detected; roll back, and run the transaction again. It would have waited for {other}"
+    return with_code(Deadlock(text), apsw.SQLITE_BUSY)
+
+
+def lock_timeout(what: str) -> Exception:
+    """Return the error for a lock that another transaction has."""
+    return with_code(LockTimeout(f"could not obtain a lock: {what}"), apsw.SQLITE_BUSY)
+
+
+def aborted(failure: Exception) -> Exception:
+    """Return the error for a statement after a conflict."""
+    return with_code(type(failure)(f"the transaction has failed earlier: {failure}"), apsw.SQLITE_ABORT)
+
+
+def ended(why: str) -> Exception:
+    """Return the error for a statement of a transaction that has been ended from outside."""
+    return with_code(sqlite3.OperationalError(why), apsw.SQLITE_ABORT)
+
+
+def broken_foreign_key() -> Exception:
+    """Return the error that SQLite has for it."""
+    return with_code(sqlite3.IntegrityError("FOREIGN KEY constraint failed"), apsw.SQLITE_CONSTRAINT_FOREIGNKEY)
+
+
 def stale_snapshot() -> Exception:
     """Return the error for a write after a read that is no longer current."""
     text = (
@@ -48,7 +92,7 @@ def to_sqlite(cause: BaseException, *, is_commit: bool = False) -> BaseException
     kind: type[Exception] = sqlite3.OperationalError
     code = apsw.SQLITE_IOERR
     if isinstance(cause, Busy):
-        code = apsw.SQLITE_BUSY
+        kind, code = LockTimeout, apsw.SQLITE_BUSY
     elif is_commit and isinstance(cause, IndefiniteError):
         kind, text = CommitUnknown, f"the transaction may have committed: {text}"
     else:

@@ -22,7 +22,7 @@ from quorate.sql.databases.keys import Step
 from quorate.sql.databases.pragmas import Pragmas
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.databases.sessions import Session
-from quorate.sqlcore import BLOCK_BYTES, HEADER_BYTES, SCHEMA_COOKIE, Changes, Head, View
+from quorate.sqlcore import HEADER_BYTES, SCHEMA_COOKIE, Changes, Head, View, read_blocks, write_blocks
 
 _COUNTER: Final = slice(24, 28)
 _COUNTER_COPY: Final = slice(92, 96)
@@ -191,6 +191,11 @@ class DatabaseFile(Plain):
         self._tag, self._schema, self._counter = top.tag, view.head.schema, self._counter + 2
         self._header = self._shown_header(top.header)
 
+    def forget_content(self) -> None:
+        """Make SQLite and its modules drop what they have cached, at the next lock."""
+        if self.level == apsw.SQLITE_LOCK_NONE:
+            self._tag = None
+
     def _note_encoding(self) -> None:
         if any(encoding := self.view.top.header[_ENCODING]):
             self.encodings.add(encoding)
@@ -226,16 +231,10 @@ class DatabaseFile(Plain):
     def xRead(self, amount: int, offset: int) -> bytes:
         """Return bytes of the file; fewer at its end."""
         end = min(offset + amount, self.xFileSize())
-        if end <= HEADER_BYTES:
-            return self._header[offset:end]
         try:
-            first, start = divmod(offset, BLOCK_BYTES)
-            if first and not start and end - offset == BLOCK_BYTES:
-                return self._block(first)
-            data = b"".join([self._block(number) for number in range(first, -(-end // BLOCK_BYTES))])
+            return read_blocks(self._block, self._header, offset, end)
         except BaseException as cause:  # noqa: BLE001  (raised by the connection)
             self.fail(cause, apsw.IOError)
-        return (data if first else self._header + data[HEADER_BYTES:])[start : start + max(0, end - offset)]
 
     def _changed(self) -> Changes:
         if self._changes is None:
@@ -243,24 +242,14 @@ class DatabaseFile(Plain):
         return self._changes
 
     def xWrite(self, data: bytes, offset: int) -> None:
-        """Write one page of SQLite, which is a part of a block, a block, or several."""
+        """Write one page of SQLite."""
         changes, data = self._changed(), bytes(data)
         if offset == 0:
             self._header, changes.header = data[:HEADER_BYTES], self._stored_header(data[:HEADER_BYTES])
-            data = _NO_HEADER + data[HEADER_BYTES:]
         try:
-            for done in range(0, len(data), BLOCK_BYTES):
-                number, start = divmod(offset + done, BLOCK_BYTES)
-                block = data[done : done + BLOCK_BYTES]
-                if len(block) < BLOCK_BYTES or not number:
-                    old = self._block(number)
-                    block = old[:start] + block + old[start + len(block) :]
-                    if block == old:
-                        continue
-                changes.put(number, block)
+            write_blocks(self._block, changes, data, offset)
         except BaseException as cause:  # noqa: BLE001  (raised by the connection)
             self.fail(cause, apsw.IOError)
-        changes.size_bytes = max(changes.size_bytes, offset + len(data))
 
     def xTruncate(self, size_bytes: int) -> None:
         """Cut the file."""

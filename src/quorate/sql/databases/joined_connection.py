@@ -4,19 +4,24 @@ import itertools
 import sqlite3
 import weakref
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import apsw
 
 from quorate.kernel.errors import QuorateError
 from quorate.sql import dbapi
+from quorate.sql.concurrent import commits
+from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, without_clauses
+from quorate.sql.concurrent.options import LEVELS, checked_level
 from quorate.sql.databases.connection import Database
 from quorate.sql.databases.errors import to_sqlite
-from quorate.sql.databases.joined import JoinedSession
 from quorate.sql.databases.outbox import Outbox
+from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.shared_transaction import ENTANGLED, Share, SharedTransaction
 from quorate.sql.dbapi.results import SeenResult
-from quorate.sql.dbapi.statements import Statement, statements_in, words_of
+from quorate.sql.dbapi.statements import Statement, words_of
+from quorate.sqlcore import Changes, Head
 
 # SQLite refuses these inside a transaction, or they do not belong to one.
 _OUTSIDE: Final = frozenset(["vacuum", "attach", "detach", "journal_mode", "wal_checkpoint", "auto_vacuum"])
@@ -25,9 +30,9 @@ _OUTSIDE: Final = frozenset(["vacuum", "attach", "detach", "journal_mode", "wal_
 class EngineOwner(Database):
     """Has the engine that those connections use. The application never gets it."""
 
-    def __init__(self, session: JoinedSession, cached_statements: int) -> None:
+    def __init__(self, session: Session, cached_statements: int) -> None:
         super().__init__(session, cached_statements=cached_statements, check_same_thread=False)
-        self.shared = SharedTransaction(self.engine)
+        self.shared = SharedTransaction(self._driver or self.engine)
         self.numbers = itertools.count(1)
         self._outbox = Outbox(self.engine, self._file.steps)
 
@@ -39,7 +44,15 @@ class EngineOwner(Database):
     @property
     def in_transaction(self) -> bool:
         """Whether `end` has something to commit or to refuse."""
-        return self.engine.in_transaction or self.shared.has_failed
+        return super().in_transaction or self.shared.has_failed
+
+    def build(self) -> tuple[Head, Changes]:
+        """Like `end`, for a transaction with row locks; see `commits.build`."""
+        with self._using():
+            self.check()
+            assert self._driver is not None, "it has a level"
+            assert self._driver.tx is not None, "its transaction never ends"
+            return self._driver.guarded("", partial(commits.build, self._driver.tx))
 
     def end(self) -> None:
         """Commit what is still open."""
@@ -55,7 +68,8 @@ class EngineOwner(Database):
 class JoinedDatabase(Database):
     """One connection. It runs BEGIN, COMMIT, ROLLBACK and savepoints itself, on its share."""
 
-    def __init__(self, owner: EngineOwner, **options: Any) -> None:
+    def __init__(self, owner: EngineOwner, level: str | None, **options: Any) -> None:
+        self._driver, self._level = owner._driver, level
         self.name, self._file, self._outbox = owner.name, owner._file, owner._outbox
         self._owner, self._shared, self._unfinished = owner, owner.shared, owner._unfinished
         self._share: Share | None = None
@@ -66,6 +80,31 @@ class JoinedDatabase(Database):
             timeout_s = max(self._file.session.timeout_s, 0.001)
             dbapi.Connection.__init__(self, owner.engine, timeout=timeout_s, check_same_thread=False, **options)
         self._lock = owner._lock
+        if level is not None:
+            self.isolation = level
+            if self._driver is None:
+                self.setconfig(apsw.SQLITE_DBCONFIG_ENABLE_FKEY)
+
+    @property
+    def isolation(self) -> str | None:
+        """The level that it has asked for. The transaction has the strongest one of its connections."""
+        return self._level
+
+    @isolation.setter
+    def isolation(self, level: str) -> None:
+        level = checked_level(level)
+        if self._driver is not None:
+            self._driver.set_level(max(level, self._driver.level, key=LEVELS.index))
+        self._level = level
+
+    def _before_driven(self, *, is_write: bool, is_rows: bool) -> None:
+        self._owner.check()
+        if self._level is None:  # it keeps its guarantees beside a connection that has a level
+            self._expect_pages(is_write=True)
+        if is_rows:
+            self._begin_implicitly()
+        elif is_write:
+            self._attribute_write()
 
     @property
     def in_transaction(self) -> bool:
@@ -111,6 +150,8 @@ class JoinedDatabase(Database):
 
     def _statement(self, sql: str) -> Statement:
         self._is_unused = False
+        if self._level is not None and self._driver is None and MAY_HAVE_CLAUSE(sql):
+            sql = without_clauses(sql)  # the transaction is serializable
         statement = super()._statement(sql)
         if not statement.is_control:
             if statement.pragma == "defer_foreign_keys" and self._share is not None:  # it lasts for one transaction
@@ -147,13 +188,7 @@ class JoinedDatabase(Database):
             self._shared.end(share, super()._run)
 
     def _run_script(self, script: str) -> None:
-        self._is_in_script = True
-        try:
-            for text in statements_in(script):
-                for _ in self.execute(text):
-                    pass
-        finally:
-            self._is_in_script = False
+        self._run_each(script)
 
     def _run(self, sql: str) -> None:
         verb, *words = words_of(sql)
@@ -173,7 +208,9 @@ class JoinedDatabase(Database):
     def _begin(self, *, is_writer: bool) -> None:
         if self._share is not None:
             raise _error("cannot start a transaction within a transaction")
-        if is_writer:
+        if is_writer and self._driver is not None:
+            self._expect_pages(is_write=True)
+        elif is_writer:
             self._expect_write(is_certain=False)
             try:
                 self._file.session.write_view()

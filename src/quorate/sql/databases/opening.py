@@ -1,5 +1,6 @@
 """Opens, lists and drops databases."""
 
+import math
 from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -16,12 +17,15 @@ from quorate.api import (
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, UsageError
 from quorate.sql import dbapi
+from quorate.sql.concurrent.options import DriverOptions, checked_level, checked_timeout
+from quorate.sql.concurrent.participant import RowParticipant
+from quorate.sql.concurrent.workspace import PinnedSession
 from quorate.sql.databases.connection import Database
 from quorate.sql.databases.errors import to_sqlite
 from quorate.sql.databases.joined import JoinedSession, Participant
 from quorate.sql.databases.joined_connection import EngineOwner, JoinedDatabase
 from quorate.sql.databases.sessions import Runner, Session
-from quorate.sql.databases.store import cache_of, list_names, store_of
+from quorate.sql.databases.store import Store, cache_of, list_names, store_of
 
 T = TypeVar("T")
 Source: TypeAlias = App | SyncDatabase | SyncRangeKeyspace | SyncTransaction | SyncRangeTransaction | str
@@ -68,7 +72,10 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     source: Source,
     name: str | None = None,
     *,
-    timeout: TimeSpan = 5.0,
+    isolation: str | None = None,
+    timeout: TimeSpan | None = None,
+    statement_timeout: TimeSpan | None = None,
+    idle_timeout: TimeSpan | None = None,
     detect_types: int = 0,
     isolation_level: str | None = "",
     check_same_thread: bool = True,
@@ -84,15 +91,31 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
         source: A client, an app, a keyspace in ranges, a URL, or a transaction that commits the rows, such as `job.tx`
             or `job.tx_in(keyspace)`.
         name: The name of the database; by default the one in the URL.
-        timeout: Time for which a write waits for other writers.
+        isolation: "read committed", "repeatable read" or "serializable", with row locks as in PostgreSQL. Without
+            it, a writer has the whole database.
+        timeout: Time for which a statement waits for a lock: 30 s, or 5 s without `isolation`. A handler has no limit.
+        statement_timeout: Time that a statement may take; 0 for no limit. See docs/sql-transactions.md for defaults.
+        idle_timeout: Time that a transaction may stay open between statements; 0 for no limit.
         factory: A subclass of `Database`.
         cache_bytes: Sets the size of the cache that all databases of the client share. It begins as 64 MiB.
     """
     place = _place_of(source, name)
+    is_handler = place.tx is not None and place.tx._handler_lock is not None
+    if timeout is None:
+        timeout = 5.0 if isolation is None else math.inf if is_handler else 30.0
     try:
         timeout = parse_span(timeout, "timeout")
     except UsageError as cause:  # as in sqlite3
         raise TypeError(str(cause)) from None
+    driven = None
+    if isolation is not None:
+        idle_s = checked_timeout(0 if is_handler and idle_timeout is None else idle_timeout, "idle_timeout")
+        statement_s = checked_timeout(statement_timeout, "statement_timeout")
+        driven = DriverOptions(checked_level(isolation), statement_s, idle_s, place.tx is not None)
+    elif statement_timeout is not None or idle_timeout is not None:
+        raise UsageError(
+            'statement_timeout and idle_timeout need an isolation level, such as isolation="read committed"'
+        )
     if cache_bytes is not None:
         if not isinstance(cache_bytes, int) or cache_bytes < 1 << 20:
             raise UsageError(f"cache_bytes must be at least {1 << 20}, got {cache_bytes!r}")
@@ -101,21 +124,39 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     options: dict[str, Any] = {"detect_types": detect_types, "isolation_level": isolation_level}
     options["autocommit"] = autocommit
     if place.tx is not None:
-        if not isinstance(joined := place.tx.participants.get(store), Participant):
-            owner = EngineOwner(session := JoinedSession(place.runner, store, timeout, place.tx), cached_statements)
-            # Another thread of the handler may have been first.
-            place.tx.enlist(store, Participant(owner, session, owner.end))
-            joined = place.tx.participants[store]
-        assert isinstance(joined, Participant), "only this function uses the store as a name"
-        assert isinstance(joined.connection, EngineOwner), "it was opened here"
-        return JoinedDatabase(joined.connection, **options)
+        return JoinedDatabase(_owner(place, place.tx, store, timeout, driven, cached_statements), isolation, **options)
     options["cached_statements"] = cached_statements
     if not store.is_checked:
         place.run(store.check())
-    opened = factory(Session(place.runner, store, timeout), check_same_thread=check_same_thread, **options)
+    session = (
+        Session(place.runner, store, timeout) if driven is None else PinnedSession(place.runner, store, timeout, driven)
+    )
+    opened = factory(session, check_same_thread=check_same_thread, **options)
     if isinstance(source, App):
         opened._app = source
     return opened
+
+
+def _owner(
+    place: _Place,
+    tx: client.Transaction,
+    store: Store,
+    timeout_s: float,
+    driven: DriverOptions | None,
+    cached_count: int,
+) -> EngineOwner:
+    """Return what the connections on a transaction have in common. The first one decides how it writes."""
+    if store not in tx.participants and driven is None:
+        owner = EngineOwner(session := JoinedSession(place.runner, store, timeout_s, tx), cached_count)
+        tx.enlist(store, Participant(owner, session, owner.end))
+    elif store not in tx.participants and driven is not None:
+        owner = EngineOwner(PinnedSession(place.runner, store, timeout_s, driven), cached_count)
+        assert owner._driver is not None, "it has a level"
+        tx.enlist(store, RowParticipant(owner, owner._driver, owner.build))
+    joined = tx.participants[store]  # another thread of the handler may have been first
+    assert isinstance(joined, Participant | RowParticipant), "only this function uses the store as a name"
+    assert isinstance(joined.connection, EngineOwner), "it was opened here"
+    return joined.connection
 
 
 def names(source: Source) -> list[str]:

@@ -16,6 +16,8 @@ from typing import Final
 
 import apsw
 
+from quorate.sql.concurrent.driver import Driver
+
 ENTANGLED: Final = (
     "a rollback on one connection of this transaction concerns rows that another one has written; use one connection "
     "or session for both, or commit the first before the second writes"
@@ -39,7 +41,7 @@ class Share:
 class SharedTransaction:
     """See the module. The caller holds the lock of the connections."""
 
-    def __init__(self, engine: apsw.Connection) -> None:
+    def __init__(self, engine: apsw.Connection | Driver) -> None:
         self._engine = engine
         # In their order, the shares that have written or set a savepoint. Entry N is SQLite's savepoint `quorate_N`.
         self._entries: list[Share] = []

@@ -2,10 +2,13 @@
 
 import weakref
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from quorate.client import Database, fork_count
+from quorate.sql.concurrent.plans import Planner
+from quorate.sql.concurrent.presence import Presence
 from quorate.sql.databases.collector import Collector
 from quorate.sql.databases.conflicts import HandlerConflicts
 from quorate.sql.databases.keys import DefaultKeys, Keys, RangeKeys, repeated, span_of
@@ -28,11 +31,20 @@ class Store:
         self.writers = Writers(self.pages, self._on_commit)
         self.is_checked = False
         self.conflicts = HandlerConflicts(db.executor.env.clock.now)
+        # For transactions with row locks: a version and when it was current, and the plans for a schema.
+        self.latest: tuple[Head, int] = (Head(), 0)
+        self.planner: tuple[bytes, Planner] | None = None
+        self.presence = Presence(self.pages)
         # All background work refers to the pages, and so keeps the store in the table of its client.
         self.pages.owner = self
 
     def _on_commit(self) -> None:
         self.collector.start()
+
+    def note_commit(self, call_soon: Callable[[Callable[[], object]], None]) -> None:
+        """Have the pages removed that a commit has replaced. Any thread may call it."""
+        if not (self.collector.is_running and self.collector._has_work):
+            call_soon(self._on_commit)
 
     async def check(self) -> None:
         """Raise the error of a client that cannot read the database. Remove what earlier clients have left."""

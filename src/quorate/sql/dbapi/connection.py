@@ -2,7 +2,7 @@
 
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial, wraps
 from threading import RLock, get_ident
 from types import TracebackType
@@ -63,6 +63,8 @@ class Connection(sqlite3.Connection):
     _thread: int | None = None  # the thread that may use the connection without further checks
     # A subclass sets this to get the cursors that may have rows left.
     _unfinished: WeakSet[Cursor] | None = None
+    # A subclass sets this to have statements run by its `execute` and `execute_many`.
+    _driver: Any = None
     _refusal: str | None = "Base Connection.__init__ not called."
 
     def __init__(
@@ -149,6 +151,14 @@ class Connection(sqlite3.Connection):
         cursor = self.engine.cursor()
         cursor.exec_trace = self._tracer
         return cursor
+
+    def _trace(self, text: str, parameters: Any) -> None:
+        """Show a statement to the trace callback, without running it."""
+        if (tracer := self._tracer) is not None:
+            cursor = self.engine.cursor()
+            cursor.exec_trace = lambda *args: not tracer(*args)
+            with suppress(apsw.Error):
+                cursor.execute(text, parameters)
 
     def _scratch(self) -> Scratch:
         if self._scratch_database is None:

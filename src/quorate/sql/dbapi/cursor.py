@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 import apsw
 
-from quorate.sql.dbapi.parameters import ADAPTER_KEYS, ADAPTERS, bindable
-from quorate.sql.dbapi.results import SeenResult
+from quorate.sql.dbapi.parameters import ADAPTER_KEYS, ADAPTERS, bindable, kept
+from quorate.sql.dbapi.results import Outcome, SeenResult
 from quorate.sql.dbapi.rows import Converters, Description, Spool, converted, converters_of, described
 from quorate.sql.dbapi.statements import Columns, Statement, check_text
 
@@ -114,7 +114,7 @@ class Cursor(sqlite3.Cursor):
         connection, columns = self.connection, self._columns
         if columns is None:
             # apsw forgets the columns of a statement that has ended. Those of an earlier run may be outdated.
-            if self._statement.columns_follow_schema():
+            if not self._statement.is_prepared or self._statement.columns_follow_schema():
                 with suppress(sqlite3.Error), connection._using() as engine:
                     self._statement.prepare(engine)
             columns = self._columns = self._statement.columns
@@ -144,6 +144,8 @@ class Cursor(sqlite3.Cursor):
                         break
             else:
                 parameters = bindable(parameters)
+            if connection._driver is not None:
+                return self._show(connection._driver.execute(connection, statement, parameters))
             idle = connection._idle
             rows = self._rows = idle.pop() if idle else connection._engine_cursor()
             if not statement.is_prepared:
@@ -182,6 +184,15 @@ class Cursor(sqlite3.Cursor):
             self._ready = connection
             connection._lock.release()
         return Cursor.execute(self, sql, given)
+
+    def _show(self, outcome: Outcome) -> Self:
+        connection, (rows, columns, self._rowcount) = self.connection, outcome
+        self._rows, self._columns, self._is_named = iter(rows), columns, False
+        self._next_row = next(self._rows, None)
+        detect_types = connection._detect_types
+        self._converters = converters_of(columns, detect_types) if detect_types and columns else _NO_CONVERTERS
+        self._lastrowid = connection.engine.last_insert_rowid()
+        return self
 
     def _run_first_time(self, rows: apsw.Cursor, statement: Statement, parameters: Any) -> None:
         """Record the columns between compilation and the first step. A syntax error begins no transaction."""
@@ -263,6 +274,9 @@ class Cursor(sqlite3.Cursor):
             self._columns, engine = (), connection.engine
             self._seen = self._confirm = None
             statement = self._statement = connection._statements.get(sql) or connection._statement(sql)
+            if connection._driver is not None:
+                self._rowcount = connection._driver.execute_many(connection, statement, map(kept, map(bindable, items)))
+                return self
             if not statement.is_prepared:
                 statement.prepare(engine)
             if statement.is_readonly:

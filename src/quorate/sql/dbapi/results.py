@@ -6,12 +6,21 @@ import time
 from collections.abc import Iterable
 from contextlib import closing
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import apsw
 
 # Later versions of marshal encode equal values differently, depending on how often they are referenced.
 MARSHAL_VERSION: Final = 2
+
+
+class Outcome(NamedTuple):
+    """What a statement has returned, if something other than the cursor has run it."""
+
+    rows: Iterable[Any]
+    # None if SQLite has to be asked.
+    columns: tuple[tuple[str, str | None], ...] | None
+    changed_count: int = -1
 
 
 class SeenResult:

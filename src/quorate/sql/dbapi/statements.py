@@ -32,6 +32,7 @@ class Statement:
         "is_control",
         "is_prepared",
         "is_readonly",
+        "kind",
         "pragma",
         "reads_content",
         "text",
@@ -50,6 +51,8 @@ class Statement:
             self.pragma = ["", *words][-1]
         # Whether its rows can depend on what the database contains, if it is a query.
         self.reads_content = bool(_CONTENT_PRAGMAS.fullmatch(self.pragma) if self.pragma else _NAMES_TABLE.search(sql))
+        # For the driver of the connection, if it has one.
+        self.kind: object = None
         self.is_prepared = False
         self.is_readonly = False
         self.columns: Columns = ()

@@ -138,6 +138,10 @@ class Guard(NamedTuple):
             _limit(len(parts) if self.user.has_all_keys else sum(len(part.args) for part in parts))
             for part in parts:
                 self._check_inner(part.db, part.args, named, level)
+        elif name in ("quorate.sql", "quorate.sqlinfo") and not self.user.has_all_keys:
+            prefix, _, keyspace = args[1].rpartition(b"turn:")  # they stand for all keys of the database
+            area = self._area(keyspace.decode(errors="replace")) if keyspace else None
+            self._check_need(_span("RW" if spec.is_write else "R", prefix), db, area)
         elif name == "quorate.atend" and len(args) > 3:
             self._check_inner(db, args[3:], named, level)
 

@@ -84,6 +84,7 @@ def _find(space: Space, name: bytes) -> _Tenure:
 
 
 def _save(space: Space, name: bytes, tenure: _Tenure) -> None:
+    space.store.on_tenure(name)
     if tenure.holders or tenure.waiting:
         _table(space).put(_PREFIX + name, _ENCODER.encode(tenure))
     else:
@@ -113,6 +114,12 @@ def _note(space: Space, name: bytes, holder: Holder) -> None:
 def is_held(space: Space, name: bytes, epoch: int) -> bool:
     """Return whether the client that got a tenure with this epoch still holds it."""
     return any(holder.epoch == epoch for holder in _find(space, name).holders)
+
+
+def tenure_state(space: Space, name: bytes) -> tuple[dict[bytes, int], list[bytes]]:
+    """Return the holders of a tenure with their epochs, and the clients that wait for it."""
+    tenure = _find(space, name)
+    return {one.name: one.epoch for one in tenure.holders}, [one.name for one in tenure.waiting]
 
 
 def fenced(name: bytes, epoch: int) -> CommandError:

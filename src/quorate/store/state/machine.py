@@ -98,6 +98,8 @@ class KeyValueStore:
         self.on_decided: Callable[[str, int], None] = lambda _keyspace, _time: None
         # Called when `moves` may have changed; the same rule applies.
         self.on_move: Callable[[], None] = lambda: None
+        # Called with the name of a tenure that has changed; the same rule applies.
+        self.on_tenure: Callable[[bytes], None] = lambda _name: None
         # Called before a command does work that may take as long as an election timeout; the same rule applies.
         self.on_slow: Callable[[], None] = lambda: None
         # Created for the first script.

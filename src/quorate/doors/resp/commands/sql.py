@@ -1,0 +1,62 @@
+"""Passes the requests of SQL connections to the node; see `server/sql`."""
+
+from typing import Any
+
+from quorate.doors.resp.connection import Connection
+from quorate.doors.resp.table import NO_REPLY, NOT_YET, InMulti, NoReply, door_command
+from quorate.doors.resp.wire import DoorReply
+from quorate.store import ReplyError
+
+
+class _Asker:
+    """Holds the later requests of a connection until this one is answered."""
+
+    defers_reads = False
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        connection.set_waiting(is_waiting=True)
+
+    def complete(self, reply: Any) -> None:
+        if self._connection.transport is not None:
+            self._connection.set_waiting(is_waiting=False)
+            self._connection.reply(reply)
+
+    def flush(self) -> None:
+        # A waiting request must not reach the coordinator while that is still answering this one.
+        if self._connection.backlog_count or self._connection.is_closing:
+            self._connection.flush_soon()
+        elif self._connection.output.parts:
+            self._connection.output.write()
+
+
+@door_command(
+    "QUORATE.SQLINFO",
+    3,
+    "Reports or lists the open transactions of a database: QUORATE.SQLINFO turn message.",
+    "readonly",
+    keys=(1, 1, 1),
+    barrier=True,
+    in_multi=InMulti.REFUSE,
+    right=b"read",
+)
+@door_command(
+    "QUORATE.SQL",
+    -3,
+    "Locks or commits rows of a database: QUORATE.SQL turn message [message for the end of this connection].",
+    "write",
+    keys=(1, 1, 1),
+    barrier=True,
+    in_multi=InMulti.REFUSE,
+    right=b"write",
+)
+def _sql(connection: Connection, args: list[bytes], *, right: bytes) -> DoorReply | NoReply:
+    if connection.db or len(args) > 4 or len(b"".join(args[3:])) > 100:
+        return ReplyError("ERR", "SQL databases are in database 0, and take one message and a short last one")
+    if connection.server.is_paused(is_write=right == b"write"):
+        return NOT_YET
+    server, user = connection.server, connection.account.user.name.encode()
+    if len(args) == 4:
+        server.last_messages[connection.id] = [args[1], args[3], user, right]
+    server.backend.admin(b"SQL", [args[1], args[2], user, right], _Asker(connection))
+    return NO_REPLY

@@ -1,0 +1,314 @@
+"""The coordinator of one database: it grants locks and ids, validates snapshots, and commits row logs.
+
+All of its state is in memory. When it is lost, clients ask the next one for their locks again.
+
+Invariants
+    1. A lock is granted only while the coordinator has the turn of the database.
+    2. An answer names a version that has every commit which ended before its locks were granted.
+    3. The locks of a transaction are released only after its commit is applied and recorded, or cannot happen.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from itertools import count, islice
+from typing import Final
+
+import msgspec
+
+from quorate.kernel import marks, milliseconds
+from quorate.kernel.errors import QuorateError
+from quorate.server.sql.activity import OpenTransaction
+from quorate.server.sql.batches import Batches
+from quorate.server.sql.heads import Heads
+from quorate.server.sql.locks import LockTable
+from quorate.server.sql.shared_turn import SharedTurn
+from quorate.server.sql.site import Site
+from quorate.sqlcore import TAG_BYTES, messages
+from quorate.store import Reply, ReplyError
+
+# In looks of 200 ms: the lease of a transaction, and the idle times after which the engine and the coordinator go.
+LEASE_COUNT: Final = 15
+_ENGINE_COUNT: Final = 50
+_IDLE_COUNT: Final = 300
+_TRANSACTION_COUNT_MAX: Final = 10_000
+_LOCK_COUNT_MAX: Final = 1_000_000
+_GONE: Final = ReplyError("TIMEDOUT", "the coordinator of the database has changed; the request may have happened")
+_REPLACED: Final = ReplyError("TIMEDOUT", "a later request of the transaction has arrived")
+_CROWDED: Final = ReplyError("OVERLOADED", "the database has too many open transactions or locks")
+
+_Verdict = messages.Verdict
+
+
+class Coordinator:
+    """See the module."""
+
+    def __init__(self, site: Site) -> None:
+        self.site = site
+        self.transactions: dict[tuple[str, bytes], OpenTransaction] = {}
+        self.locks: LockTable[OpenTransaction] = LockTable(self._advance)
+        self.turn = SharedTurn(site, self.locks, self.close)
+        self._heads = Heads(site)
+        self._batches = Batches(site, self._heads, self.turn, self._on_outcome, self.close)
+        self._idle_count = 0
+
+    def handle(self, body: bytes, user: str, right: bytes, reply: Callable[[Reply], None]) -> None:
+        """Answer a request of a user who may "read", "write" or "admin" the database, now or within a second."""
+        self._idle_count = 0
+        try:
+            request = messages.REQUESTS.decode(body)
+        except (msgspec.DecodeError, UnicodeError, RecursionError) as cause:
+            reply(ReplyError("ERR", f"the request cannot be decoded: {cause}"))
+            return
+        if isinstance(request, messages.Heartbeat):
+            reply(messages.encode(self._on_heartbeat(request, user)))
+        elif isinstance(request, messages.End):
+            one = self.transactions.get((user, request.transaction))
+            if one is not None and one.number <= request.number and not one.is_committing:
+                self._forget(one)
+            reply(b"")
+        elif right == b"read":
+            reply(ReplyError("NOPERM", "locks are requested with QUORATE.SQL"))
+        elif not _is_within_limits(request):
+            reply(ReplyError("ERR", "the request for locks is invalid or too large"))
+        else:
+            self._on_request(request, user, reply)
+
+    # -- transactions --------
+
+    def _registered(self, user: str, transaction: bytes) -> OpenTransaction | None:
+        one = self.transactions.get((user, transaction))
+        if one is None and len(self.transactions) < _TRANSACTION_COUNT_MAX:
+            number, now = 1 + self.site.env.rng.getrandbits(62), self.site.clock.now()
+            one = OpenTransaction(id=transaction, user=user, registration=number, began_ns=now)
+            self.transactions[user, transaction] = one
+        return one
+
+    def _on_heartbeat(self, heartbeat: messages.Heartbeat, user: str) -> messages.HeartbeatAnswer:
+        answer, queues = messages.HeartbeatAnswer([], [], []), self.locks.queues
+        for report in heartbeat.reports[:_TRANSACTION_COUNT_MAX]:
+            if (one := self._registered(user, report.transaction)) is None:
+                continue
+            one.origin, one.statement, one.idle_ms = report.origin, report.statement, report.idle_ms
+            one.began_ns, one.has_turn = self.site.clock.now() - report.age_ms * 1_000_000, report.has_turn
+            one.silent_count = 0
+            is_blocking = (self.turn.is_wanted or messages.DATABASE in queues) and (one.has_turn or one.held)
+            answer.blocking += [one.id] * bool(is_blocking or any(key in one.held for key in queues))
+            answer.unlocked += [one.id] * (not one.held and one.request is None)
+            answer.ended += [one.id] * one.is_ended
+        return answer
+
+    def release_all(self, one: OpenTransaction, verdict: messages.Verdict) -> None:
+        """Take all locks from a transaction, and answer its request."""
+        self._decide(one, messages.LockAnswer(verdict, sequence=self._heads.recent.head.sequence))
+        self.locks.stop_waiting(one)
+        self.locks.release(one, dict.fromkeys(one.held, 0))
+        if self.locks.is_closed:
+            self.turn.look()
+
+    def _forget(self, one: OpenTransaction, verdict: messages.Verdict = _Verdict.LOST) -> None:
+        del self.transactions[one.user, one.id]
+        self.release_all(one, verdict)
+
+    # -- requests --------
+
+    def _on_request(self, request: messages.LockRequest, user: str, reply: Callable[[Reply], None]) -> None:
+        one = self._registered(user, request.transaction)
+        if one is None or (len(self.locks.holders) > _LOCK_COUNT_MAX and request.keys and request.written is None):
+            reply(_CROWDED)
+            return
+        is_repeated = one.request is not None and request.number == one.number
+        if request.number < one.number or (one.is_committing and not is_repeated):
+            reply(_REPLACED)
+            return
+        _send(one, _REPLACED)
+        one.reply, one.silent_count, one.idle_ms = reply, 0, 0
+        if one.is_ended and not one.is_committing:
+            self._decide(one, messages.LockAnswer(_Verdict.ENDED))
+        elif request.number == one.returned_number:  # its client may already be writing the pages itself
+            self._decide(one, messages.LockAnswer(_Verdict.RETURNED))
+        elif not is_repeated:
+            one.has_waited &= request.number == one.number
+            one.number, one.request, one.needed = request.number, request, None
+            one.origin, one.statement = request.origin or one.origin, request.statement or one.statement
+            self.locks.stop_waiting(one)
+            if request.registration not in (0, one.registration):
+                self.turn.when_current(partial(self._heads.confirm, partial(self._report_loss, one, request)))
+                return
+            if request.released:
+                self.locks.release(one, request.released)
+            self._advance(one)
+        if one.awaited is not None:
+            self.site.clock.call_after(milliseconds(request.wait_ms), partial(self._report_wait, one, reply))
+        if self.locks.is_closed:
+            self.turn.look()
+
+    def _report_loss(self, one: OpenTransaction, request: messages.LockRequest, failure: QuorateError | None) -> None:
+        """Answer only as the current coordinator, because a later one may be committing that transaction."""
+        if failure is not None:
+            self._answer(one, request, {}, failure)
+        elif not self.turn.is_current:
+            self.close()
+        elif one.request is request:
+            self._decide(one, messages.LockAnswer(_Verdict.LOST))
+
+    def _advance(self, one: OpenTransaction) -> None:
+        """Take the next keys of a request, until it has to wait or can be answered."""
+        request = one.request
+        assert request is not None, "only a request waits"
+        if one.needed is None:
+            if not self._maybe_take(one, messages.DATABASE, messages.SHARE):
+                return
+            one.needed = iter(request.keys.items())
+            if request.patience and not one.has_waited and (busy := self._busy(one, request)):
+                self._heads.confirm(partial(self._answer, one, request, busy))
+                return
+        for key, mode in one.needed:
+            if not self._maybe_take(one, key, mode):
+                one.has_waited = True
+                return
+        if one.reply is None:  # its client was told that it waits, and either sends it again or gives up
+            one.request = None
+        elif request.written is not None and request.written.rows and not self.site.keyspace:
+            self._batches.add(one)
+        else:
+            self._heads.confirm(partial(self._answer, one, request, {}))
+
+    def _maybe_take(self, one: OpenTransaction, key: str, mode: int) -> bool:
+        if self.locks.maybe_take(one, key, mode):
+            return True
+        if not self.locks.maybe_wait(one, key, mode):
+            marks.hit("sql: a deadlock was found")
+            self._decide(one, messages.LockAnswer(_Verdict.DEADLOCK, holder=self._holder(one, key, mode)))
+        return False
+
+    def _busy(self, one: OpenTransaction, request: messages.LockRequest) -> messages.Keys:
+        """Return the keys of others that a request is not going to wait for."""
+        locks = self.locks
+        busy = {key: messages.WRITE for key, mode in request.keys.items() if locks.is_blocked(one, key, mode)}
+        if busy and request.patience is messages.Patience.IF_VALID and self._heads.recent.changed_for(request) == {}:
+            return {}
+        if busy and request.patience is messages.Patience.SKIP:
+            groups = tuple(dict.fromkeys(messages.group_of(key) + "\0" for key in busy))
+            for key, holders in islice(locks.holders.items(), messages.KEY_COUNT_MAX):
+                if key.startswith(groups) and one not in holders:
+                    busy.setdefault(key, max(holders.values()))
+        return busy
+
+    def _holder(self, one: OpenTransaction, key: str, mode: int) -> str:
+        """Describe the transaction that is in the way of a request."""
+        others = list(self.locks.blockers(one, key, mode))
+        if not others and key == messages.DATABASE:
+            others = [other for other in self.transactions.values() if other.has_turn]
+            others = others or list(self.locks.holders.get(key, ()))
+        return others[0].describe(self.site.clock.now()) if others else ""
+
+    def _report_wait(self, one: OpenTransaction, reply: Callable[[Reply], None]) -> None:
+        if one.reply is reply and one.awaited is not None:
+            key, mode = one.awaited
+            answer = messages.LockAnswer(_Verdict.WAITING, busy={key: mode}, holder=self._holder(one, key, mode))
+            _send(one, messages.encode(answer))
+
+    def _answer(
+        self, one: OpenTransaction, request: messages.LockRequest, busy: messages.Keys, failure: QuorateError | None
+    ) -> None:
+        if one.request is not request:
+            return
+        if failure is not None:
+            one.request = None
+            _send(one, ReplyError(failure.code, str(failure)))
+            return
+        recent = self._heads.recent
+        answer = messages.LockAnswer(_Verdict.NOT_GRANTED if busy else _Verdict.GRANTED, sequence=recent.head.sequence)
+        answer.changed = recent.changed_for(request) if request.snapshot or request.held_at is not None else {}
+        announced = None if busy else request.written
+        if answer.changed != {} or announced is not None:
+            answer.head, answer.pages = self._heads.stored, self._heads.latest_pages(request.snapshot)
+            answer.has_waited = one.has_waited
+        if busy:
+            answer.busy, answer.holder = busy, self._holder(one, key := next(iter(busy)), request.keys[key])
+        elif announced is not None:
+            recent.announce(announced.tag, [announced])
+        elif request.wanted_ids and answer.changed is not None:
+            answer.ids = {table: self._new_ids(one, table, *wanted) for table, wanted in request.wanted_ids.items()}
+        self._decide(one, answer)
+
+    def _new_ids(self, one: OpenTransaction, table: str, id_count: int, lowest: int) -> list[int]:
+        """Return and lock the next ids that no open transaction has."""
+        next_ids, locks = self._heads.recent.next_ids, self.locks
+        candidates = count(max(lowest, next_ids.get(table, 1)))
+        ids = list(islice((n for n in candidates if messages.row_key(table, n) not in locks.holders), id_count))
+        for number in ids:
+            locks.maybe_take(one, messages.row_key(table, number), messages.WRITE)
+            next_ids[table] = number + 1
+        return ids
+
+    def _decide(self, one: OpenTransaction, answer: messages.LockAnswer) -> None:
+        one.request, answer.registration = None, one.registration
+        _send(one, messages.encode(answer))
+
+    def _on_outcome(self, one: OpenTransaction, is_committed: bool) -> None:  # noqa: FBT001
+        if is_committed:
+            self._forget(one, _Verdict.COMMITTED)
+        else:
+            marks.hit("sql: a row log was returned to its client")
+            one.returned_number = one.number
+            self._decide(one, messages.LockAnswer(_Verdict.RETURNED))
+            self.locks.release(one, {messages.COMMIT: 0})
+
+    # -- life --------
+
+    def look(self) -> None:
+        """End the transactions of silent clients, and keep the turn. It is called every 200 ms."""
+        for one in list(self.transactions.values()):
+            one.silent_count += 1
+            if one.silent_count > LEASE_COUNT and not one.is_committing:
+                _send(one, _GONE)
+                self._forget(one)
+        self._idle_count += 1
+        if self._idle_count > _IDLE_COUNT:
+            self.close()
+        elif self._idle_count == _ENGINE_COUNT:
+            self._batches.replayer.close()
+        elif self._idle_count <= LEASE_COUNT or self.turn.is_wanted:
+            self.turn.look(was_used=self._idle_count == 1 and self.turn.is_held)
+
+    def close(self, cause: object = None) -> None:
+        """Stop for good. Requests in progress get the cause if that is a lack of space."""
+        if not self.site.is_closed:
+            self.site.is_closed = True
+            self._batches.close()
+            self._heads.close()
+            refusal = cause if isinstance(cause, ReplyError) and cause.code == "DISKFULL" else _GONE
+            for one in self.transactions.values():
+                _send(one, _GONE if one.is_committing else refusal)
+
+    def check_invariants(self) -> None:
+        """Assert those of the parts, and that only open transactions have locks."""
+        self.locks.check_invariants()
+        self._heads.recent.check_invariants()
+        for one in self.locks.holders.get(messages.DATABASE, ()):
+            assert self.transactions.get((one.user, one.id)) is one, "an ended transaction has no locks"
+        assert self.locks.is_closed or self.turn.is_held, "locks are granted under the turn"
+
+
+def _send(one: OpenTransaction, reply: Reply) -> None:
+    send, one.reply = one.reply, None
+    if send is not None:
+        send(reply)
+
+
+def _is_within_limits(request: messages.LockRequest) -> bool:
+    written, wanted = request.written or messages.Written({}, {}), request.wanted_ids.values()
+    sizes = (request.keys, request.tables, request.released, wanted, written.keys, written.last_ids)
+    return (
+        len(request.transaction) == TAG_BYTES
+        and max(map(len, sizes)) <= messages.KEY_COUNT_MAX
+        and 0 <= request.wait_ms <= messages.WAIT_MS_MAX
+        and len(written.rows) <= messages.ROWS_BYTES_MAX
+        and {*request.keys.values()} <= {messages.PASS, messages.SHARE, messages.LOCK, messages.WRITE}
+        and {*written.keys.values()} <= {messages.SHARE, messages.LOCK, messages.WRITE}
+        and request.released.get(messages.DATABASE, messages.SHARE) >= messages.SHARE
+        and max(written.last_ids.values(), default=0) <= messages.ID_MAX
+        and all(id_count > 0 and lowest <= messages.ID_MAX for id_count, lowest in wanted)
+        and sum(id_count for id_count, _ in wanted) <= messages.KEY_COUNT_MAX
+    )

@@ -1,0 +1,141 @@
+"""The locks of one database, and the transactions that wait for them. It only computes.
+
+A transaction waits for at most one key. As in PostgreSQL, a request for a row waits only for the holders of that row.
+Other keys are granted in order, because their sharers never pause, and would starve a transaction that needs one alone.
+
+A cycle of waits can close only when a transaction begins to wait, so that request is the one that fails.
+"""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
+
+from quorate.sqlcore import messages
+
+
+@dataclass(eq=False, slots=True, kw_only=True)
+class Locker:
+    """A transaction, as the table sees it."""
+
+    held: messages.Keys = field(default_factory=dict)
+    awaited: tuple[str, int] | None = None
+    # Whether it may pass a closed table.
+    is_admitted: bool = False
+
+
+L = TypeVar("L", bound=Locker)
+
+
+def excludes(held: int, wanted: int) -> bool:
+    """Return whether the holder of one mode makes a request for another one wait."""
+    return held == messages.WRITE if wanted == messages.PASS else max(held, wanted) >= messages.LOCK
+
+
+class LockTable(Generic[L]):
+    """See the module. `on_granted` is called for a transaction that has got the key that it waited for."""
+
+    def __init__(self, on_granted: Callable[[L], None]) -> None:
+        # While it is set, no further transaction gets the key DATABASE, which it needs before all others.
+        self.is_closed = True
+        self.holders: dict[str, dict[L, int]] = {}
+        self.queues: dict[str, dict[L, int]] = {}
+        self._on_granted = on_granted
+
+    def blockers(self, locker: L, key: str, mode: int) -> Iterator[L]:
+        """Yield the transactions that a request has to wait for; the holders first."""
+        for other, held in self.holders.get(key, {}).items():
+            if other is not locker:
+                if not excludes(held, mode):
+                    break  # several holders all have the same mode
+                yield other
+        if key in self.queues and "\0" not in key and key not in locker.held:
+            for other, wanted in self.queues[key].items():
+                if other is locker:
+                    break
+                if excludes(wanted, mode):
+                    yield other
+
+    def is_blocked(self, locker: L, key: str, mode: int) -> bool:
+        """Return whether a request would wait."""
+        if self.is_closed and key == messages.DATABASE and not (locker.held or locker.is_admitted):
+            return True
+        return (key in self.holders or key in self.queues) and any(self.blockers(locker, key, mode))
+
+    def maybe_take(self, locker: L, key: str, mode: int) -> bool:
+        """Grant a key, unless the request would wait."""
+        if locker.held.get(key, 0) < mode:
+            if self.is_blocked(locker, key, mode):
+                return False
+            if mode != messages.PASS:
+                locker.held[key] = self.holders.setdefault(key, {})[locker] = mode
+        return True
+
+    def maybe_wait(self, locker: L, key: str, mode: int) -> bool:
+        """Queue a request that is blocked, unless that would be a deadlock."""
+        assert locker.awaited is None, "a transaction waits for one key"
+        seen, reached = set(), list(self.blockers(locker, key, mode))
+        while reached:
+            if (other := reached.pop()) is locker:
+                return False
+            if other.awaited is not None and other not in seen:
+                seen.add(other)
+                reached += self.blockers(other, *other.awaited)
+        locker.awaited = (key, mode)
+        self.queues.setdefault(key, {})[locker] = mode
+        return True
+
+    def stop_waiting(self, locker: L) -> None:
+        """Withdraw the request that a transaction waits for, if any."""
+        if locker.awaited is not None:
+            key = locker.awaited[0]
+            self._dequeue(locker, key)
+            self._wake(key)
+
+    def _dequeue(self, locker: L, key: str) -> None:
+        locker.awaited = None
+        del self.queues[key][locker]
+        if not self.queues[key]:
+            del self.queues[key]
+
+    def release(self, locker: L, keys: messages.Keys) -> None:
+        """Lower the modes of some keys; 0 gives one up."""
+        for key, mode in keys.items():
+            if mode >= locker.held.get(key, 0):
+                continue
+            holders = self.holders[key]
+            if mode > messages.PASS:
+                locker.held[key] = holders[locker] = mode
+            else:
+                del locker.held[key], holders[locker]
+                if not holders:
+                    del self.holders[key]
+        for key in keys if self.queues else ():
+            self._wake(key)
+
+    def admit(self, is_chosen: Callable[[L], bool] = bool) -> None:
+        """Allow some of the transactions that now wait for DATABASE to have it, although the table may be closed."""
+        chosen = list(filter(is_chosen, self.queues.get(messages.DATABASE, ())))
+        for locker in chosen:
+            locker.is_admitted = True
+        self._wake(messages.DATABASE)
+        for locker in chosen:
+            locker.is_admitted = False
+
+    def _wake(self, key: str) -> None:
+        granted = []
+        for locker, mode in list(self.queues.get(key, {}).items()):
+            if self.maybe_take(locker, key, mode):
+                self._dequeue(locker, key)
+                granted.append(locker)
+        for locker in granted:
+            self._on_granted(locker)
+
+    def check_invariants(self) -> None:
+        """Assert that the locks exclude what they should, and that no transaction waits without a reason."""
+        for key, holders in self.holders.items():
+            assert len(holders) == 1 or max(holders.values()) == messages.SHARE, "only sharers hold a key together"
+            assert all(locker.held[key] == mode for locker, mode in holders.items()), "both sides know a lock"
+            assert all(messages.DATABASE in locker.held for locker in holders), "every holder has the database"
+        for key, queue in self.queues.items():
+            assert all(locker.awaited == (key, mode) for locker, mode in queue.items()), "both sides know a wait"
+            assert all(self.is_blocked(locker, key, mode) for locker, mode in queue.items()), "waiters are blocked"

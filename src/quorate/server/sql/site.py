@@ -1,0 +1,33 @@
+"""What the parts of a coordinator know about their node."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from quorate.env import Clock, Env
+from quorate.server.raft_part import Replica
+from quorate.store import Backend, commands
+
+HOLDER: Final = b"row writers"
+"""The name under which a coordinator holds tenures. It passes to the next one with the leadership."""
+
+
+@dataclass(eq=False, slots=True)
+class Site:
+    """One database, on the node that leads the group of its turn."""
+
+    env: Env
+    clock: Clock
+    node: Backend
+    replica: Replica
+    name: str
+    # Empty for the default keyspace.
+    keyspace: str
+    # The name of the tenure of writers.
+    turn: bytes
+    # Until this time, clients may still count on locks that an earlier coordinator has granted.
+    reclaims_until: int
+    is_closed: bool = False
+
+    def tenure(self, name: bytes) -> tuple[dict[bytes, int], list[bytes]]:
+        """Return the holders of a tenure with their epochs, and the clients that wait for it."""
+        return commands.tenure_state(self.replica.state.system_space, name)

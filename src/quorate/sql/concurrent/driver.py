@@ -1,0 +1,442 @@
+"""Runs the statements of a connection that has an isolation level.
+
+Queries read a version without locks. Writes and locking queries go through `writes.py`. Anything else needs the turn of
+the database: inside a transaction from then on, and outside of one as on a connection without a level.
+"""
+
+import sqlite3
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import islice
+from typing import Any, Final, Protocol, TypeVar
+
+import apsw
+
+from quorate.client import fork_count
+from quorate.kernel.errors import QuorateError, UsageError
+from quorate.sql.concurrent import commits
+from quorate.sql.concurrent.holder import LockHolder
+from quorate.sql.concurrent.kinds import Control, StatementKind, control_of, kind_of
+from quorate.sql.concurrent.limits import StatementClock
+from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, without_clauses
+from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.concurrent.results import PART_COUNT, PendingRows
+from quorate.sql.concurrent.runs import NeedsTurnError
+from quorate.sql.concurrent.transaction import RowTransaction, current_head
+from quorate.sql.concurrent.workspace import PinnedSession, Workspace
+from quorate.sql.concurrent.writes import LockingStatement
+from quorate.sql.databases.errors import SerializationFailure, aborted, ended, to_sqlite
+from quorate.sql.databases.file import DatabaseFile
+from quorate.sql.databases.keys import Step
+from quorate.sql.databases.read_log import ReadLog
+from quorate.sql.dbapi.results import Outcome, SeenResult
+from quorate.sql.dbapi.statements import Statement
+from quorate.sqlcore import Head, messages, with_code
+
+T = TypeVar("T")
+
+_CHECK_STEP_COUNT: Final = 20_000
+_ITEM_COUNT: Final = 1_000
+_NOTHING: Final = Outcome((), ())
+
+
+class Driven(Protocol):
+    """What the driver needs of the connection that a statement comes from."""
+
+    def _before_driven(self, *, is_write: bool, is_rows: bool) -> None: ...
+    def _has_local_tables(self) -> bool: ...
+    def _trace(self, text: str, parameters: Any) -> None: ...
+
+
+class Driver:
+    """The part of one connection, or of all connections on one transaction of the store."""
+
+    def __init__(self, engine: apsw.Connection, file: DatabaseFile, session: PinnedSession) -> None:
+        options = session.options
+        self.tx: RowTransaction | None = None
+        self.level = options.level
+        self.space = Workspace(engine, file, session)
+        self.clock = StatementClock(session.store.presence.now, options.statement_timeout_s)
+        self.calls = ReadLog()
+        self._new_holder = partial(LockHolder, session, self.clock, options.idle_timeout_s)
+        self._is_joined = options.is_joined
+        self._is_running = False
+        engine.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, 1)
+        engine.set_progress_handler(self.clock.is_over, _CHECK_STEP_COUNT, id=Driver)
+        file.pragmas.is_transaction_implied = True
+        if self._is_joined:
+            self._begin()
+
+    def __del__(self) -> None:
+        if self.tx is not None:
+            self.abandon("the connection was dropped")
+
+    def abandon(self, why: str) -> None:
+        """Release everything without using SQLite. Any thread may call it."""
+        session, tx = self.space.session, self.tx
+        if tx is not None:
+            tx.refusal = tx.refusal or why
+            if tx.holder is not None:
+                tx.holder.abandon(why)
+        session.release()
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether the application has begun one. On a transaction of the store, that is a savepoint."""
+        return self.tx is not None and (not self._is_joined or bool(self.tx.savepoints))
+
+    # -- statements --------
+
+    def execute(self, connection: Driven, statement: Statement, parameters: Any) -> Outcome:
+        """Run one statement."""
+        return self._execute(connection, statement, [parameters])
+
+    def execute_many(self, connection: Driven, statement: Statement, items: Iterable[Any]) -> int:
+        """Run a statement for each item, with one request for many of them. Return the number of changed rows."""
+        if kind_of(statement) not in (StatementKind.WRITE, StatementKind.OTHER):
+            raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
+        count, rest = 0, iter(items)
+        while part := list(islice(rest, _ITEM_COUNT)):
+            count += self._execute(connection, statement, part).changed_count
+        return count if statement.changes_rows else -1
+
+    def _execute(self, connection: Driven, statement: Statement, items: Sequence[Any]) -> Outcome:
+        kind = kind_of(statement)
+        if self._is_running:  # from a function of the application
+            if kind is not StatementKind.QUERY:
+                raise sqlite3.NotSupportedError("a function that SQL calls can only run queries on the same connection")
+            return self._run_as_is(statement.text, items)
+        if kind is StatementKind.CONTROL:
+            connection._trace(statement.text, ())
+            self.control(statement.text)
+            return _NOTHING
+        is_rows = kind in (StatementKind.WRITE, StatementKind.LOCKING)
+        connection._before_driven(is_write=is_rows or kind is StatementKind.OTHER, is_rows=is_rows)
+        for parameters in items:
+            connection._trace(statement.text, parameters)
+        self.clock.start(is_schema_change=kind is StatementKind.OTHER)
+        return self.guarded(statement.text, partial(self._dispatch, connection, statement, kind, items))
+
+    def guarded(self, text: str, work: Callable[[], T]) -> T:
+        """Do some work of the open transaction, if any, and deal with its errors."""
+        self._check_process()
+        if self.space.file.level and not (self.space.pending or self.space.engine.in_transaction):
+            raise sqlite3.ProgrammingError("close the open blob first, or open it inside a transaction")
+        self._is_running, holder = True, None
+        try:
+            if (tx := self.tx) is not None:
+                holder = tx.locks
+                holder.statement, holder.idle_since_ns = text or holder.statement, None
+                self._check_usable(tx)
+            return work()
+        except BaseException as error:
+            if (replacement := self._on_error(error)) is error:
+                raise
+            raise replacement from replacement.__cause__
+        finally:
+            self._is_running = False
+            self.clock.stop()
+            if holder is not None:
+                holder.idle_since_ns = self.clock.now()
+                if tx is not None and (why := tx.refusal or holder.refusal) and tx is self.tx:
+                    self.abandon(why)
+            if self.tx is None:
+                self.space.clear()
+
+    def _check_process(self) -> None:
+        session, tx = self.space.session, self.tx
+        if session.store.fork_count != fork_count():
+            if tx is not None and (self._is_joined or tx.has_turn or (tx.holder and tx.holder.held)):
+                raise to_sqlite(UsageError("this transaction began before fork(), and belongs to the parent process"))
+            session._leave_parent()
+            if tx is not None:
+                tx.holder = None
+
+    def _check_usable(self, tx: RowTransaction) -> None:
+        if why := tx.refusal or (tx.holder and tx.holder.refusal):
+            raise ended(why)
+        if tx.failure is not None:
+            raise aborted(tx.failure)
+
+    def _on_error(self, error: BaseException) -> BaseException:
+        """Return the error for the application, and leave the transaction as that error says."""
+        tx, space = self.tx, self.space
+        error = space.file.take_failure() or (to_sqlite(error) if isinstance(error, QuorateError) else error)
+        if isinstance(error, apsw.InterruptError):
+            try:
+                self.clock.check()
+            except sqlite3.Error as cause:
+                error = cause
+        self.clock.stop()
+        if tx is None or tx.failure is not None or tx.refusal:
+            return error
+        if tx.has_turn and not space.engine.in_transaction:
+            if isinstance(error, apsw.ConstraintError) and not self._is_joined:  # OR ROLLBACK
+                self._end()
+            else:
+                self.abandon(f"the transaction was rolled back after an error: {error}")
+        elif isinstance(error, SerializationFailure):
+            tx.failure = type(error)(str(error))  # without the frames, which refer to the connection
+            tx.roll_back_to(len(tx.savepoints) - 1)
+        return error
+
+    def _dispatch(self, connection: Driven, statement: Statement, kind: StatementKind, items: Sequence[Any]) -> Outcome:
+        tx, space, text = self.tx, self.space, statement.text
+        is_plain = space.engine.authorizer is None and not connection._has_local_tables()
+        if kind is StatementKind.QUERY:
+            return self._query(
+                statement, items[0], knows_tables=is_plain and not statement.pragma and statement.verb != "explain"
+            )
+        if kind is StatementKind.SETTING:
+            return self._setting(statement)
+        if kind is not StatementKind.OTHER:
+            try:
+                if is_plain and not (tx and tx.has_turn):
+                    return self._write(text, items, counts=statement.changes_rows)
+            except NeedsTurnError:
+                pass
+            text = without_clauses(text) if MAY_HAVE_CLAUSE(text) else text
+        self.expect_pages(is_write=True)
+        space.file.expects_write = tx is None and is_plain and kind is not StatementKind.OTHER
+        return self._run_as_is(text, items, counts=statement.changes_rows)
+
+    def expect_pages(self, *, is_write: bool) -> None:
+        """Prepare for SQLite to read or write anything."""
+        tx, space = self.tx, self.space
+        space.finish_queries()
+        if tx is not None and not tx.has_turn:
+            if is_write:
+                tx.take_turn()
+            else:
+                tx.show_current()
+                if tx.level != READ_COMMITTED:
+                    tx.note_result((messages.DATABASE,), None)
+        if is_write:
+            space.session.store.latest = (Head(), 0)
+        space.forget_schema()
+
+    def _run_as_is(self, text: str, items: Sequence[Any], *, counts: bool = False) -> Outcome:
+        engine, rows, count = self.space.engine, list[Any](), 0
+        columns: list[Any] = [()]
+
+        def learn(cursor: apsw.Cursor, *_: object) -> bool:
+            columns[0] = cursor.get_description()
+            return True
+
+        cursor = engine.cursor()
+        cursor.exec_trace = learn
+        for parameters in items:
+            if (first := next(cursor.execute(text, parameters), None)) is not None:
+                learn(cursor)
+                rows += [first, *cursor]
+            count += engine.changes()
+        return Outcome(rows, columns[0], count if counts else -1)
+
+    def _setting(self, statement: Statement) -> Outcome:
+        tx, space = self.tx, self.space
+        if tx is not None and not tx.has_turn:
+            if statement.pragma == "foreign_keys" and space.log:  # a log is checked as a whole, or not at all
+                tx.take_turn()
+            elif statement.pragma != "defer_foreign_keys":  # SQLite refuses some inside a transaction
+                space.finish_queries()
+                space.reset()
+        elif tx is None:
+            space.finish_queries()
+        if tx is None or not tx.has_snapshot:
+            space.forget_schema()
+        if statement.pragma == "page_size":  # SQLite expects to have read it when it opened the file
+            space.engine.pragma("schema_version")
+        outcome = self._run_as_is(statement.text, [()])
+        if statement.pragma == "defer_foreign_keys":
+            space.defers_all = bool(space.engine.pragma("defer_foreign_keys"))
+        return outcome
+
+    def _query(self, statement: Statement, parameters: Any, *, knows_tables: bool) -> Outcome:
+        tx, space, text = self.tx, self.space, statement.text
+        seen: SeenResult | None = None
+        if tx is None and statement.reads_content:
+            space.pin(current_head(space.session))
+        elif tx is not None and not tx.has_turn and (statement.reads_content or tx.level != READ_COMMITTED):
+            self._show_for_query(tx, text if knows_tables else "", parameters)
+            if tx.level != READ_COMMITTED and statement.reads_content:
+                tables = (
+                    space.planner.tables_of(space.engine, text, parameters) if knows_tables else (messages.DATABASE,)
+                )
+                seen = self.calls.add_query(text, parameters)
+                tx.note_result(tables, None if seen is None else partial(seen.is_repeated_by, space.engine), seen)
+        if statement.pragma == "page_size":
+            space.engine.pragma("schema_version")
+        cursor = space.engine.cursor()
+        try:
+            first = next(cursor.execute(text, parameters), None)
+            columns = None if first is None else cursor.get_description()
+            rows = [] if first is None else [first, *islice(cursor, PART_COUNT - 1)]
+        except BaseException:
+            cursor.close(force=True)
+            if seen is not None:
+                seen.has_failed = True
+            raise
+        if seen is not None:
+            seen.add(rows, len(rows) < PART_COUNT)
+        if len(rows) < PART_COUNT:
+            return Outcome(rows, columns)
+        space.pending.add(rest := PendingRows(cursor, space.file, self.clock, seen))
+        return Outcome(rest.rows(rows), columns)
+
+    def _show_for_query(self, tx: RowTransaction, text: str, parameters: Any) -> None:
+        """A move replays the log, so a transaction that has one stays where it is while its tables are unchanged."""
+        space = self.space
+        if tx.level != READ_COMMITTED or not space.log or not text:
+            tx.show_current()
+            return
+        space.move(space.head)
+        tables = space.planner.tables_of(space.engine, text, parameters)
+        answer = tx.locks.ask(messages.LockRequest(snapshot=space.head.tag, tables=tables))
+        if answer.head is not None:
+            space.move(tx.head_in(answer))
+
+    def _write(self, text: str, items: Sequence[Any], *, counts: bool) -> Outcome:
+        is_alone = self.tx is None
+        tx = self.tx or self._begin()
+        tx.locks.statement = text
+        statement = LockingStatement(tx, self.clock, text, items)
+        try:
+            run = statement.execute()
+            outcome = Outcome(run.rows, run.plan.columns, run.count if counts else -1)
+            if is_alone:
+                self._commit(tx)
+        except BaseException:
+            if is_alone or statement.has_rolled_back:
+                self._roll_back()
+            raise
+        return outcome
+
+    def join(self, step: Step) -> None:
+        """Add the commands of a service to the open transaction, or commit them."""
+
+        def add() -> None:
+            is_alone = self.tx is None
+            (tx := self.tx or self._begin()).steps.append(step)
+            if is_alone:
+                self._commit(tx)
+
+        self.guarded("", add)
+
+    # -- transactions --------
+
+    def control(self, text: str) -> None:
+        """Run a statement that begins or ends a transaction, or is about a savepoint."""
+        control, tx = control_of(text), self.tx
+        if self._is_running:
+            raise _error("a function that SQL calls cannot begin or end a transaction")
+        if control.verb == "begin":
+            self._on_begin(control)
+        elif control.verb == "savepoint":
+            if tx is None:
+                (tx := self._begin()).began_with_savepoint = True
+            self._check_usable(tx)
+            tx.add_savepoint(control.name)
+        elif control.verb in ("release", "rollback to"):
+            self._on_savepoint(control)
+        elif tx is None or not self.in_transaction:
+            raise _error(f"cannot {control.verb} - no transaction is active")
+        elif control.verb == "rollback":
+            self._roll_back()
+        elif control.verb == "commit":
+            self._on_commit(tx)
+        elif tx.has_snapshot and control.level != tx.level:
+            raise _error("SET TRANSACTION ISOLATION LEVEL must come before the first query")
+        else:
+            tx.level = control.level
+
+    def set_level(self, level: str) -> None:
+        """Choose the level of later transactions, and of an open one that has not read yet."""
+        if (tx := self.tx) is not None and level != tx.level:
+            if tx.has_snapshot:
+                raise sqlite3.ProgrammingError(f"the open transaction is {tx.level}, and cannot become {level}")
+            tx.level = level
+        self.level = level
+
+    def _begin(self) -> RowTransaction:
+        self.tx = RowTransaction(self.space, self.level, self.calls, self._new_holder)
+        return self.tx
+
+    def _on_begin(self, control: Control) -> None:
+        if self.in_transaction:
+            raise _error("cannot start a transaction within a transaction")
+        if self.tx is None:
+            self._begin().level = control.level or self.level
+        else:
+            self._check_usable(self.tx)
+            self.tx.add_savepoint("")
+        if control.needs_turn:
+            try:
+                self.guarded("BEGIN IMMEDIATE", partial(self.expect_pages, is_write=True))
+            except BaseException:
+                self._roll_back()
+                raise
+
+    def _on_savepoint(self, control: Control) -> None:
+        tx = self.tx
+        number = {one.name: at for at, one in enumerate(tx.savepoints if tx else ())}.get(control.name)
+        if tx is None or number is None:
+            raise _error(f"no such savepoint: {control.name}")
+        if control.verb == "rollback to":
+            tx.failure = None
+            self.guarded("", partial(tx.roll_back_to, number))
+        elif number == 0 and tx.began_with_savepoint:
+            self._on_commit(tx)
+        else:
+            self._check_usable(tx)
+            tx.release_savepoint(number)
+
+    def _on_commit(self, tx: RowTransaction) -> None:
+        if self._is_joined:
+            self._check_usable(tx)
+            tx.release_savepoint(0)
+            return
+        try:
+            if tx.holder is not None:
+                self.guarded("", partial(self._commit, tx))
+        finally:
+            self._end()
+
+    def _commit(self, tx: RowTransaction) -> None:
+        self.clock.stop()
+        try:
+            commits.commit(tx)
+        except QuorateError as cause:
+            error = to_sqlite(cause, is_commit=True)
+            raise error from error.__cause__
+        finally:
+            self._end()
+
+    def _roll_back(self) -> None:
+        tx = self.tx
+        if not self._is_joined:
+            self._end()
+        elif tx is not None and tx.savepoints:
+            tx.failure = None
+            tx.roll_back_to(0)
+            tx.release_savepoint(0)
+
+    def _end(self) -> None:
+        tx, self.tx = self.tx, None
+        if tx is not None:
+            try:
+                self.calls.clear()
+                self.space.clear()
+            finally:
+                if tx.has_turn:
+                    self.space.forget_schema()
+                if tx.holder is not None:
+                    tx.holder.end()
+
+    def close(self) -> None:
+        """Roll back before the connection closes."""
+        self.space.pending.clear()
+        self._end()
+
+
+def _error(text: str) -> Exception:
+    return with_code(sqlite3.OperationalError(text), apsw.SQLITE_ERROR)

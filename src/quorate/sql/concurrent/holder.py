@@ -1,0 +1,236 @@
+"""The locks of one transaction, and its requests to the coordinator. It runs in the thread of the connection."""
+
+import asyncio
+import contextlib
+from collections.abc import Iterator
+from functools import lru_cache, partial
+from itertools import islice
+from typing import Final
+
+from quorate.client import fork_count
+from quorate.kernel import SECOND, marks, seconds
+from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, Unreachable
+from quorate.services import current_work
+from quorate.sql.concurrent.limits import StatementClock
+from quorate.sql.concurrent.lines import Line
+from quorate.sql.concurrent.presence import ENDED_BY_OPERATOR, Attendee
+from quorate.sql.databases.errors import deadlock, ended, lock_timeout, not_serializable
+from quorate.sql.databases.keys import PASSING, RETRY_S, repeated
+from quorate.sql.databases.pages import Pages
+from quorate.sql.databases.sessions import Session
+from quorate.sqlcore import LAST_PART, NO_TAG, TAG_BYTES, Record, decode, messages, without_literals
+
+_RETRY_FOR: Final = seconds(30)
+# A coordinator that has just begun makes requests wait briefly, which must not fail one that has no patience.
+_START_FOR: Final = seconds(2)
+_RECORD_COUNT: Final = 500
+_SHOWN_LENGTH: Final = 2_000
+
+_Verdict = messages.Verdict
+_shown: Final = lru_cache(1_024)(without_literals)
+
+
+class LockHolder(Attendee):
+    """See the module."""
+
+    def __init__(self, session: Session, clock: StatementClock, idle_timeout_s: float | None) -> None:
+        presence = self._presence = session.store.presence
+        super().__init__(presence, work=current_work.get(), idle_timeout_s=idle_timeout_s)
+        # Each key that it has got, with the mode that it had before.
+        self.trail: list[tuple[str, int]] = []
+        # See `note_written`.
+        self.untold: messages.Keys = {}
+        # Whether it has locked rows by a query. Such a lock may guard anything, so no comparison can replace it.
+        self.has_guards = False
+        self._session, self._clock, self._fork_count = session, clock, fork_count()
+        self._line: Line | None = None
+        self._registration = 0
+        # Whether a commit was sent whose outcome is unknown.
+        self._is_in_doubt = False
+        presence.enter(self, session.runner.call_soon)
+
+    def ask(self, request: messages.LockRequest) -> messages.LockAnswer:
+        """Make a request, and wait for its locks. After an error, the caller releases those that it may have got.
+
+        Raises:
+            LockTimeout, StatementTimeout, Deadlock, SerializationFailure: See there.
+            TimedOut: The request was a commit, and may have happened.
+        """
+        if self.untold and len(self.untold) + len(request.keys) < messages.KEY_COUNT_MAX // 2 and not request.written:
+            request.keys, self.untold = self.untold | request.keys, {}
+        try:
+            while (answer := self._decided(request)).verdict is _Verdict.LOST:
+                if self._is_in_doubt and self._session.runner.run(_is_recorded(self._presence.pages, self)):
+                    marks.hit("sql: a commit of rows in doubt had happened")
+                    return messages.LockAnswer(_Verdict.COMMITTED)
+                self._is_in_doubt = False
+                self._reclaim()
+        except BaseException as cause:
+            self._note(request.keys)
+            if self._is_in_doubt and isinstance(cause, Exception):
+                raise TimedOut("the cluster did not report the outcome in time") from cause
+            raise
+        self._is_in_doubt, self.held_at = False, answer.sequence or self.held_at
+        if answer.verdict is _Verdict.GRANTED:
+            self._note(request.keys)
+            for table, ids in answer.ids.items():
+                self._note({messages.row_key(table, one): messages.WRITE for one in ids})
+        for name, page in answer.pages.items():
+            self._presence.pages.cache.put(name, page)
+        return answer
+
+    def note_written(self, key: str) -> None:
+        """Note that a locked row was written. That needs no request, so the next one tells the coordinator."""
+        self._note({key: messages.WRITE})
+        self.untold[key] = messages.WRITE
+
+    def _note(self, keys: messages.Keys) -> None:
+        held = self.held
+        for key, mode in keys.items():
+            if mode > messages.PASS and (before := held.get(key, 0)) < mode:
+                self.trail.append((key, before))
+                held[key] = mode
+
+    def _decided(self, request: messages.LockRequest) -> messages.LockAnswer:
+        """Send a request until it no longer waits."""
+        self.number += 1
+        request.transaction, request.number, request.registration = self.id, self.number, self._registration
+        request.origin = None if self._registration else self.origin
+        request.statement = _shown(self.statement[:_SHOWN_LENGTH])
+        clock, timeout_s = self._clock, self._session.timeout_s
+        began = now = clock.now()
+        while True:
+            left_ns = min(began + timeout_s * SECOND, clock.deadline_ns) - now
+            request.wait_ms = int(min(max(left_ns / 1e6 + 1, 10), messages.WAIT_MS_MAX))
+            answer = self._send(request)
+            if answer.verdict is not _Verdict.WAITING:
+                break
+            clock.note_wait(-now + (now := clock.now()))
+            awaited = describe_wait(answer)
+            clock.check(f"; it waited for {awaited}")
+            is_brief = not answer.holder or messages.COMMIT in answer.busy
+            if now - began >= max(timeout_s * SECOND, _START_FOR * is_brief):
+                raise lock_timeout(f"waited {timeout_s:g} s (timeout) for {awaited}")
+        if answer.verdict is _Verdict.ENDED:
+            self.refusal = ENDED_BY_OPERATOR
+            raise ended(self.refusal)
+        if answer.verdict is _Verdict.DEADLOCK:
+            raise deadlock(answer.holder)
+        if answer.verdict is not _Verdict.LOST:
+            self._registration = answer.registration
+        return answer
+
+    def _send(self, request: messages.LockRequest) -> messages.LockAnswer:
+        presence, runner, deadline = self._presence, self._session.runner, 0
+        line = self._line = self._line or presence.lines.take()
+        last = messages.encode(messages.End(self.id, self.number))
+        args = [b"QUORATE.SQL", presence.turn, messages.encode(request), last]
+        while True:
+            if self.refusal and not self._is_in_doubt:
+                raise ended(self.refusal)
+            try:
+                return messages.LOCK_ANSWERS.decode(line.call(runner, args))
+            except PASSING as cause:
+                self._is_in_doubt |= isinstance(cause, IndefiniteError) and bool(
+                    request.written and request.written.rows
+                )
+                deadline = deadline or presence.now() + _RETRY_FOR
+                if presence.pages.db.is_closed or presence.now() >= deadline:
+                    raise Unreachable(f"the cluster did not answer in time: {cause}") from cause
+            runner.run(asyncio.sleep(RETRY_S))
+
+    def _reclaim(self) -> None:
+        """Take all locks again. Whether their rows have changed meanwhile is found by the next replay."""
+        marks.hit("sql: a transaction took its locks again")
+        self._registration = 0
+        try:
+            for keys in in_parts(self.held):
+                answer = self._decided(messages.LockRequest(keys=keys, held_at=self.held_at))
+                if answer.verdict is _Verdict.LOST:
+                    return
+                is_overtaken = answer.changed is None or any("\0" in key for key in answer.changed)
+                if answer.sequence < self.held_at or (self.has_guards and is_overtaken):
+                    why = "its locks were lost, and another transaction or a restore has used its rows meanwhile"
+                    raise not_serializable(why)
+        except BaseException as cause:
+            self.refusal = self.refusal or f"the transaction has lost its locks: {cause}"
+            self._presence.end_soon(self)
+            raise
+
+    def release(self, trail_count: int, kept: messages.Keys | None = None) -> None:
+        """Give up the locks after a point of the trail, except for some."""
+        later, lowered = self.trail[trail_count:], {}
+        self.trail[trail_count:] = [one for one in later if one[0] in kept] if kept else ()
+        for key, before in reversed(later):
+            if not (kept and key in kept):
+                lowered[key] = self.held[key] = before
+                self.untold.pop(key, None)
+                if not before:
+                    del self.held[key]
+        if messages.DATABASE in lowered:
+            lowered[messages.DATABASE] = messages.SHARE
+        if not self.held and (lowered or self._registration) and not self.end_turn:
+            self._tell_end()
+        elif lowered and not self.refusal:
+            for keys in in_parts(lowered):
+                self.ask(messages.LockRequest(released=keys))
+
+    def _tell_end(self) -> None:
+        """Wait for this, so that the next transaction finds the rows free. If it fails, the line has closed."""
+        self._registration = 0
+        if self._line is not None:
+            args = [b"QUORATE.SQL", self._presence.turn, messages.encode(messages.End(self.id, self.number))]
+            with contextlib.suppress(QuorateError):
+                self._line.call(self._session.runner, args)
+
+    def end(self, *, is_released: bool = False) -> None:
+        """End the transaction, and release its locks unless the coordinator has done so."""
+        if self._fork_count == fork_count():
+            self._presence.attendees.pop(self.id, None)
+            if not is_released and (self.held or self._registration):
+                self._tell_end()
+            if self._line is not None:
+                line, self._line = self._line, None
+                self._presence.lines.give_back(line)
+
+    def abandon(self, why: str) -> None:
+        """Like `end`, for any thread, and without waiting."""
+        if self._fork_count == fork_count():
+            self.refusal = self.refusal or why
+            if self._presence.attendees.pop(self.id, None) and self.number:
+                self._presence.end_soon(self)
+            if self.idle_since_ns is not None:  # otherwise its own thread has the line
+                self.end(is_released=True)
+
+
+def in_parts(keys: messages.Keys) -> Iterator[messages.Keys]:
+    """Yield keys in parts that fit into a request; at least one part."""
+    pairs, count = iter(keys.items()), messages.KEY_COUNT_MAX * 3 // 4  # the caller may add a few
+    for _ in range(0, len(keys) or 1, count):
+        yield dict(islice(pairs, count))
+
+
+def describe_wait(answer: messages.LockAnswer) -> str:
+    """Return what a request did not get, and who has it. The key itself contains values, so it is not shown."""
+    key = next(iter(answer.busy))
+    table = messages.group_of(key).removesuffix("\1")
+    what = f"a row of {table}" if "\0" in key else "the database" if key.startswith("\2") else f"the table {table}"
+    return f"{what}, which is held by {answer.holder or 'a client that does not report itself'}"
+
+
+async def _is_recorded(pages: Pages, transaction: Attendee) -> bool:
+    """Return whether a transaction, which can no longer commit, has committed. Raise TimedOut if that is unknown."""
+    layout, head, seen = pages.layout, await pages.read_head(), set()
+    start, end = (layout.record(one + 1, NO_TAG, 0) for one in (transaction.held_at, head.sequence))
+    while start < end and (rows := await repeated(pages.db, partial(pages.keys.scan, start, end, _RECORD_COUNT))):
+        for key, value in rows:
+            sequence, _tag, part = layout.parse_record(key)
+            if part == LAST_PART:
+                seen.add(sequence)
+                ids = decode(value, Record).transactions
+                if any(ids.startswith(transaction.id, at) for at in range(0, len(ids), TAG_BYTES)):
+                    return True
+        start = rows[-1][0] + b"\0"
+    if len(seen) != head.sequence - transaction.held_at:
+        raise TimedOut("the record of the outcome was removed before this client could read it")
+    return False

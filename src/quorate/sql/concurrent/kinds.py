@@ -1,0 +1,94 @@
+"""Tells from its text alone how a statement is run."""
+
+import re
+import sqlite3
+from enum import Enum, auto
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+import apsw
+
+from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause
+from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.concurrent.plans import VERBS, WRITE_VERBS
+from quorate.sql.dbapi.statements import Statement
+from quorate.sqlcore import Tokens, with_code
+
+_STORED_PRAGMAS: Final = ("user_version", "application_id", "schema_version", "auto_vacuum", "default_cache_size")
+_WRITING_PRAGMAS: Final = ("optimize", "incremental_vacuum")
+_LEVEL: Final = "isolation level (?P<level>read (?:un)?committed|repeatable read|serializable)"
+_FORMS: Final = {
+    "begin": f"(begin( deferred| (?P<turn>immediate|exclusive))?( transaction| work)?|start transaction)( {_LEVEL})?",
+    "commit": "(commit|end)( transaction| work)?",
+    "rollback": "rollback( transaction| work)?",
+    "rollback to": "rollback( transaction| work)? to( savepoint)? (?P<name>.+)",
+    "savepoint": "savepoint (?P<name>.+)",
+    "release": "release( savepoint)? (?P<name>.+)",
+    "set the level": f"set transaction {_LEVEL}",
+}
+
+
+class StatementKind(Enum):
+    """What a statement does."""
+
+    QUERY = auto()
+    LOCKING = auto()
+    WRITE = auto()
+    CONTROL = auto()
+    # It changes only the connection.
+    SETTING = auto()
+    # It may change anything in the database.
+    OTHER = auto()
+
+
+class Control(NamedTuple):
+    """A statement about the transaction."""
+
+    verb: str
+    name: str
+    level: str
+    needs_turn: bool
+
+
+def kind_of(statement: Statement) -> StatementKind:
+    """Return the kind of a statement, which keeps it."""
+    if (kind := statement.kind) is None:
+        kind = statement.kind = _classified(statement)
+        statement.is_readonly = kind is StatementKind.QUERY
+        statement.changes_rows = kind is StatementKind.WRITE
+    assert isinstance(kind, StatementKind), "only this function sets it"
+    return kind
+
+
+def _classified(statement: Statement) -> StatementKind:
+    verb, text = statement.verb, statement.text
+    if statement.is_control or verb in ("set", "start"):
+        return StatementKind.CONTROL
+    if statement.pragma:
+        has_value = "=" in text or "(" in text
+        if statement.pragma in _WRITING_PRAGMAS or (has_value and statement.pragma in _STORED_PRAGMAS):
+            return StatementKind.OTHER
+        return StatementKind.SETTING if has_value and not statement.reads_content else StatementKind.QUERY
+    if verb == "with":
+        verb = (tokens := Tokens(text))[tokens.find(VERBS)]
+    if verb in WRITE_VERBS:
+        return StatementKind.WRITE
+    if verb in ("select", "values") and MAY_HAVE_CLAUSE(text) and has_clause(Tokens(text)):
+        return StatementKind.LOCKING
+    # SQLite reports an unknown verb, for which no transaction should wait first.
+    is_known = verb in ("create", "drop", "alter", "analyze", "reindex", "vacuum", "attach", "detach")
+    return StatementKind.OTHER if is_known else StatementKind.QUERY
+
+
+@lru_cache(256)
+def control_of(text: str) -> Control:
+    """Return what a statement of the kind CONTROL says."""
+    tokens = Tokens(text)
+    for verb, form in _FORMS.items():
+        if (found := re.fullmatch(form, " ".join(tokens.words), re.DOTALL)) is not None:
+            parts, last = found.groupdict(""), len(tokens) - 1
+            if parts.get("name", tokens[last]) == tokens[last]:
+                level = parts.get("level", "").replace("read uncommitted", READ_COMMITTED)
+                return Control(verb, tokens.name(last), level, bool(parts.get("turn")))
+    hint = "; timeouts are options of the connection" if tokens[0] == "set" else ""
+    raise with_code(sqlite3.OperationalError(f"syntax error in {text.strip()!r}{hint}"), apsw.SQLITE_ERROR)

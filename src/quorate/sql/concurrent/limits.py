@@ -1,0 +1,52 @@
+"""The time limits of a connection, and the clock of its running statement."""
+
+import math
+import sqlite3
+from collections.abc import Callable
+from typing import Final
+
+import apsw
+
+from quorate.kernel import SECOND
+from quorate.sql.databases.errors import StatementTimeout
+from quorate.sqlcore import with_code
+
+STATEMENT_S: Final = 600.0
+"""The default limit. Unlike one that was asked for, it spares changes of the schema, and leaves out waits for locks."""
+
+
+class StatementClock:
+    """Decides when the running statement has to stop."""
+
+    def __init__(self, now: Callable[[], int], timeout_s: float | None) -> None:
+        self.now = now
+        self.timeout_s = timeout_s
+        self.deadline_ns = math.inf
+        # Set by another thread.
+        self.is_interrupted = False
+
+    def start(self, *, is_schema_change: bool = False) -> None:
+        """Begin a statement."""
+        default_s = math.inf if is_schema_change else STATEMENT_S
+        self.deadline_ns, self.is_interrupted = self.now() + (self.timeout_s or default_s) * SECOND, False
+
+    def stop(self) -> None:
+        """End it."""
+        self.deadline_ns, self.is_interrupted = math.inf, False
+
+    def note_wait(self, span_ns: int) -> None:
+        """Note that it has waited for a lock."""
+        if self.timeout_s is None:
+            self.deadline_ns += span_ns
+
+    def is_over(self) -> bool:
+        """Return whether it has to stop. SQLite asks that too."""
+        return self.is_interrupted or self.now() >= self.deadline_ns
+
+    def check(self, detail: str = "") -> None:
+        """Raise the error of a statement that has to stop."""
+        if self.is_interrupted:
+            raise with_code(sqlite3.OperationalError("interrupted"), apsw.SQLITE_INTERRUPT)
+        if self.is_over():
+            text = f"the statement took longer than {self.timeout_s or STATEMENT_S:g} s (statement_timeout){detail}"
+            raise with_code(StatementTimeout(text), apsw.SQLITE_INTERRUPT)

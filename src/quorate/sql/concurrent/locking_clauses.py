@@ -1,0 +1,210 @@
+"""Rewrites FOR UPDATE and its relatives, which SQLite does not have.
+
+A query with such a clause also selects the identity of each row that it is to lock. In the outermost query the driver
+takes these columns off again. A subquery is wrapped, and passes them to the function LOCK. With SKIP LOCKED, the
+function IS_FREE hides the rows of other transactions before LIMIT counts them.
+"""
+
+import re
+import sqlite3
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+import apsw
+
+from quorate.sqlcore import Schema, TableFacts, Tokens, messages, quoted
+
+LOCK: Final = "quorate_lock"
+IS_FREE: Final = "quorate_is_free"
+MAY_HAVE_CLAUSE: Final = re.compile(r"\bfor\b[\s/-]", re.IGNORECASE).search
+
+# The mode for the row, and that for the values which children can refer to; 0 for none.
+_STRENGTHS: Final = {
+    "for update": (messages.LOCK, messages.LOCK),
+    "for no key update": (messages.LOCK, 0),
+    "for share": (messages.SHARE, 0),
+    "for key share": (0, messages.SHARE),
+}
+_PATIENCES: Final = {"nowait": messages.Patience.NOWAIT, "skip locked": messages.Patience.SKIP}
+_MERGING: Final = ("union", "intersect", "except", "group", "having")
+_AGGREGATE: Final = re.compile(
+    r"count|sum|avg|total|min|max|group_concat|string_agg|jsonb?_group_\w+|median|percentile\w*"
+)
+_AFTER_WHERE: Final = ("order", "limit", "window", "returning")
+_NOT_AN_ALIAS: Final = re.compile(r",|on|using|join|natural|left|right|full|inner|cross|indexed|not")
+
+
+class Target(NamedTuple):
+    """One table of a query whose rows are locked."""
+
+    table: TableFacts
+    row_mode: int
+    reference_mode: int
+    patience: messages.Patience
+
+
+class _Clause(NamedTuple):
+    modes: tuple[int, int]
+    # After OF.
+    names: list[str]
+    patience: messages.Patience
+
+
+def has_clause(tokens: Tokens) -> bool:
+    """Return whether a statement has a locking clause."""
+    return any(_strength_at(tokens, place) for place, word in enumerate(tokens.words) if word == "for")
+
+
+def _strength_at(tokens: Tokens, place: int) -> str | None:
+    return next((one for one in _STRENGTHS if tokens.has(place, one)), None) if tokens[place] == "for" else None
+
+
+def without_clauses(sql: str) -> str:
+    """Return a statement for a transaction that has the whole database."""
+    tokens = Tokens(sql)
+    for place in range(len(tokens)):
+        _take_clause(tokens, place)
+    return tokens.text()
+
+
+def _take_clause(tokens: Tokens, start: int) -> _Clause | None:
+    """Remove the clause at a place from the text."""
+    if (strength := _strength_at(tokens, start)) is None:
+        return None
+    end, names = start + len(strength.split()), list[str]()
+    while tokens[end] == ("," if names else "of"):
+        names.append(tokens.name(end + 1))
+        end += 2
+    option = next((one for one in _PATIENCES if tokens.has(end, one)), "")
+    for place in range(start, min(end + len(option.split()), len(tokens))):
+        tokens.texts[place] = ""
+    return _Clause(_STRENGTHS[strength], names, _PATIENCES.get(option, messages.Patience.WAIT))
+
+
+class LockingRewrite:
+    """Edits the tokens of one statement."""
+
+    def __init__(self, engine: apsw.Connection, schema: Schema, tokens: Tokens, verb_place: int) -> None:
+        # The functions get the position of a target, and the identity of a row.
+        self.targets: list[Target] = []
+        # The positions of those whose identities follow the columns of the result.
+        self.outer: list[int] = []
+        self._engine, self._schema, self._tokens = engine, schema, tokens
+        self._prefix = without_clauses(tokens.text(0, verb_place))
+        self._common_tables = set(_common_table_names(tokens))
+        self._visit(0, len(tokens), [])
+
+    def _visit(self, start: int, end: int, inherited: list[_Clause]) -> None:
+        """Rewrite the query in a span, if it is one, and those inside it."""
+        tokens = self._tokens
+        original = tokens.text(start, end)
+        own = {place: clause for place in tokens.level(start, end) if (clause := _take_clause(tokens, place))}
+        select, passed = tokens.find(("select",), start, end), dict[int, list[_Clause]]()
+        if own and (select == end or tokens.find(("insert", "replace"), start, select) < select):
+            raise sqlite3.NotSupportedError("FOR UPDATE must end a SELECT; in a write, put that SELECT in parentheses")
+        if select < end and (own or inherited):
+            numbers = self._rewrite(select, min(own, default=end), [*own.values(), *inherited], passed)
+            if start == 0:
+                self.outer = numbers
+            elif numbers:
+                self._wrap(start, end, without_clauses(original), numbers)
+        self._visit_inside(start, end, passed)
+
+    def _visit_inside(self, start: int, end: int, passed: dict[int, list[_Clause]]) -> None:
+        tokens = self._tokens
+        for place in tokens.level(start, end):
+            if tokens[place] == "(" and tokens[place + 1] in ("select", "with"):
+                self._visit(place + 1, tokens.closing[place], passed.get(place, []))
+            elif tokens[place] == "(":
+                self._visit_inside(place + 1, tokens.closing[place], passed)
+
+    def _rewrite(self, select: int, end: int, clauses: list[_Clause], passed: dict[int, list[_Clause]]) -> list[int]:
+        """Add the identities to a query, and return its targets. Clauses for its subqueries go into `passed`."""
+        tokens, first, filters = self._tokens, len(self.targets), []
+        froms = (at for at in tokens.level(select, end) if tokens[at] == "from" and tokens[at - 1] != "distinct")
+        origin = next(froms, end)
+        if (
+            tokens[select + 1] == "distinct"
+            or tokens.find(_MERGING, select, end) < end
+            or self._aggregates(select, origin)
+        ):
+            raise sqlite3.NotSupportedError(
+                "FOR UPDATE is not allowed with DISTINCT, GROUP BY, UNION, aggregates or window functions"
+            )
+        last = tokens.find(_AFTER_WHERE, origin, end)
+        where = tokens.find(("where",), origin, last)
+        sources = list(self._sources(origin + 1, where))
+        if unknown := {name for clause in clauses for name in clause.names} - {alias for _, alias in sources}:
+            raise sqlite3.OperationalError(f"the table {min(unknown)} after FOR UPDATE OF is not in the FROM clause")
+        for place, alias in sources:
+            mine = [clause._replace(names=[]) for clause in clauses if not clause.names or alias in clause.names]
+            if tokens[place] == "(":
+                passed[place] = mine
+            elif mine and (table := self._table_at(place)) is not None:
+                identity = "".join(f", {quoted(alias)}.{name}" for name in table.identity)
+                patience = min((clause.patience for clause in mine if clause.patience), default=messages.Patience.WAIT)
+                filters += [f"{IS_FREE}({len(self.targets)}{identity})"] * (patience is messages.Patience.SKIP)
+                modes = [max(clause.modes[side] for clause in mine) for side in (0, 1)]
+                self.targets.append(Target(table, modes[0], modes[1], patience))
+                tokens.texts[origin - 1] += identity + " "
+        if filters:
+            if where < last:
+                tokens.texts[where] += " ("
+            tokens.texts[last - 1] += f"{') AND' if where < last else ' WHERE'} {' AND '.join(filters)} "
+        return list(range(first, len(self.targets)))
+
+    def _aggregates(self, start: int, end: int) -> bool:
+        tokens = self._tokens
+        for place in tokens.level(start, end):
+            if tokens[place] == "(" and tokens[place + 1] not in ("select", "with"):
+                name, closing = tokens[place - 1], tokens.closing[place]
+                is_scalar = not _AGGREGATE.fullmatch(name) or (name in ("min", "max") and len(tokens.items(place)) > 1)
+                if not is_scalar or tokens[closing + 1] == "over" or self._aggregates(place + 1, closing):
+                    return True
+        return False
+
+    def _sources(self, start: int, end: int) -> Iterator[tuple[int, str]]:
+        """Yield the place of each table or subquery in a FROM clause, and the name by which the query knows it."""
+        tokens = self._tokens
+        for first in tokens.level(start, end):
+            if first != start and tokens[first - 1] not in (",", "join"):
+                continue
+            if tokens[first] == "(" and tokens[first + 1] not in ("select", "with", "values"):
+                yield from self._sources(first + 1, tokens.closing[first])
+                continue
+            place = first + 2 * (tokens[first + 1] == ".")
+            after = tokens.closing.get(place, tokens.closing.get(place + 1, place)) + 1
+            after += tokens[after] == "as"
+            yield place, tokens.name(place if after >= end or _NOT_AN_ALIAS.fullmatch(tokens[after]) else after)
+
+    def _table_at(self, place: int) -> TableFacts | None:
+        """Return None for what PostgreSQL does not lock either: a common table expression, or a function."""
+        name = self._tokens.name(place)
+        if (name in self._common_tables and self._tokens[place - 1] != ".") or name not in self._schema.entries:
+            return None
+        if (stored := self._schema.stored_table(name)) is None:
+            raise sqlite3.NotSupportedError(
+                f"FOR UPDATE cannot lock the view or virtual table {name}; select from tables, or name those after OF"
+            )
+        return self._schema.table(self._engine, stored)
+
+    def _wrap(self, start: int, end: int, original: str, numbers: list[int]) -> None:
+        from apsw.ext import query_info
+
+        try:
+            described = query_info(self._engine, f"{self._prefix} SELECT * FROM ({original})").description
+            shown = [quoted(name) for name, _ in described]
+        except apsw.SQLError:  # it refers to the query around it, where it then has to be a single value
+            shown = ["value"]
+        hidden = {n: [f"quorate_{n}_{at}" for at in range(len(self.targets[n].table.identity))] for n in numbers}
+        names = ", ".join([*shown, *(name for some in hidden.values() for name in some)])
+        calls = " AND ".join(f"{LOCK}({number}, {', '.join(some)})" for number, some in hidden.items())
+        texts = self._tokens.texts
+        texts[start - 1] += f"WITH quorate_rows ({names}) AS MATERIALIZED ("
+        texts[end] = f") SELECT {', '.join(shown)} FROM quorate_rows WHERE {calls}{texts[end]}"
+
+
+def _common_table_names(tokens: Tokens) -> Iterator[str]:
+    for start in (place for place, word in enumerate(tokens.words) if word == "with"):
+        end = tokens.find(("select", "values", "insert", "replace", "update", "delete"), start)
+        yield from (tokens.name(at + 1) for at in tokens.level(start, end) if tokens[at] in ("with", "recursive", ","))

@@ -1,0 +1,117 @@
+"""Gives inserted rows the ids that the coordinator has chosen, so that inserters do not wait for each other.
+
+SQLite would take the highest rowid of the snapshot plus one, as would every other open transaction. So an INSERT is
+rewritten to take its ids from a function. A row that a trigger inserts is given its id afterwards, if nothing can have
+seen the first one. Any other row keeps SQLite's id, and its transaction waits for another one that has the same.
+"""
+
+from typing import Any, Final
+
+import apsw
+
+from quorate.sqlcore import ROWID_NAMES, Schema, TableFacts, Tokens, folded, messages, quoted
+
+NEW_ID: Final = "quorate_id"
+
+
+def _is_id(table: TableFacts, name: str) -> bool:
+    named = next((column for column in table.columns if folded(column.name) == name), None)
+    return name in ROWID_NAMES if named is None else named is table.alias
+
+
+def _listed_columns(tokens: Tokens, table: TableFacts, name_place: int) -> tuple[list[str], int, int]:
+    """Return the columns that an INSERT fills, where their list begins, and where the rows do."""
+    start = name_place + 1 + 2 * (tokens[name_place + 1] == "as")
+    if tokens[start] == "(":
+        return [tokens.name(first) for first, _ in tokens.items(start)], start, tokens.closing[start] + 1
+    names = [folded(column.name) for column in table.columns if not column.is_generated]
+    return [] if tokens[start] == "default" else names, start, start
+
+
+def end_of_rows(tokens: Tokens, start: int) -> int:
+    """Return the place of ON CONFLICT or RETURNING, or else the end."""
+    for place in tokens.level(start):
+        if tokens[place] == "returning" or (tokens.has(place, "on conflict") and tokens[place + 2] in ("(", "do")):
+            return place
+    return len(tokens)
+
+
+def rewrite_insert(tokens: Tokens, table: TableFacts, name_place: int) -> None:
+    """Pass the id of each row through NEW_ID; NULL if the statement gives none."""
+    names, start, rows = _listed_columns(tokens, table, name_place)
+    end, sources = end_of_rows(tokens, rows), [f"c{place}" for place in range(len(names))]
+    values = [f"{NEW_ID}({one})" if _is_id(table, name) else one for name, one in zip(names, sources, strict=True)]
+    targets = list(map(quoted, names))
+    if values == sources:
+        targets.append(table.identity[0])
+        values.append(f"{NEW_ID}(NULL)")
+    query = f"SELECT {', '.join(values)}"
+    if names:  # a query must be sorted and limited before its rows get ids
+        how = "" if tokens[rows] == "values" else "MATERIALIZED "
+        query = f"WITH quorate_new ({', '.join(sources)}) AS {how}({tokens.text(rows, end)}) {query} FROM quorate_new"
+    tokens.texts[start:end] = [f" ({', '.join(targets)}) {query} WHERE 1 ", *[""] * (end - start - 1)]
+
+
+def is_blind_target(schema: Schema, table: TableFacts) -> bool:
+    """Return whether triggers do nothing with a table except to insert rows without an id."""
+    name = folded(table.name)
+    if table.primary_key or table.owner or table.has_triggers:
+        return False
+    for entry in (*schema.triggers, *(one for one in schema.entries.values() if one.kind == "view")):
+        tokens = Tokens(entry.sql if name in folded(entry.sql) or not name.isidentifier() else "")
+        if "last_insert_rowid" in tokens.words:
+            return False
+        for place in (place for place in range(len(tokens)) if tokens.name(place) == name):
+            if tokens[place - 1] != "into":
+                return False
+            names, _, rows = _listed_columns(tokens, table, place)
+            if (at := next((at for at, one in enumerate(names) if _is_id(table, one)), None)) is not None:
+                is_one_row = tokens.has(rows, "values (") and tokens[tokens.closing[rows + 1] + 1] == ";"
+                if not is_one_row or [tokens.words[a:b] for a, b in tokens.items(rows + 1)[at : at + 1]] != [["null"]]:
+                    return False
+    return True
+
+
+def lowest_new_id(engine: apsw.Connection, table: TableFacts) -> int:
+    """Return the id that SQLite would give to the next row."""
+    if (query := table.statements.get(NEW_ID)) is None:
+        used = (
+            "(SELECT CAST(seq AS INT) FROM main.sqlite_sequence WHERE name = ?)" if table.is_autoincrement else "? IS 0"
+        )
+        highest = f"(SELECT max({table.identity[0]}) FROM main.{quoted(table.name)})"
+        query = table.statements[NEW_ID] = f"SELECT max(coalesce({highest}, 0), coalesce({used}, 0))"
+    highest_id: int = engine.execute(query, (table.name,)).get
+    return highest_id + 1
+
+
+class IdSupply:
+    """The ids for one table in all runs of one statement."""
+
+    __slots__ = ("granted", "guessed", "lowest", "next_guess", "taken_count")
+
+    def __init__(self) -> None:
+        self.granted: list[int] = []
+        # Those that the latest run has made up, because it needed more. They stay if the coordinator grants the same.
+        self.guessed: list[int] = []
+        self.taken_count = self.lowest = self.next_guess = 0
+
+    def begin_run(self, lowest: int, likely: int) -> None:
+        """Hand out the same ids again."""
+        self.guessed, self.taken_count, self.lowest = [], 0, lowest
+        self.next_guess = max(lowest, likely, self.granted[-1] + 1 if self.granted else 0)
+
+    def take(self, given: Any) -> Any:
+        """Return the id for a row; None leaves it to SQLite."""
+        if given is not None:
+            if type(given) is int:
+                self.next_guess = max(self.next_guess, given + 1)
+                self.lowest = self.lowest if self.guessed else max(self.lowest, given + 1)
+            return given
+        self.taken_count += 1
+        if self.taken_count <= len(self.granted):
+            return self.granted[self.taken_count - 1]
+        if self.next_guess > messages.ID_MAX:
+            return None
+        self.guessed.append(self.next_guess)
+        self.next_guess += 1
+        return self.guessed[-1]

@@ -1,0 +1,174 @@
+"""What the driver has to know about a statement before it runs. It depends only on the text and the schema."""
+
+import contextlib
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import apsw
+
+from quorate.sql.concurrent.locking_clauses import LockingRewrite, Target, has_clause, without_clauses
+from quorate.sql.concurrent.new_ids import end_of_rows, is_blind_target, rewrite_insert
+from quorate.sql.concurrent.row_keys import RowKeys
+from quorate.sqlcore import Schema, TableFacts, Tokens, folded, messages
+
+WRITE_VERBS: Final = ("insert", "replace", "update", "delete")
+VERBS: Final = (*WRITE_VERBS, "select", "values")
+_KEPT_LENGTH_MAX: Final = 2 << 20
+# With one of these words, a search by key may stand for several.
+_WIDENING: Final = frozenset(["in", "or", "is", "isnull", "join", "with"])
+_SEARCH: Final = re.compile(
+    r"SEARCH .+ USING (?:(?:INTEGER )?PRIMARY KEY|(?:COVERING )?INDEX (.+)) \(((?:\w+=\?(?: AND )?)+)\)"
+)
+_LENIENT: Final = re.compile(r"\bconflict\b", re.IGNORECASE)
+
+
+@dataclass(slots=True)
+class Plan:
+    """A statement that writes or locks rows."""
+
+    # As SQLite is to run it.
+    text: str
+    # Those that it may read or write, also in triggers and for foreign keys.
+    tables: tuple[str, ...]
+    columns: tuple[tuple[str, str | None], ...] = ()
+    is_loggable: bool = True
+    has_triggers: bool = False
+    has_virtual_tables: bool = False
+    # Whether its outcome depends only on the keys that it locks: always, or if it finds its one row.
+    is_blind: bool = False
+    is_by_key: bool = False
+    # Whether it may skip or replace rows for a duplicate, instead of failing.
+    is_lenient: bool = False
+    # The same statement, changed to remove the rows that are in its way.
+    displacing_text: str = ""
+    # See `new_ids.py`: the table for the function, and those whose rows get their ids afterwards.
+    inserted: TableFacts | None = None
+    renumbered: list[TableFacts] = field(default_factory=list)
+    # See `LockingRewrite`.
+    targets: list[Target] = field(default_factory=list)
+    outer: list[int] = field(default_factory=list)
+
+
+def _program(engine: apsw.Connection, text: str, parameters: Any) -> Iterator[Any]:
+    """Yield the instructions of a statement and its triggers, except for blobs, which come as invalid text."""
+    rows = engine.execute(text, parameters, can_cache=False, explain=1)
+    while True:
+        with contextlib.suppress(UnicodeDecodeError):
+            yield from rows
+            return
+
+
+class Planner:
+    """The plans for one version of a schema. All connections of a client share it; each passes its own engine."""
+
+    def __init__(self, engine: apsw.Connection) -> None:
+        self.schema = Schema(engine)
+        self.keys = RowKeys(self.schema)
+        # Table → the id after the last one that this client has got.
+        self.likely_ids: dict[str, int] = {}
+        self._by_root = {one.root_page: self.schema.stored_table(one.table) for one in self.schema.entries.values()}
+        self._known: dict[tuple[str, bool | None], Plan] = {}
+        self._known_length = 0
+
+    def tables_of(self, engine: apsw.Connection, query: str, parameters: Any) -> tuple[str, ...]:
+        """Return the tables that a query may read."""
+        plan = self._known.get((query, None)) or self._keep(
+            (query, None), self._explained(engine, query, parameters)[0]
+        )
+        return plan.tables
+
+    def plan(self, engine: apsw.Connection, text: str, parameters: Any, *, has_foreign_keys: bool) -> Plan:
+        """Return the plan of a statement. Raise the errors of its compilation."""
+        key = (text, has_foreign_keys)
+        return self._known.get(key) or self._keep(key, self._new_plan(engine, text, parameters))
+
+    def _keep(self, key: tuple[str, bool | None], plan: Plan) -> Plan:
+        if self._known_length > _KEPT_LENGTH_MAX:
+            self._known, self._known_length = {}, 0
+        self._known[key] = plan
+        self._known_length += len(key[0]) + 500
+        return plan
+
+    def _explained(self, engine: apsw.Connection, text: str, parameters: Any) -> tuple[Plan, list[TableFacts]]:
+        """Return what the program of a statement shows, and the tables that it may write."""
+        plan, names, written = Plan(text, ()), dict[str, None](), dict[TableFacts, None]()
+        for _, code, _, root, *_ in _program(engine, text, parameters):
+            if code in ("OpenRead", "OpenWrite", "ReopenIdx") and (name := self._by_root.get(root)):
+                table = self.schema.table(engine, name)
+                if name != "sqlite_sequence" or name in folded(text):
+                    names[messages.DATABASE if name == "sqlite_sequence" else table.owner or name] = None
+                    written |= {table: None} if code == "OpenWrite" else {}
+            elif code in ("VOpen", "VUpdate"):
+                names[messages.DATABASE], plan.has_virtual_tables = None, True
+        plan.tables = tuple(names)
+        plan.is_loggable = all(table.is_loggable for table in written)
+        plan.has_triggers = any(table.has_triggers for table in written)
+        return plan, list(written)
+
+    def _new_plan(self, engine: apsw.Connection, text: str, parameters: Any) -> Plan:
+        from apsw.ext import query_info
+
+        tokens = Tokens(text)
+        verb, is_locking = tokens.find(VERBS), has_clause(tokens)
+        plain = without_clauses(text) if is_locking else text
+        plan, written = self._explained(engine, plain, parameters)
+        if tokens[verb] == "select" or "returning" in tokens.words:
+            plan.columns = query_info(engine, plain).description
+        table = None
+        if is_locking:
+            rewrite = LockingRewrite(engine, self.schema, tokens, verb)
+            plan.targets, plan.outer = rewrite.targets, rewrite.outer
+            plan.is_loggable &= all(target.table.is_loggable for target in plan.targets)
+            table = plan.targets[0].table if plan.outer else None
+        if tokens[verb] in WRITE_VERBS and plan.is_loggable:
+            table = self._plan_write(engine, plan, tokens, verb)
+        if plan.has_triggers:
+            named = set(map(tokens.name, range(len(tokens))))
+            plan.renumbered = [
+                one for one in written if folded(one.name) not in named and is_blind_target(self.schema, one)
+            ]
+        elif table is not None and not plan.is_lenient and not plan.has_virtual_tables:
+            is_plain = tokens.words.count("select") == (tokens[verb] == "select") and _WIDENING.isdisjoint(tokens.words)
+            plan.is_blind = is_plain and tokens[verb] == "insert"
+            if is_plain and not plan.is_blind and not (tokens[verb] == "update" and "from" in tokens.words):
+                plan.is_by_key = self._searches_one_key(engine, table, plain, parameters)
+        plan.text = tokens.text()
+        return plan
+
+    def _plan_write(self, engine: apsw.Connection, plan: Plan, tokens: Tokens, verb: int) -> TableFacts | None:
+        """Return the table that a statement names, unless that is a view or a virtual one."""
+        has_option = tokens[verb + 1] == "or"
+        place = verb + 2 * has_option + (1 if tokens[verb] == "update" else 2)
+        place += 2 * (tokens[place + 1] == ".")
+        if (name := self.schema.stored_table(tokens.name(place))) is None:
+            plan.has_triggers, plan.is_loggable = True, tokens.name(place) in self.schema.entries
+            return None
+        table = self.schema.table(engine, name)
+        if tokens[verb] == "delete":
+            return table
+        end = end_of_rows(tokens, place)
+        has_rule = _LENIENT.search(self.schema.entries[folded(name)].sql) is not None
+        plan.is_lenient = has_option or has_rule or tokens[verb] == "replace" or tokens[end] == "on"
+        if tokens[verb] != "update" and not table.primary_key and not table.owner:
+            rewrite_insert(tokens, table, place)
+            plan.inserted = table
+        # The rest stays only if it has parameters, whose number must not change.
+        rest = tokens.find(("returning",), end)
+        if not any(word.startswith(("?", ":", "@", "$")) for word in tokens.words[end:rest]):
+            head = f"{tokens.text(0, verb)} {'UPDATE' if tokens[verb] == 'update' else 'INSERT'} OR REPLACE "
+            plan.displacing_text = f"{head}{tokens.text(verb + 1 + 2 * has_option, end)} {tokens.text(rest)}"
+        return table
+
+    def _searches_one_key(self, engine: apsw.Connection, table: TableFacts, text: str, parameters: Any) -> bool:
+        steps: list[Any] = engine.execute(text, parameters, can_cache=False, explain=2).fetchall()
+        # After a write's own search, the plan lists those for the children of the row.
+        if not steps or (len(steps) > 1 and folded(text).split()[0] not in WRITE_VERBS):
+            return False
+        if (found := _SEARCH.fullmatch(steps[0][3])) is None:
+            return False
+        widths = {
+            index.name: len(index.columns) for index in self.keys.unique_indexes(engine, table) if not index.query
+        }
+        return found[2].count("=?") == (widths.get(found[1]) if found[1] else len(table.identity))

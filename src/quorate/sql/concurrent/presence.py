@@ -1,0 +1,166 @@
+"""Reports the open transactions of one client to the coordinator of their database.
+
+A heartbeat renews their leases, and shows them to operators. Its answer tells which ones have lost their locks in an
+election; those are taken again at once, although the application may be busy elsewhere. Short transactions need none.
+"""
+
+import asyncio
+import contextlib
+import os
+import socket
+from collections.abc import Callable
+from typing import Final
+
+from quorate.env import restarted
+from quorate.kernel import SECOND, marks
+from quorate.kernel.errors import QuorateError
+from quorate.sql.concurrent.lines import lines_of
+from quorate.sql.databases.keys import PASSING, RETRY_S
+from quorate.sql.databases.pages import Pages
+from quorate.sqlcore import messages, without_literals
+
+BEAT_S: Final = 0.25
+BLOCKING_IDLE_S: Final = 60.0
+"""By default, a transaction may be idle for this long while others wait for it."""
+_TIMEOUT_S: Final = 1.0
+# A transaction without locks is reported only in every so many beats. The task ends after as many without any.
+_RARE_COUNT: Final = 8
+ENDED_BY_OPERATOR: Final = "an operator has ended the transaction"
+
+
+class Attendee:
+    """What the heartbeats know about one transaction. Its own thread keeps that up to date."""
+
+    def __init__(self, presence: "Presence", *, work: str = "", idle_timeout_s: float | None = None) -> None:
+        self.id = presence.pages.new_tag()
+        self.origin = messages.Origin(presence.host, os.getpid(), work)
+        self.statement = ""
+        self.began_ns = presence.now()
+        # None while a statement runs.
+        self.idle_since_ns: int | None = None
+        # None: see BLOCKING_IDLE_S.
+        self.idle_timeout_s = idle_timeout_s
+        # Gives up the turn, while it has that. Any thread may call it.
+        self.end_turn: Callable[[], None] | None = None
+        # Why it was ended from outside.
+        self.refusal = ""
+        # Its locks, and the fields of the same names in `LockRequest`.
+        self.held: messages.Keys = {}
+        self.number = self.held_at = 0
+
+
+class Presence:
+    """The heartbeats for one database."""
+
+    def __init__(self, pages: Pages) -> None:
+        self.pages = pages
+        self.lines = lines_of(pages.db)
+        self.turn = pages.layout.turn(pages.keys.name)
+        self.now = pages.db.executor.env.clock.now
+        self.host = socket.gethostname()
+        # Any thread changes it.
+        self.attendees: dict[bytes, Attendee] = {}
+        self._is_running = False
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def enter(self, attendee: Attendee, call_soon: Callable[[Callable[[], object]], None]) -> None:
+        """Report a transaction from now on."""
+        self.attendees[attendee.id] = attendee
+        if not self._is_running:
+            call_soon(self._start)
+
+    def end_soon(self, attendee: Attendee) -> None:
+        """Release the locks of a transaction in the background. Any thread may call this."""
+
+        def spawn() -> None:
+            if not self.pages.db.is_closed:
+                self.pages.db.spawn(self._end(attendee), "release row locks")
+
+        self.attendees.pop(attendee.id, None)
+        if self._loop is not None:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(spawn)
+
+    async def _end(self, attendee: Attendee) -> None:
+        with contextlib.suppress(QuorateError):  # then its lease ends
+            await self.ask(messages.End(attendee.id, attendee.number))
+
+    async def ask(self, request: messages.Request) -> bytes:
+        """Make one request."""
+        name = b"QUORATE.SQL" if isinstance(request, messages.LockRequest) else b"QUORATE.SQLINFO"
+        line = self.lines.take()
+        try:
+            return await line.request([name, self.turn, messages.encode(request)], _TIMEOUT_S)
+        finally:
+            self.lines.give_back(line)
+
+    def _start(self) -> None:
+        if not self._is_running and not self.pages.db.is_closed:
+            self._is_running, self._loop = True, asyncio.get_running_loop()
+            self.pages.db.spawn(self._beat_often(), "report open transactions")
+
+    @restarted
+    async def _beat_often(self) -> None:
+        pause_s = BEAT_S
+        while True:
+            for count in range(_RARE_COUNT):
+                await asyncio.sleep(pause_s)
+                try:
+                    await self._beat(with_readers=count == 1)
+                    pause_s = BEAT_S
+                except QuorateError as cause:
+                    pause_s = RETRY_S if isinstance(cause, PASSING) else BEAT_S
+            # In this order, a thread that enters either is seen here, or sees that it has to start this.
+            self._is_running = False
+            if not self.attendees:
+                return
+            self._is_running = True
+
+    async def _beat(self, *, with_readers: bool) -> None:
+        reported, now = {}, self.now()
+        for one in self.attendees.copy().values():
+            if one.idle_timeout_s is not None and self._idle_s(one) > one.idle_timeout_s:
+                self._expel(
+                    one, f"the transaction was ended after {one.idle_timeout_s:g} s of idle time (idle_timeout)"
+                )
+            elif now - one.began_ns > BEAT_S * SECOND and (one.number or one.end_turn or with_readers):
+                reported[one.id] = one
+        if not reported:
+            return
+        reports = list(map(self._report, reported.values()))
+        answer = messages.HEARTBEAT_ANSWERS.decode(await self.ask(messages.Heartbeat(reports)))
+        for one in map(reported.__getitem__, answer.ended):
+            self._expel(one, ENDED_BY_OPERATOR)
+        for one in map(reported.__getitem__, answer.blocking):
+            if one.idle_timeout_s is None and self._idle_s(one) > BLOCKING_IDLE_S:
+                why = f"it was idle for {BLOCKING_IDLE_S:g} s, and others waited for it (idle_timeout)"
+                self._expel(one, f"the transaction was ended, because {why}")
+        await asyncio.gather(*(self._reclaim(reported[one]) for one in answer.unlocked))
+
+    def _idle_s(self, one: Attendee) -> float:
+        return 0.0 if (since := one.idle_since_ns) is None else (self.now() - since) / SECOND
+
+    def _report(self, one: Attendee) -> messages.Report:
+        age_ms, idle_ms = (self.now() - one.began_ns) // 1_000_000, int(self._idle_s(one) * 1000)
+        return messages.Report(one.id, one.origin, without_literals(one.statement), age_ms, idle_ms, bool(one.end_turn))
+
+    def _expel(self, one: Attendee, why: str) -> None:
+        if one.id in self.attendees:
+            one.refusal = f"{why}; roll it back"
+            if (end_turn := one.end_turn) is not None:
+                end_turn()
+            self.end_soon(one)
+
+    async def _reclaim(self, one: Attendee) -> None:
+        """Keep others from the rows of a transaction. Its own next request finds out whether that was in time."""
+        number, held = one.number, list(one.held.copy().items())
+        with contextlib.suppress(QuorateError):
+            for start in range(0, len(held), messages.KEY_COUNT_MAX):
+                if one.id not in self.attendees or one.end_turn:
+                    break
+                marks.hit("sql: a heartbeat took locks again")
+                request = messages.LockRequest(one.id, number, patience=messages.Patience.NOWAIT, held_at=one.held_at)
+                request.keys = dict(held[start : start + messages.KEY_COUNT_MAX])
+                await self.ask(request)
+        if one.id not in self.attendees:
+            await self._end(one)

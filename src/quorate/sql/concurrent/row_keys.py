@@ -1,0 +1,167 @@
+"""The keys that row changes have to lock. Two values have the same key if SQLite takes them for equal.
+
+A row has a key, and so has each of its unique values. A value that children can refer to has another one: children
+share it, and only a transaction that removes the value, or locks its row FOR UPDATE, needs it alone. So the update of a
+parent's other columns does not wait for new children, as in PostgreSQL.
+"""
+
+import contextlib
+from collections.abc import Iterable
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+import apsw
+
+from quorate.sqlcore import (
+    ColumnFacts,
+    ForeignKey,
+    RowChange,
+    Schema,
+    TableFacts,
+    Tokens,
+    Values,
+    added_references,
+    folded,
+    messages,
+    picked,
+    pragma_rows,
+    quoted,
+    removed_parents,
+)
+
+_PLAIN_LENGTH_MAX: Final = 40
+
+
+class UniqueIndex(NamedTuple):
+    """A unique index, other than the one that identifies rows."""
+
+    name: str
+    # The columns on which its entry depends.
+    columns: list[ColumnFacts]
+    collations: list[str]
+    # For one with expressions or a condition: computes the entry from these columns.
+    query: str
+
+
+class RowKeys:
+    """Computes the keys for one version of a schema."""
+
+    def __init__(self, schema: Schema) -> None:
+        self._schema = schema
+        self._indexes: dict[str, list[UniqueIndex]] = {}
+
+    def unique_indexes(self, engine: apsw.Connection, table: TableFacts) -> list[UniqueIndex]:
+        """Return the unique indexes of a table."""
+        if (found := self._indexes.get(table.name)) is None:
+            found = self._indexes[table.name] = [
+                self._read_index(engine, table, name, is_partial=is_partial)
+                for _, name, is_unique, origin, is_partial in reversed(pragma_rows(engine, "index_list", table.name))
+                if is_unique and not (origin == "pk" and table.primary_key)
+            ]
+        return found
+
+    def _read_index(self, engine: apsw.Connection, table: TableFacts, name: str, *, is_partial: bool) -> UniqueIndex:
+        parts = [row for row in pragma_rows(engine, "index_xinfo", name) if row[5]]
+        collations = [folded(row[4]) for row in parts]
+        if not is_partial and all(row[1] >= 0 for row in parts):
+            return UniqueIndex(name, [table.columns[row[1]] for row in parts], collations, "")
+        tokens = Tokens(self._schema.entries[folded(name)].sql)
+        opening = tokens.find(("(",))
+        named = {tokens.name(place) for place in range(opening, len(tokens))}
+        columns = [column for column in table.columns if folded(column.name) in named] or table.columns[:1]
+        values = [
+            tokens.text(start, end - (tokens[end - 1] in ("asc", "desc"))) for start, end in tokens.items(opening)
+        ]
+        row = ", ".join(f"? COLLATE {quoted(column.collation)} AS {quoted(column.name)}" for column in columns)
+        condition = tokens.text(tokens.closing[opening] + 1)
+        query = f"SELECT {', '.join(values)} FROM (SELECT {row}) AS {quoted(table.name)} {condition}"
+        return UniqueIndex(name, columns, collations, query)
+
+    def of_changes(
+        self, engine: apsw.Connection, changes: Iterable[RowChange], *, with_references: bool, defers_all: bool = False
+    ) -> tuple[messages.Keys, messages.Keys]:
+        """Return the keys to lock now, and those of deferred foreign keys, which are locked at the commit."""
+        now: messages.Keys = {}
+        later: messages.Keys = {}
+        for change in changes:
+            table, old, new = self._schema.table(engine, change.table), change.old, change.new
+            if change.is_lock:
+                continue
+            if table.owner:
+                now[table.owner] = messages.WRITE
+                continue
+            now[table.name] = messages.SHARE
+            if old is not None:
+                now[key_of_row(table, change.old_rowid, old)] = messages.WRITE
+            if new is not None and (old is None or table.primary_key or change.new_rowid != change.old_rowid):
+                now[key_of_row(table, change.new_rowid, new)] = messages.WRITE
+            for index in self.unique_indexes(engine, table):
+                if old is None or new is None or picked(index.columns, old) != picked(index.columns, new):
+                    for key in filter(None, (_unique_key(engine, table, index, row) for row in (old, new))):
+                        now[key] = messages.WRITE
+            if table.referrers:
+                add_referenced(now, removed_parents(table, change), messages.WRITE)
+            for pair in added_references(table, change) if with_references and table.references else ():
+                add_referenced(later if defers_all or pair[0].is_deferred else now, [pair], messages.SHARE)
+        return now, later
+
+
+def key_of_row(table: TableFacts, rowid: int, values: Values) -> str:
+    """Return the key of a row."""
+    columns = table.primary_key
+    identity = _text(picked(columns, values), [one.collation for one in columns]) if columns else rowid
+    return messages.row_key(table.name, identity)
+
+
+def add_referenced(keys: messages.Keys, references: Iterable[tuple[ForeignKey, Values]], mode: int) -> None:
+    """Add the keys of values in parents."""
+    for foreign_key, values in references:
+        columns, group = foreign_key.parent_columns, foreign_key.parent + "\1"
+        text = _text(map(_as_stored, columns, values), [one.collation for one in columns])
+        key = f"{group}\0{[one.place for one in columns]}\0{text}"
+        keys[group], keys[key] = messages.SHARE, max(mode, keys.get(key, 0))
+
+
+def merge(keys: messages.Keys, more: messages.Keys) -> None:
+    """Add keys to others, and keep the higher mode of each."""
+    for key, mode in more.items():
+        if mode > keys.get(key, 0):
+            keys[key] = mode
+
+
+def _unique_key(engine: apsw.Connection, table: TableFacts, index: UniqueIndex, row: Values | None) -> str | None:
+    if row is None:
+        return None
+    entry = picked(index.columns, row)
+    if index.query:
+        try:
+            entry = next(iter(engine.execute(index.query, entry).fetchall()), (None,))
+        except apsw.SQLError:  # its condition names the rowid or the schema; one key then stands for all entries
+            entry = ()
+    return None if None in entry else f"{table.name}\0{index.name}\0{_text(entry, index.collations)}"
+
+
+def _as_stored(column: ColumnFacts, value: Any) -> Any:
+    """Apply the affinity of a column (sqlite.org/datatype3.html, section 3.1)."""
+    declared = column.declared_type
+    if "int" not in declared and ("char" in declared or "clob" in declared or "text" in declared):
+        return str(value) if isinstance(value, int | float) else value
+    if isinstance(value, str) and ("int" in declared or (declared and "blob" not in declared)):
+        for number in (int, float):
+            with contextlib.suppress(ValueError):
+                return number(value)
+    return value
+
+
+def _text(values: Iterable[Any], collations: list[str]) -> str:
+    text = ",".join(map(_comparable, values, collations))
+    return text if len(text) <= _PLAIN_LENGTH_MAX else blake2b(text.encode(), digest_size=12).hexdigest()
+
+
+def _comparable(value: Any, collation: str) -> str:
+    if type(value) is float and value.is_integer():
+        value = int(value)
+    elif type(value) is str and collation != "binary":
+        # In a collation of the application, any two texts may be equal.
+        value = folded(value) if collation == "nocase" else value.rstrip(" ") if collation == "rtrim" else ""
+    return ascii(value)  # `repr` depends on the version of Unicode

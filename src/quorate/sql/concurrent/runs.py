@@ -1,0 +1,191 @@
+"""Runs a statement that writes or locks rows on the shown version, in a savepoint, and finds the keys that it needs."""
+
+import contextlib
+import sqlite3
+from collections.abc import Sequence
+from typing import Any
+
+import apsw
+
+from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
+from quorate.sql.concurrent.plans import Plan
+from quorate.sql.concurrent.row_keys import add_referenced, key_of_row, merge
+from quorate.sql.concurrent.workspace import Workspace
+from quorate.sqlcore import RowChange, Values, children_clause, messages, read_row, removed_parents
+
+
+class NeedsTurnError(Exception):
+    """The changes of a statement cannot be recorded. It has had no effect."""
+
+
+class StatementRun:
+    """One statement, for each of some sets of parameters. `start` may follow `undo` any number of times."""
+
+    def __init__(self, space: Workspace, plan: Plan, items: Sequence[Any]) -> None:
+        self.plan = plan
+        self.ids = {table: IdSupply() for table in (plan.inserted, *plan.renumbered) if table is not None}
+        # The keys that SKIP LOCKED has found busy, with the modes of their holders.
+        self.busy: messages.Keys = {}
+        # The outcome of the latest run.
+        self.changes: list[RowChange] = []
+        self.rows: list[Any] = []
+        self.count = 0
+        self.took_s = 0.0
+        self.error: Exception | None = None
+        # The keys for its locking clauses, by their patience.
+        self.guards: dict[messages.Patience, messages.Keys] = {}
+        self._space, self._items = space, items
+        self._locked: dict[tuple[int, Values], RowChange] = {}
+        # What `undo` restores; None while there is no savepoint.
+        self._before: tuple[int, int, int] | None = None
+
+    def start(self, *, guesses_ids: bool = True, text: str = "") -> None:
+        """Run it. An error that depends on the rows is an outcome; any other is raised."""
+        space, engine, recorder, plan = self._space, self._space.engine, self._space.recorder, self.plan
+        for table, supply in self.ids.items():
+            supply.begin_run(lowest_new_id(engine, table), space.planner.likely_ids.get(table.name, 0) * guesses_ids)
+        space.run("SAVEPOINT statement")
+        self._before = (engine.last_insert_rowid(), engine.total_changes() - space.uncounted, recorder.size_bytes)
+        self.changes, self.rows, self.count, self.error, self.guards, self._locked = [], [], 0, None, {}, {}
+        recorder.changes, recorder.has_failed, recorder.run = self.changes, False, self
+        try:
+            for parameters in self._items:
+                self.rows += engine.execute(text or plan.text, parameters)
+                self.count += engine.changes()
+            if plan.has_virtual_tables:  # makes their modules write what they have in memory
+                space.run("SAVEPOINT modules; RELEASE modules")
+        except (apsw.ConstraintError, apsw.SQLError, apsw.MismatchError, apsw.TooBigError, sqlite3.Error) as error:
+            if space.file.failure is not None:
+                raise
+            self.error = error
+        finally:
+            recorder.changes = recorder.run = None
+        if recorder.has_failed:
+            raise NeedsTurnError
+        if plan.renumbered:
+            self._renumber()
+        if plan.outer:
+            self._lock_result()
+
+    def keep(self) -> None:
+        """End its savepoint."""
+        if self._before is not None:
+            self._space.run("RELEASE statement")
+            self._before = None
+
+    def undo(self) -> None:
+        """Take back the latest run, if it was not kept."""
+        if self._before is not None:
+            space, (last_id, count, size_bytes), self._before = self._space, self._before, None
+            if space.engine.in_transaction:
+                space.run("ROLLBACK TO statement; RELEASE statement")
+            space.engine.set_last_insert_rowid(last_id)
+            space.uncounted, space.recorder.size_bytes = space.engine.total_changes() - count, size_bytes
+
+    @property
+    def is_decided_by_keys(self) -> bool:
+        """Whether the outcome is the same on every version in which its keys are unchanged."""
+        found_count = len(self.rows) if self.plan.outer else self.count
+        return self.error is None and (self.plan.is_blind or (self.plan.is_by_key and found_count == len(self._items)))
+
+    # -- ids --------
+
+    def new_id(self, given: Any) -> Any:
+        """See `Recorder`."""
+        assert self.plan.inserted is not None, "only a rewritten INSERT calls it"
+        return self.ids[self.plan.inserted].take(given)
+
+    def _renumber(self) -> None:
+        tables, moved = {table.name: table for table in self.plan.renumbered}, dict[tuple[str, int], int]()
+        for change in self.changes:
+            if (table := tables.get(change.table)) is None:
+                continue
+            if change.old is None and (new_id := self.ids[table].take(None)) not in (None, change.new_rowid):
+                moved[table.name, change.new_rowid] = new_id
+            change.old_rowid = moved.get((table.name, change.old_rowid), change.old_rowid)
+            change.new_rowid = moved.get((table.name, change.new_rowid), change.new_rowid)
+            if table.alias is not None:
+                at = table.alias.place
+                change.old = change.old and (*change.old[:at], change.old_rowid, *change.old[at + 1 :])
+                change.new = change.new and (*change.new[:at], change.new_rowid, *change.new[at + 1 :])
+        if moved and self.error is None:
+            self._space.run("ROLLBACK TO statement")
+            self._space.replay(self.changes)
+
+    # -- locking clauses --------
+
+    def _lock_result(self) -> None:
+        width = len(self.plan.columns)
+        for row in self.rows:
+            start = width
+            for number in self.plan.outer:
+                self.lock(number, row[start : (start := start + len(self.plan.targets[number].table.identity))])
+        self.rows = [row[:width] for row in self.rows]
+
+    def _guard(self, number: int, identity: Values) -> tuple[RowChange | None, messages.Keys]:
+        """Return the entry of the log and the keys for a row; none for the empty side of an outer join."""
+        table, row_mode, reference_mode, _ = self.plan.targets[number]
+        try:
+            values = read_row(self._space.engine.cursor(), table, identity)
+        except UnicodeDecodeError:
+            raise NeedsTurnError from None
+        if values is None:
+            return None, {}
+        entry = RowChange(table.name, 0 if table.primary_key else identity[0], values, 0, None, is_lock=True)
+        keys = {table.name: messages.SHARE}
+        if row_mode or not table.referrers:
+            keys[key_of_row(table, entry.old_rowid, values)] = row_mode or messages.SHARE
+        if reference_mode and table.referrers:
+            add_referenced(keys, removed_parents(table, entry), reference_mode)
+        return entry, keys
+
+    def lock(self, number: int, identity: Values) -> bool:
+        """See `Recorder`."""
+        if (number, identity) not in self._locked:
+            entry, keys = self._guard(number, identity)
+            if entry is not None:
+                self._locked[number, identity] = entry
+                merge(self.guards.setdefault(self.plan.targets[number].patience, {}), keys)
+                if self.plan.targets[number].row_mode:  # otherwise others may change the row, except for its keys
+                    self.changes.append(entry)
+        return True
+
+    def is_free(self, number: int, identity: Values) -> bool:
+        """See `Recorder`."""
+        keys = self._guard(number, identity)[1] if self.busy else {}
+        return not any(max(mode, self.busy[key]) >= messages.LOCK for key, mode in keys.items() if key in self.busy)
+
+    # -- rows that are in the way --------
+
+    def obstacles(self) -> messages.Keys:
+        """Return the keys of the rows that the latest run has failed or skipped for. Another one may be removing them.
+
+        It needs the state before the statement.
+        """
+        space, found = self._space, list[RowChange]()
+        schema, code = space.planner.schema, getattr(self.error, "extendedresult", None)
+        if code == apsw.SQLITE_CONSTRAINT_FOREIGNKEY:
+            found = self._children()
+        elif self.plan.displacing_text:
+            probe = StatementRun(space, self.plan, self._items)
+            with space.without_effects(), contextlib.suppress(NeedsTurnError):
+                uncounted = space.uncounted
+                try:
+                    probe.start(text=self.plan.displacing_text)
+                finally:
+                    probe.undo()
+                    space.uncounted = uncounted
+            found = [
+                one for one in probe.changes if one.new is None and not schema.table(space.engine, one.table).owner
+            ]
+        keys = space.planner.keys.of_changes(space.engine, found, with_references=False)[0]
+        return dict.fromkeys(keys, messages.PASS)
+
+    def _children(self) -> list[RowChange]:
+        engine, schema, found = self._space.engine, self._space.planner.schema, []
+        for change in self.changes[: messages.ROW_COUNT_MAX]:
+            for key, values in removed_parents(schema.table(engine, change.table), change):
+                if (child := schema.table(engine, key.child)).is_loggable:
+                    query = f"SELECT {child.identity[0]}, * {children_clause(key)} LIMIT 1"
+                    found += [RowChange(key.child, row[0], row[1:], 0, None) for row in engine.execute(query, values)]
+        return found

@@ -1,0 +1,242 @@
+"""The state of one open transaction, apart from its workspace."""
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, NamedTuple
+
+from quorate.kernel import marks, seconds
+from quorate.sql.concurrent.holder import LockHolder
+from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
+from quorate.sql.concurrent.runs import StatementRun
+from quorate.sql.concurrent.workspace import Stop, Workspace
+from quorate.sql.databases.errors import not_serializable
+from quorate.sql.databases.keys import Step
+from quorate.sql.databases.read_log import ReadLog
+from quorate.sql.databases.sessions import Session
+from quorate.sql.dbapi.results import SeenResult
+from quorate.sqlcore import Head, broken_reference, messages
+
+# A write may begin on a version that was current this long ago. Its pages are still stored, and probably cached.
+_YOUNG: Final = seconds(5)
+_READ_COUNT_MAX: Final = 1_000
+# A transaction tries to lock whole tables when it has this many keys, or has replayed this many rows.
+TABLE_LOCK_KEY_COUNT: Final = 10_000
+_REPLAYED_COUNT_MAX: Final = 200_000
+
+
+class Savepoint(NamedTuple):
+    """The lengths of the lists of a transaction."""
+
+    name: str
+    trail_count: int = 0
+    step_count: int = 0
+    use_count: int = 0
+
+
+class KeyUse(NamedTuple):
+    """The keys of one statement: those that a commit reports as used, and those that it has to lock first."""
+
+    used: messages.Keys
+    deferred: messages.Keys
+
+
+@dataclass(slots=True)
+class ShownResult:
+    """Something that the application has learnt from the snapshot."""
+
+    # The length of the log at that time.
+    position: int
+    tables: tuple[str, ...]
+    # Returns whether the shown state gives the same result; None if that cannot be tried.
+    is_repeated: Callable[[], bool] | None
+    # Its `took_s` says how long a repetition will take.
+    source: SeenResult | StatementRun | None = None
+
+
+@dataclass(eq=False, slots=True)
+class RowTransaction:
+    """See the module."""
+
+    space: Workspace
+    level: str
+    # It has the results of the application's functions.
+    calls: ReadLog
+    new_holder: Callable[[], LockHolder]
+    # Created by the first statement that needs the database.
+    holder: LockHolder | None = None
+    has_snapshot: bool = False
+    savepoints: list[Savepoint] = field(default_factory=list)
+    began_with_savepoint: bool = False
+    steps: list[Step] = field(default_factory=list)
+    uses: list[KeyUse] = field(default_factory=list)
+    results: list[ShownResult] = field(default_factory=list)
+    # Why it accepts nothing but a rollback.
+    failure: Exception | None = None
+    # Why not even a rollback to a savepoint helps.
+    refusal: str = ""
+    # Whether it has the turn. Then SQLite runs its statements as they are, and the log ends.
+    has_turn: bool = False
+    # Whether SQLite's count of violated foreign keys may be wrong, because a replay does not keep it.
+    needs_full_check: bool = False
+    _table_lock_count: int = TABLE_LOCK_KEY_COUNT
+
+    @property
+    def locks(self) -> LockHolder:
+        """Its holder."""
+        if self.holder is None:
+            self.holder = self.new_holder()
+        return self.holder
+
+    # -- versions --------
+
+    def show_current(self) -> None:
+        """Show the version that a query needs."""
+        is_fixed = self.has_snapshot and self.level != READ_COMMITTED
+        self.space.move(self.space.head if is_fixed else current_head(self.space.session))
+        self.has_snapshot = True
+
+    def show_recent(self) -> bool:
+        """Show a version for a statement that the coordinator will validate. Return whether it is already valid."""
+        head, seen_ns = self.space.session.store.latest
+        if self.level == READ_COMMITTED and (
+            self.space.log or (head.sequence and self.space.session._now() - seen_ns < _YOUNG)
+        ):
+            self.space.move(self.space.head if self.has_snapshot else head)
+            self.has_snapshot = True
+            return False
+        self.show_current()
+        return True
+
+    def head_in(self, answer: messages.LockAnswer) -> Head:
+        """Return the current version from an answer that has it."""
+        store = self.space.session.store
+        store.latest = (head := store.pages.to_head(answer.head or None), store.presence.now())
+        return head
+
+    # -- results that must still hold at the commit --------
+
+    def note_result(
+        self,
+        tables: tuple[str, ...],
+        is_repeated: Callable[[], bool] | None,
+        source: SeenResult | StatementRun | None = None,
+    ) -> None:
+        """Add a result. Beyond a limit, only its tables are kept."""
+        if len(self.results) < _READ_COUNT_MAX:
+            self.results.append(ShownResult(len(self.space.log), tables, is_repeated, source))
+        else:
+            self.results[-1] = ShownResult(0, tuple(dict.fromkeys(self.results[-1].tables + tables)), None)
+
+    @property
+    def read_tables(self) -> tuple[str, ...]:
+        """The tables whose changes concern its commit."""
+        results = self.results if self.level == SERIALIZABLE else ()
+        return tuple({table: None for result in results for table in result.tables})
+
+    def results_in_doubt(self, changed: messages.Keys | None) -> list[ShownResult]:
+        """Return the results that changes of some tables, or of unknown ones, may affect."""
+        return [one for one in self.results if changed is None or any(table in changed for table in one.tables)]
+
+    def move_checking(self, head: Head, results: list[ShownResult]) -> None:
+        """Continue on a version as if the transaction had begun there. Raise SerializationFailure."""
+
+        def check(result: ShownResult) -> None:
+            if result.is_repeated is None or not result.is_repeated():
+                raise not_serializable("another transaction has changed what this one has read")
+
+        stops: list[Stop] = [(one.position, partial(check, one)) for one in results if head.tag != self.space.head.tag]
+        self.calls.is_replaying = True
+        try:
+            self.space.move(head, stops)
+        finally:
+            self.calls.is_replaying = False
+
+    # -- wider locks --------
+
+    def lock_tables(self, wanted: messages.Keys, id_counts: dict[str, int]) -> messages.LockAnswer | None:
+        """Lock whole tables if that has become cheaper. It waits for them only if it cannot have more keys."""
+        held, space = self.locks.held, self.space
+        count, is_slow = len(held) + len(wanted) + sum(id_counts.values()), space.replayed_count > _REPLAYED_COUNT_MAX
+        if count < self._table_lock_count and not is_slow:
+            return None
+        counts = Counter(map(messages.group_of, (*held, *wanted))) + Counter(id_counts)
+        open_groups = [pair for pair in counts.most_common() if held.get(pair[0], 0) < messages.WRITE]
+        keys = {group: messages.WRITE for group, own in open_groups if 4 * own > open_groups[0][1] > 100}
+        patience = messages.Patience.WAIT if count > messages.HELD_COUNT_MAX else messages.Patience.NOWAIT
+        answer = self.locks.ask(messages.LockRequest(snapshot=space.head.tag, keys=keys, patience=patience))
+        self._table_lock_count, space.replayed_count = count + TABLE_LOCK_KEY_COUNT, min(space.replayed_count, 1)
+        if answer.busy or not keys:
+            return None
+        marks.hit("sql: a transaction locked whole tables")
+        self._table_lock_count = len(held) + TABLE_LOCK_KEY_COUNT
+        return answer
+
+    def take_turn(self) -> None:
+        """Wait for the whole database, and continue on its current version."""
+        space, session, locks = self.space, self.space.session, self.locks
+        trail_count = len(locks.trail)
+        try:
+            if locks.held:
+                marks.hit("sql: a transaction with row locks took the turn")
+                locks.ask(messages.LockRequest(keys={messages.DATABASE: messages.WRITE}))
+            else:
+                locks.release(0)
+            head = session.runner.run(session._begin(is_alone=True)).view.head
+            locks.end_turn = session.give_up_turn
+            if head.sequence != locks.held_at and locks.has_guards:
+                raise not_serializable("another transaction had the whole database first")
+            space.finish_queries()
+            space.reset()
+            self.move_checking(head, self.results)
+            self.needs_full_check = bool(space.log and broken_reference(space.engine, space.planner.schema, space.log))
+        except BaseException:
+            locks.end_turn = None
+            session.give_up_turn()
+            locks.release(trail_count)
+            raise
+        self.has_turn = self.has_snapshot = True
+
+    # -- savepoints --------
+
+    def add_savepoint(self, name: str) -> None:
+        """Set a savepoint."""
+        space, trail_count = self.space, len(self.holder.trail) if self.holder else 0
+        if space.engine.in_transaction:
+            space.run(f"SAVEPOINT q{len(self.savepoints)}")
+        self.savepoints.append(Savepoint(name, trail_count, len(self.steps), len(self.uses)))
+        space.savepoints.append(len(space.log))
+
+    def release_savepoint(self, number: int) -> None:
+        """Forget a savepoint and the later ones."""
+        if self.space.engine.in_transaction:
+            self.space.run(f"RELEASE q{number}")
+        del self.savepoints[number:], self.space.savepoints[number:]
+
+    def roll_back_to(self, number: int) -> None:
+        """Take back everything after a savepoint, with its locks. The number -1 stands for the beginning."""
+        space = self.space
+        savepoint, length = (self.savepoints[number], space.savepoints[number]) if number >= 0 else (Savepoint(""), 0)
+        space.finish_queries()
+        if space.engine.in_transaction:
+            is_cut = length < len(space.log)
+            self.needs_full_check |= self.has_turn and is_cut and length > 0
+            if number < 0 or (is_cut and space.replayed_count and not self.has_turn and space.has_shadow_rows()):
+                space.reset()
+            else:
+                space.run(f"ROLLBACK TO q{number}")
+        del self.savepoints[number + 1 :], space.savepoints[number + 1 :], space.log[length:]
+        del self.steps[savepoint.step_count :], self.uses[savepoint.use_count :]
+        for result in self.results:
+            if result.position > length:
+                result.position, result.is_repeated = length, None
+        if self.holder is not None and not self.has_turn and len(self.holder.trail) > savepoint.trail_count:
+            self.holder.release(savepoint.trail_count)
+
+
+def current_head(session: Session) -> Head:
+    """Return a version that has every commit which has ended."""
+    head = session.latest_view().head
+    session.store.latest = (head, session.store.presence.now())
+    return head

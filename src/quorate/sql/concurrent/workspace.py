@@ -1,0 +1,275 @@
+"""The state that a transaction sees: a version of the database, and its own changes on top of that.
+
+The changes are in an open transaction of SQLite, and also in a row log. To move to another version, the workspace rolls
+SQLite back and replays the log there, with its savepoints.
+"""
+
+import contextlib
+import sqlite3
+import weakref
+from collections.abc import Callable, Iterator, Sequence
+from sys import getsizeof
+from typing import Any, Final
+
+import apsw
+
+from quorate.sql.concurrent.locking_clauses import IS_FREE, LOCK
+from quorate.sql.concurrent.new_ids import NEW_ID
+from quorate.sql.concurrent.options import DriverOptions
+from quorate.sql.concurrent.plans import Planner
+from quorate.sql.concurrent.results import PendingRows
+from quorate.sql.databases.errors import not_serializable
+from quorate.sql.databases.file import DatabaseFile
+from quorate.sql.databases.keys import Step
+from quorate.sql.databases.sessions import Runner, Session
+from quorate.sql.databases.store import Store
+from quorate.sqlcore import Changes, Head, RowChange, RowDiffersError, View, replay
+
+LOG_BYTES_MAX: Final = 256 << 20
+"""A transaction whose log needs more memory continues with the turn of the database, which needs no log."""
+_ROW_BYTES: Final = 250
+_FOREIGN_KEYS, _TRIGGERS = apsw.SQLITE_DBCONFIG_ENABLE_FKEY, apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER
+
+Stop = tuple[int, Callable[[], object]]
+"""A length of the log, and what to do when a replay has reached it."""
+
+
+class PinnedSession(Session):
+    """Shows SQLite the version that the workspace has chosen. Without one, it is an ordinary session."""
+
+    pinned: View | None = None
+    # Set while the driver commits: takes the changed blocks.
+    on_commit: Callable[[View, Changes | None], View] | None = None
+
+    def __init__(self, runner: Runner, store: Store, timeout_s: float, options: DriverOptions) -> None:
+        super().__init__(runner, store, timeout_s)
+        self.options = options
+
+    def read_view(self) -> View:
+        """See `Session`."""
+        return self.pinned or super().read_view()
+
+    deferred_view = read_view
+
+    def write_view(self) -> View:
+        """See `Session`."""
+        return self.pinned or super().write_view()
+
+    def keep(self, head: Head) -> None:
+        """See `Session`. The workspace keeps its own version, also while it visits another one."""
+        if self.pinned is None:
+            super().keep(head)
+
+    def stop_reading(self) -> None:
+        """See `Session`."""
+        if self.pinned is None:
+            super().stop_reading()
+
+    def stop_writing(self) -> None:
+        """See `Session`."""
+        if self.pinned is None:
+            super().stop_writing()
+
+    def release(self) -> None:
+        """Give up the turn and the version, although they are still pinned. Any thread may call it."""
+        self.give_up_turn()
+        super().stop_reading()
+
+    def commit(self, view: View, changes: Changes | None, steps: Sequence[Step]) -> View:
+        """See `Session`."""
+        if self.pinned is None:
+            return super().commit(view, changes, steps)
+        if self.on_commit is None:
+            raise sqlite3.OperationalError("this cannot be done inside a transaction")
+        return self.on_commit(view, changes)
+
+
+class Recorder:
+    """What SQLite calls during a statement. The engine refers only to this, so a dropped connection ends at once."""
+
+    def __init__(self, engine: apsw.Connection) -> None:
+        # None while nothing is recorded.
+        self.changes: list[RowChange] | None = None
+        self.size_bytes = 0
+        # Whether a change could not be recorded.
+        self.has_failed = False
+        # The running statement, which has the methods of these functions.
+        self.run: Any = None
+        engine.preupdate_hook(self._record, id=Recorder)
+        engine.create_scalar_function(NEW_ID, lambda *given: self.run.new_id(given[0]), 1)
+        engine.create_scalar_function(LOCK, lambda target, *row: self.run.lock(target, row))
+        engine.create_scalar_function(IS_FREE, lambda target, *row: self.run.is_free(target, row))
+
+    def _record(self, update: apsw.PreUpdate) -> None:
+        if (changes := self.changes) is None:
+            return
+        try:
+            old, new = update.old, update.new
+        except (apsw.RangeError, UnicodeDecodeError):
+            self.changes, self.has_failed = None, True
+            return
+        changes.append(RowChange(update.table_name, update.rowid, old, update.rowid_new, new))
+        self.size_bytes += _ROW_BYTES + sum(map(getsizeof, (old or ()) + (new or ())))
+        if self.size_bytes > LOG_BYTES_MAX or (new is None and update.blob_write >= 0):
+            self.changes, self.has_failed = None, True
+
+
+class Workspace:
+    """The part of one connection."""
+
+    def __init__(self, engine: apsw.Connection, file: DatabaseFile, session: PinnedSession) -> None:
+        self.engine, self.file, self.session = engine, file, session
+        self.recorder = Recorder(engine)
+        self.run = engine.cursor().execute
+        self.head = Head()
+        self.log: list[RowChange] = []
+        # The length of the log at each savepoint. SQLite knows number N as `qN`.
+        self.savepoints: list[int] = []
+        self.defers_all = False
+        # Queries that may still read from the shown version.
+        self.pending: weakref.WeakSet[PendingRows] = weakref.WeakSet()
+        # Rows that SQLite has counted as changed although the application has not changed them; and those replayed.
+        self.uncounted = self.replayed_count = 0
+        self._planner: tuple[bytes, Planner] | None = None
+
+    @property
+    def has_foreign_keys(self) -> bool:
+        """Whether the connection enforces them."""
+        return bool(self.engine.config(_FOREIGN_KEYS, -1))
+
+    @property
+    def planner(self) -> Planner:
+        """That of the shown version."""
+        if self._planner is None or self._planner[0] != self.head.schema:
+            self.run("SELECT 1 FROM main.sqlite_schema LIMIT 0")  # makes SQLite read a changed schema
+            store = self.session.store
+            known = store.planner
+            if known is None or known[0] != self.head.schema:
+                known = store.planner = (self.head.schema, Planner(self.engine))
+            self._planner = known
+        return self._planner[1]
+
+    def forget_schema(self) -> None:
+        """Note that SQLite may have read or made another schema."""
+        self._planner = None
+
+    def finish_queries(self) -> None:
+        """Read the remaining rows of open cursors ahead, so that nothing that follows affects them."""
+        while self.pending:
+            self.pending.pop().read_ahead()
+
+    def pin(self, head: Head) -> None:
+        """Show a version to a query outside of a transaction."""
+        if head.tag != self.head.tag:
+            self.finish_queries()
+            self._planner = self._planner if head.schema == self.head.schema else None
+        if not self.pending:
+            Session.keep(self.session, head)
+        self.head, self.session.pinned = head, View(head)
+
+    def move(self, head: Head, stops: Sequence[Stop] = ()) -> None:
+        """Continue on a version. Raise SerializationFailure if the log does not apply there."""
+        if head.tag == self.head.tag and self.engine.in_transaction and not stops:
+            return
+        try:
+            self.show(head, stops)
+        except apsw.ConstraintError as cause:
+            raise not_serializable(f"another transaction has written the same key ({cause})") from None
+        if self.session.store.collector.reading.get(self.session, (None,))[0] != head.sequence:
+            Session.keep(self.session, head)
+
+    def show(self, head: Head, stops: Sequence[Stop] = ()) -> None:
+        """Like `move`, but let a ConstraintError pass, and keep the earlier pages. An error changes nothing."""
+        before = self.head
+        if head.schema != before.schema:
+            if self.log:
+                raise not_serializable("the schema has changed")
+            self._planner = None
+        if self.log or head.tag != before.tag:
+            self.finish_queries()
+        self.reset()
+        self.head, self.session.pinned = head, View(head)
+        try:
+            self.run("BEGIN")
+            if self.defers_all:
+                self.run("PRAGMA defer_foreign_keys = ON")
+            if self.log or self.savepoints or stops:
+                self._replay_all(stops)
+        except BaseException as cause:
+            self.reset()
+            self.head, self._planner = before, None
+            if isinstance(cause, RowDiffersError):
+                raise not_serializable(f"another transaction has changed a row of {cause}") from None
+            raise
+
+    def _replay_all(self, stops: Sequence[Stop]) -> None:
+        done = 0
+        marks: list[tuple[int, Any]] = [(at, f"SAVEPOINT q{n}") for n, at in enumerate(self.savepoints)]
+        for end, action in [*sorted([*marks, *stops], key=lambda stop: stop[0]), (len(self.log), bool)]:
+            self.replay(self.log[done:end])
+            done = end
+            self.run(action) if isinstance(action, str) else action()
+        self.replayed_count += done
+
+    def replay(self, changes: list[RowChange]) -> None:
+        """Make changes in the open transaction of SQLite."""
+        if changes:
+            schema = self.planner.schema
+            tables = [
+                schema.table(self.engine, name) for name in {one.table: None for one in changes if not one.is_lock}
+            ]
+            with self.without_effects(
+                is_needed=any(one.has_triggers or one.references or one.referrers for one in tables)
+            ):
+                replay(self.engine, schema, changes)
+
+    @contextlib.contextmanager
+    def without_effects(self, *, is_needed: bool = True) -> Iterator[None]:
+        """Write without triggers, cascades and counts. Each switch makes SQLite compile all statements again."""
+        engine = self.engine
+        switches = [one for one in (_FOREIGN_KEYS, _TRIGGERS) if is_needed and engine.config(one, -1)]
+        last_id, count = engine.last_insert_rowid(), engine.total_changes()
+        try:
+            for switch in switches:
+                engine.config(switch, 0)
+            yield
+        finally:
+            for switch in switches:
+                engine.config(switch, 1)
+            engine.set_last_insert_rowid(last_id)
+            self.uncounted += engine.total_changes() - count
+
+    def has_shadow_rows(self) -> bool:
+        """Return whether the log has data of a virtual table. Its module caches that, unaware of replays."""
+        schema = self.planner.schema
+        return any(schema.table(self.engine, name).owner for name in {one.table: None for one in self.log})
+
+    def commit_engine(self, on_commit: Callable[[View, Changes | None], View]) -> None:
+        """Commit in SQLite. If that has written, a function gets the changes and returns the new state."""
+        self.finish_queries()
+        self.session.on_commit = on_commit
+        try:
+            self.run("COMMIT")
+        finally:
+            self.session.on_commit = None
+
+    def reset(self) -> None:
+        """Roll SQLite back. The next `move` shows the log again."""
+        if self.engine.in_transaction:
+            if self.pending and self.engine.txn_state() == apsw.SQLITE_TXN_WRITE:
+                self.finish_queries()
+            self.run("ROLLBACK")
+            if self.log and self.replayed_count:
+                self.file.forget_content()
+
+    def clear(self) -> None:
+        """End a transaction, or a query outside of one."""
+        try:
+            self.reset()
+        finally:
+            self.session.pinned = None
+            self.log, self.savepoints, self.defers_all = [], [], False
+            self.recorder.size_bytes = self.replayed_count = 0
+            self.session.stop_writing()
+            if self.file.level == apsw.SQLITE_LOCK_NONE:
+                self.session.stop_reading()

@@ -1,0 +1,311 @@
+"""Runs a statement that writes or locks rows, until it has its locks and its rows are unchanged since its snapshot.
+
+Under read committed, a statement whose snapshot is stale runs again on the current version, and keeps its locks
+meanwhile. At the other levels the snapshot stays, and a changed row fails the transaction.
+"""
+
+import sqlite3
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+import apsw
+
+from quorate.kernel import marks
+from quorate.kernel.errors import HistoryCollected
+from quorate.sql.concurrent.holder import describe_wait, in_parts
+from quorate.sql.concurrent.limits import StatementClock
+from quorate.sql.concurrent.new_ids import lowest_new_id
+from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.concurrent.row_keys import key_of_row, merge
+from quorate.sql.concurrent.runs import NeedsTurnError, StatementRun
+from quorate.sql.concurrent.transaction import KeyUse, RowTransaction
+from quorate.sql.databases.errors import broken_foreign_key, lock_timeout, not_serializable
+from quorate.sql.dbapi.parameters import kept
+from quorate.sqlcore import Head, broken_reference, messages
+
+_WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
+_ABOUT_OTHER_ROWS: Final = (
+    apsw.SQLITE_CONSTRAINT_UNIQUE,
+    apsw.SQLITE_CONSTRAINT_PRIMARYKEY,
+    apsw.SQLITE_CONSTRAINT_ROWID,
+    apsw.SQLITE_CONSTRAINT_FOREIGNKEY,
+)
+
+
+class LockingStatement:
+    """One statement of a transaction, for each of some sets of parameters."""
+
+    def __init__(self, transaction: RowTransaction, clock: StatementClock, text: str, items: Sequence[Any]) -> None:
+        # Whether its error has ended the transaction, as with INSERT OR ROLLBACK.
+        self.has_rolled_back = False
+        self._tx, self._space, self._locks = transaction, transaction.space, transaction.locks
+        self._clock, self._text = clock, text
+        self._may_move = transaction.level == READ_COMMITTED
+        self._items = items if self._may_move else list(map(kept, items))
+        self._run: StatementRun | None = None
+        # Whether the shown version has all commits that this statement must see.
+        self._is_fresh = False
+        # Keys that stay locked although the last run may not need them.
+        self._kept: messages.Keys = {}
+        self._passed: messages.Keys = {}
+        # The answers which say that a snapshot that has to stay is stale.
+        self._doubts: list[messages.LockAnswer] = []
+        # The rows that it would have skipped for, under a lenient plan.
+        self._obstacles: messages.Keys | None = None
+
+    def execute(self) -> StatementRun:
+        """Return the run that counts. After an error, the statement has changed and locked nothing."""
+        trail_count = len(self._locks.trail)
+        self._space.finish_queries()
+        self._is_fresh = self._tx.show_recent()
+        try:
+            while (run := self._try_version()) is None:
+                marks.hit("sql: a statement ran again")
+                self._clock.check()
+        except BaseException:
+            self._undo()
+            self._clock.deadline_ns, deadline_ns = float("inf"), self._clock.deadline_ns
+            self._locks.release(trail_count)
+            self._clock.deadline_ns = deadline_ns
+            raise
+        self._locks.release(trail_count, self._kept)
+        return run
+
+    def _undo(self) -> None:
+        if self._run is not None:
+            self._run.undo()
+
+    def _try_version(self) -> StatementRun | None:
+        try:
+            return self._try_run()
+        except (apsw.SQLError, apsw.IOError, sqlite3.NotSupportedError, NeedsTurnError):
+            # An old version may have another schema, or be gone.
+            failure = self._space.file.failure
+            if self._is_fresh or not (failure is None or isinstance(failure.__cause__, HistoryCollected)):
+                raise
+        self._space.file.take_failure()
+        self._undo()
+        self._tx.show_current()
+        self._is_fresh = True
+        return None
+
+    def _started(self) -> StatementRun:
+        space, held = self._space, self._locks.held
+        self._undo()
+        space.move(space.head)
+        plan = space.planner.plan(space.engine, self._text, self._items[0], has_foreign_keys=space.has_foreign_keys)
+        if not plan.is_loggable:
+            raise NeedsTurnError
+        if self._run is None or self._run.plan is not plan:
+            self._run = StatementRun(space, plan, self._items)
+        if plan.is_lenient and self._obstacles is None:
+            self._obstacles = self._run.obstacles()
+        self._run.start(guesses_ids=all(held.get(table.name) != messages.WRITE for table in self._run.ids))
+        return self._run
+
+    def _try_run(self) -> StatementRun | None:
+        """Run the statement once, and return None if it has to run again."""
+        space, began = self._space, self._clock.now()
+        run = self._started()
+        run.took_s = (self._clock.now() - began) / 1e9
+        has_rolled_back, obstacles = not space.engine.in_transaction, self._obstacles
+        if run.error is not None:
+            run.undo()
+            space.move(space.head)
+            if getattr(run.error, "extendedresult", None) in _ABOUT_OTHER_ROWS:
+                obstacles = run.obstacles()
+        written, deferred = space.planner.keys.of_changes(
+            space.engine, run.changes, with_references=space.has_foreign_keys, defers_all=space.defers_all
+        )
+        wanted = {patience: dict(keys) for patience, keys in sorted(run.guards.items(), reverse=True)}
+        merge(wanted.setdefault(_WAIT, {}), written)
+        merge(wanted[_WAIT], obstacles or {})
+        if not self._maybe_lock(run, wanted):
+            return None
+        if self._doubts:
+            self._check_on_current(run)
+        if not self._may_move and not run.is_decided_by_keys:
+            self._tx.note_result(run.plan.tables, partial(_is_repeated, run, _outcome(run)), run)
+        if run.error is not None:
+            self.has_rolled_back = has_rolled_back
+            raise run.error
+        run.keep()
+        space.log += run.changes
+        self._kept |= written
+        for keys in run.guards.values():
+            self._kept |= keys
+            self._locks.has_guards = True
+            merge(written, {key: mode for key, mode in keys.items() if "\0" in key})
+        self._tx.uses.append(KeyUse(written, deferred))
+        return run
+
+    # -- locks --------
+
+    def _missing(self, keys: messages.Keys) -> messages.Keys:
+        """Return the keys that need a request, after their groups. Those tell of commits that locked whole tables."""
+        held, missing = self._locks.held, {}
+        for key, mode in keys.items():
+            own, group = held.get(key, 0), messages.group_of(key)
+            if own >= mode or held.get(group) == messages.WRITE or self._passed.get(key) == mode:
+                continue
+            if own == messages.LOCK and "\0\0" in key:
+                self._locks.note_written(key)
+            else:
+                missing[group], missing[key] = keys[group], mode
+        return missing
+
+    def _maybe_lock(self, run: StatementRun, wanted: dict[messages.Patience, messages.Keys]) -> bool:
+        """Get the locks and ids of a run, and return whether it stays valid."""
+        held = self._locks.held
+        guessing = {
+            table: one for table, one in run.ids.items() if one.guessed and held.get(table.name) != messages.WRITE
+        }
+        for table, supply in guessing.items():
+            for number in supply.guessed:
+                wanted[_WAIT].pop(messages.row_key(table.name, number), None)
+        id_counts = {table.name: len(supply.guessed) for table, supply in guessing.items()}
+        answer = self._tx.lock_tables(wanted[_WAIT], id_counts) if self._may_move else None
+        if answer is not None:
+            self._kept |= {key: mode for key, mode in held.items() if "\0" not in key}
+            return self._stays_valid(run, answer) and not guessing and self._maybe_lock(run, wanted)
+        if guessing and run.plan.has_triggers:  # the other keys may contain these ids
+            return self._maybe_get_ids(run, {}) and self._maybe_lock(run, wanted)
+        for patience, keys in wanted.items():
+            missing = self._missing(keys)
+            *parts, last = in_parts(missing)
+            if not all(self._maybe_get(run, messages.LockRequest(keys=part, patience=patience)) for part in parts):
+                return False
+            if patience is _WAIT and guessing:
+                return self._maybe_get_ids(run, last)
+            is_unchecked = patience is _WAIT and not self._is_fresh and not run.is_decided_by_keys
+            if (last or is_unchecked) and not self._maybe_get(run, messages.LockRequest(keys=last, patience=patience)):
+                return False
+        return True
+
+    def _maybe_get_ids(self, run: StatementRun, keys: messages.Keys) -> bool:
+        """Get the ids that a run has guessed, and some keys. Return whether it stays valid."""
+        is_right = True
+        while guessing := {table: one for table, one in run.ids.items() if one.guessed}:
+            count_max = messages.KEY_COUNT_MAX // len(guessing)
+            request = messages.LockRequest(keys={table.name: messages.SHARE for table in guessing} | keys)
+            request.wanted_ids = {t.name: (min(len(one.guessed), count_max), one.lowest) for t, one in guessing.items()}
+            answer, keys = self._ask(run, request), {}
+            if not (answer.ids or answer.busy or self._may_move):
+                answer.ids = self._ids_on(self._tx.head_in(answer), run, request)
+                is_right = False
+            for table, supply in guessing.items():
+                ids = answer.ids.get(table.name, [])
+                is_right &= ids == supply.guessed[: len(ids)]
+                supply.granted += ids
+                del supply.guessed[: len(ids)]
+                self._kept |= {messages.row_key(table.name, one): messages.WRITE for one in ids}
+                self._kept[table.name] = messages.SHARE
+                self._space.planner.likely_ids[table.name] = ids[-1] + 1 if ids else 0
+            if not self._stays_valid(run, answer) or not answer.ids:
+                return False
+        return is_right
+
+    def _ids_on(self, head: Head, run: StatementRun, request: messages.LockRequest) -> dict[str, list[int]]:
+        """Get ids for a snapshot that is older than the coordinator knows. The lowest ones depend on later commits."""
+        space, snapshot = self._space, self._space.head
+        run.undo()
+        self._check_schema(head)
+        try:
+            space.show(head)
+            lowest = {table.name: lowest_new_id(space.engine, table) for table in run.ids}
+        finally:
+            space.show(snapshot)
+        wanted = {name: (count, max(low, lowest[name])) for name, (count, low) in request.wanted_ids.items()}
+        return self._locks.ask(messages.LockRequest(snapshot=head.tag, wanted_ids=wanted)).ids
+
+    def _maybe_get(self, run: StatementRun, request: messages.LockRequest) -> bool:
+        return self._stays_valid(run, self._ask(run, request))
+
+    def _ask(self, run: StatementRun, request: messages.LockRequest) -> messages.LockAnswer:
+        request.snapshot = self._space.head.tag
+        if not self._is_fresh:
+            request.tables = () if run.is_decided_by_keys else run.plan.tables
+            request.patience = request.patience or messages.Patience.IF_VALID
+        answer = self._locks.ask(request)
+        is_outdated = answer.head is not None and self._may_move
+        if not answer.busy:
+            self._passed |= {key: mode for key, mode in request.keys.items() if mode == messages.PASS}
+        elif request.patience is messages.Patience.NOWAIT and not is_outdated:
+            raise lock_timeout(f"NOWAIT did not get {describe_wait(answer)}")
+        elif request.patience is _SKIP:
+            run.busy |= {key: mode for key, mode in answer.busy.items() if "\0" in key}
+            if tables := {key: messages.SHARE for key in answer.busy if "\0" not in key}:
+                self._locks.ask(messages.LockRequest(keys=tables))
+        self._is_fresh |= bool(request.tables) or is_outdated
+        return answer
+
+    def _stays_valid(self, run: StatementRun, answer: messages.LockAnswer) -> bool:
+        if answer.head is not None and self._may_move:
+            if answer.has_waited:  # as in PostgreSQL, a row stays locked even if it no longer matches
+                self._kept |= {key: 0 for row in answer.changed or () for key in (row, messages.group_of(row))}
+            run.undo()
+            self._space.move(self._tx.head_in(answer))
+            self._is_fresh, self._obstacles = True, None
+            return False
+        if answer.head is not None and not answer.busy:
+            self._check_rows(run, answer.changed or {})
+            self._doubts.append(answer)
+        return not answer.busy
+
+    # -- a snapshot that stays --------
+
+    def _check_schema(self, head: Head) -> None:
+        if head.schema != self._space.head.schema:
+            raise not_serializable("the schema has changed")
+
+    def _check_rows(self, run: StatementRun, changed: messages.Keys) -> None:
+        """Fail if another transaction has written a row that this run has found, even with the same values."""
+        engine, schema = self._space.engine, self._space.planner.schema
+        found = {key_of_row(schema.table(engine, one.table), one.old_rowid, one.old) for one in run.changes if one.old}
+        for key, mode in changed.items():
+            is_found = key in found or "\1\0" in key or (key in self._passed and run.error is None)
+            if mode == messages.WRITE and is_found:
+                table = messages.group_of(key).removesuffix("\1")
+                raise not_serializable(f"another transaction has changed a row of {table}")
+
+    def _check_on_current(self, run: StatementRun) -> None:
+        """Find out whether the run conflicts with later commits, which it cannot see. It stays in effect if not."""
+        space, snapshot, head = self._space, self._space.head, self._tx.head_in(self._doubts[-1])
+        for answer in self._doubts:
+            self._check_rows(run, answer.changed or {})
+        self._check_schema(head)
+        run.keep()
+        length = len(space.log)
+        try:
+            space.log += run.changes if run.error is None else ()
+            space.show(head)
+            if run.error is not None and not _is_repeated(run, _outcome(run)):
+                raise not_serializable("another transaction has changed the rows for which the statement failed")
+            is_checked = run.error is None and space.has_foreign_keys and not space.defers_all
+            if is_checked and broken_reference(space.engine, space.planner.schema, run.changes, with_deferred=False):
+                raise broken_foreign_key()
+            space.show(snapshot)
+        except BaseException as cause:
+            space.reset()
+            space.head = snapshot
+            is_read = self._tx.read_tables and not set(self._tx.read_tables).isdisjoint(run.plan.tables)
+            if isinstance(cause, apsw.ConstraintError) and (run.plan.is_lenient or is_read):
+                raise not_serializable(f"another transaction has written the same key ({cause})") from None
+            raise
+        finally:
+            del space.log[length:]
+
+
+def _outcome(run: StatementRun) -> object:
+    return (run.changes, run.rows) if run.error is None else str(run.error)
+
+
+def _is_repeated(run: StatementRun, outcome: object) -> bool:
+    try:
+        run.start()
+    except LookupError:  # see `ReadLog.recorded`
+        return False
+    finally:
+        run.undo()
+    return _outcome(run) == outcome

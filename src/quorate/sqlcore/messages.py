@@ -1,0 +1,179 @@
+"""What a client and the coordinator of a database say to each other. They need cluster format 4.
+
+A lock has a key. The key of a row, a unique value or a referenced value begins with its *group* and a zero. The group
+is a key too: every transaction shares it while it has a key of that group, so one lock on it replaces all of them.
+"""
+
+from enum import IntEnum
+from typing import Final, TypeAlias
+
+import msgspec
+
+# The modes of locks. PASS only waits for a writer, and is not kept. LOCK and WRITE exclude all other holders.
+PASS: Final = 1
+SHARE: Final = 2
+LOCK: Final = 3
+WRITE: Final = 4
+
+DATABASE: Final = "\2database"
+"""Shared by every transaction that has a lock. Among the tables that were read, it stands for all of them."""
+COMMIT: Final = "\2commit"
+"""Shared by the commits that the node makes. A client that writes the pages itself has it alone."""
+
+# The most that one request may ask of a node, which serves nothing else meanwhile.
+KEY_COUNT_MAX: Final = 4_000
+ROW_COUNT_MAX: Final = 500
+ROWS_BYTES_MAX: Final = 256 << 10
+HELD_COUNT_MAX: Final = 200_000
+WAIT_MS_MAX: Final = 500
+ID_MAX: Final = 1 << 62
+"""Above this, SQLite chooses the ids of a table itself."""
+
+Keys: TypeAlias = dict[str, int]
+"""Keys with their modes, in the order in which they are taken."""
+
+
+def row_key(table: str, identity: object) -> str:
+    """Return the key of a row."""
+    return f"{table}\0\0{identity}"
+
+
+def group_of(key: str) -> str:
+    """Return the group of a key, or the key itself."""
+    return key.partition("\0")[0]
+
+
+class Patience(IntEnum):
+    """What a request does about locks that others have. Unless it waits, it gets all of its keys or none."""
+
+    WAIT = 0
+    # Wait only if the snapshot is valid. Otherwise the statement may not need these rows at all.
+    IF_VALID = 1
+    NOWAIT = 2
+    # Like NOWAIT, and the answer has the other locked keys of the same groups too.
+    SKIP = 3
+
+
+class Verdict(IntEnum):
+    """The outcome of a request."""
+
+    GRANTED = 0
+    NOT_GRANTED = 1
+    # The request keeps its place in the queue, and is to be sent again.
+    WAITING = 2
+    DEADLOCK = 3
+    # The coordinator does not have the locks of this transaction, and no earlier request of it can still commit.
+    LOST = 4
+    COMMITTED = 5
+    # The node has not committed the rows. The client is to replay them, which also finds the error if there is one.
+    RETURNED = 6
+    # An operator has ended the transaction.
+    ENDED = 7
+
+
+class Origin(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Where a transaction runs."""
+
+    host: str
+    process: int
+    # The queue or workflow whose handler it belongs to.
+    work: str = ""
+
+
+class Written(msgspec.Struct, array_like=True, gc=False):
+    """What a transaction is about to commit."""
+
+    keys: Keys
+    # Table → the highest rowid that it has inserted.
+    last_ids: dict[str, int]
+    # The tag of the version that the client will write; or else the row log, and the schema that it is meant for.
+    tag: bytes = b""
+    rows: bytes = b""
+    schema: bytes = b""
+    checks_references: bool = True
+
+
+class LockRequest(msgspec.Struct, array_like=True, tag=1, gc=False):
+    """Asks for locks and new ids, and whether a snapshot is valid for them. With rows, it then commits."""
+
+    transaction: bytes = b""
+    # It rises with each new request. A repetition has the same number.
+    number: int = 0
+    # From the previous answer; 0 in a request that may begin the transaction at this coordinator.
+    registration: int = 0
+    # The tag of the version that the statement has read.
+    snapshot: bytes = b""
+    keys: Keys = {}
+    tables: tuple[str, ...] = ()
+    # Table → the number of ids, and the lowest one that the snapshot allows.
+    wanted_ids: dict[str, tuple[int, int]] = {}
+    patience: Patience = Patience.WAIT
+    wait_ms: int = WAIT_MS_MAX
+    # Without literals.
+    statement: str = ""
+    written: Written | None = None
+    origin: Origin | None = None
+    # Keys with the lower modes that they get first; 0 for none.
+    released: Keys = {}
+    # If it asks again for locks that were lost: the last sequence at which it is known to have had them.
+    held_at: int | None = None
+
+
+class LockAnswer(msgspec.Struct, array_like=True, gc=False):
+    """The answer to `LockRequest`."""
+
+    verdict: Verdict
+    registration: int = 0
+    # Of the current version.
+    sequence: int = 0
+    # Their keys are locked.
+    ids: dict[str, list[int]] = {}
+    # Set if the snapshot is not valid: the current head, some of the latest pages by name, and the keys and tables of
+    # the request that commits have used since. The last is None if the snapshot is older than the coordinator knows.
+    head: bytes | None = None
+    pages: dict[bytes, bytes] = {}
+    changed: Keys | None = {}
+    has_waited: bool = False
+    # The keys that others have, and a description of one of these transactions.
+    busy: Keys = {}
+    holder: str = ""
+
+
+class End(msgspec.Struct, array_like=True, tag=2, gc=False):
+    """Releases all locks of a transaction, unless it has made a request with a higher number."""
+
+    transaction: bytes
+    number: int
+
+
+class Report(msgspec.Struct, array_like=True, gc=False):
+    """An open transaction, as its client sees it."""
+
+    transaction: bytes
+    origin: Origin
+    statement: str
+    age_ms: int
+    # 0 while a statement runs.
+    idle_ms: int
+    has_turn: bool
+
+
+class Heartbeat(msgspec.Struct, array_like=True, tag=3, gc=False):
+    """Renews the leases of the open transactions of one client."""
+
+    reports: list[Report]
+
+
+class HeartbeatAnswer(msgspec.Struct, array_like=True, gc=False):
+    """Those of the reported transactions that have no locks here, that others wait for, and that an operator ended."""
+
+    unlocked: list[bytes]
+    blocking: list[bytes]
+    ended: list[bytes]
+
+
+Request: TypeAlias = LockRequest | End | Heartbeat
+encode: Final = msgspec.msgpack.encode
+REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
+LOCK_ANSWERS: Final = msgspec.msgpack.Decoder(LockAnswer)
+HEARTBEAT_ANSWERS: Final = msgspec.msgpack.Decoder(HeartbeatAnswer)

@@ -1,0 +1,178 @@
+"""What row logs need to know about the tables of one version of a schema."""
+
+from dataclasses import dataclass, field
+from itertools import groupby
+from typing import Any, Final, NamedTuple
+
+import apsw
+
+from quorate.sqlcore.tokens import Tokens, folded, quoted
+
+ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
+# FTS3, FTS4, FTS5 and R*Tree keep a virtual table in ordinary ones, whose names have these ends.
+_SHADOW_ENDS: Final = frozenset("config content data docsize idx node parent rowid segdir segments stat".split())  # noqa: SIM905
+_VIRTUAL, _STORED = 2, 3
+
+
+class SchemaEntry(NamedTuple):
+    """A row of `sqlite_schema`."""
+
+    kind: str
+    name: str
+    table: str
+    root_page: int
+    sql: str
+
+
+class ColumnFacts(NamedTuple):
+    """A column of a table."""
+
+    place: int
+    name: str
+    declared_type: str
+    collation: str
+    # Its position in the primary key, from 1; otherwise 0.
+    key_rank: int
+    # The column `hidden` of `PRAGMA table_xinfo`.
+    hidden: int
+
+    @property
+    def is_generated(self) -> bool:
+        """Whether SQLite computes its value."""
+        return self.hidden in (_VIRTUAL, _STORED)
+
+
+class ForeignKey(NamedTuple):
+    """A foreign key. Its columns are in the order that they have in the parent."""
+
+    child: str
+    child_columns: tuple[ColumnFacts, ...]
+    parent: str
+    parent_columns: tuple[ColumnFacts, ...]
+    is_deferred: bool
+
+
+@dataclass(eq=False, slots=True)
+class TableFacts:
+    """An ordinary table."""
+
+    name: str
+    columns: list[ColumnFacts]
+    # SQL for the values that identify a row: the rowid, or else the columns of `primary_key`.
+    identity: tuple[str, ...]
+    # Empty if the table has a rowid.
+    primary_key: list[ColumnFacts]
+    # The column that is the rowid.
+    alias: ColumnFacts | None
+    is_autoincrement: bool
+    # Whether its changes can be recorded and replayed.
+    is_loggable: bool
+    # The virtual table whose data it has, if any.
+    owner: str
+    has_triggers: bool
+    references: list[ForeignKey]
+    referrers: list[ForeignKey]
+    # The statements of replays.
+    statements: dict[object, str] = field(default_factory=dict)
+
+
+class Schema:
+    """Reads the facts when they are first needed. Any thread may ask, with an engine that shows this schema."""
+
+    def __init__(self, engine: apsw.Connection) -> None:
+        query = "SELECT type, name, tbl_name, rootpage, coalesce(sql, '') FROM main.sqlite_schema"
+        entries = [SchemaEntry(*row) for row in engine.execute(query)]
+        self.triggers = [entry for entry in entries if entry.kind == "trigger"]
+        # Tables, views and indexes, by their folded names.
+        self.entries = {folded(entry.name): entry for entry in entries if entry.kind != "trigger"}
+        self._tables: dict[str, TableFacts] = {}
+
+    def stored_table(self, name: str) -> str | None:
+        """Return the name of an ordinary table as the schema spells it; None for anything else."""
+        entry = self.entries.get(folded(name))
+        return entry.name if entry is not None and entry.kind == "table" and entry.root_page else None
+
+    def table(self, engine: apsw.Connection, name: str) -> TableFacts:
+        """Return an ordinary table. Raise an error of SQLite if there is none of that name."""
+        if (table := self._tables.get(name)) is None:
+            if self.stored_table(name) != name:
+                raise apsw.SQLError(f"no such table: {name}")
+            table = self._tables[name] = self._read_table(engine, name)
+        return table
+
+    def _read_table(self, engine: apsw.Connection, name: str) -> TableFacts:
+        columns = _columns(engine, name)
+        # For a table, this pragma has rows only if there is no rowid.
+        parts = [row for row in pragma_rows(engine, "index_xinfo", name) if row[5]]
+        primary_key = [columns[row[1]]._replace(collation=folded(row[4])) for row in parts]
+        has_key_index = any(row[3] == "pk" for row in pragma_rows(engine, "index_list", name))
+        alias = None if has_key_index else next((column for column in columns if column.key_rank), None)
+        free_names = [one for one in ROWID_NAMES if all(folded(column.name) != one for column in columns)]
+        identity = tuple(quoted(one.name) for one in ([alias] if alias else primary_key)) or tuple(free_names[:1])
+        stem, _, end = folded(name).rpartition("_")
+        owner = self.entries.get(stem) if end in _SHADOW_ENDS else None
+        # Quotes in a name are doubled in the text of a definition.
+        mention = folded(name) if name.isidentifier() else ""
+        children = [one.name for one in self.entries.values() if one.kind == "table" and mention in folded(one.sql)]
+        return TableFacts(
+            name,
+            columns,
+            identity,
+            primary_key,
+            alias,
+            is_autoincrement=alias is not None and engine.column_metadata("main", name, alias.name)[4],
+            is_loggable=bool(identity)
+            and name.isprintable()
+            and not name.startswith("sqlite_")
+            and all(column.hidden != _VIRTUAL for column in columns),
+            owner=owner.name if owner is not None and owner.kind == "table" and not owner.root_page else "",
+            has_triggers=any(folded(trigger.table) == folded(name) for trigger in self.triggers),
+            references=self._foreign_keys(engine, name),
+            referrers=[key for child in children for key in self._foreign_keys(engine, child, name)],
+        )
+
+    def _foreign_keys(self, engine: apsw.Connection, child: str, only_parent: str = "") -> list[ForeignKey]:
+        """Leave out those that name a missing table or column. SQLite refuses the statements that they concern."""
+        found = []
+        for number, group in groupby(pragma_rows(engine, "foreign_key_list", child), key=lambda row: row[0]):
+            rows = list(group)
+            parent = self.stored_table(rows[0][2])
+            if parent is None or only_parent not in ("", parent):
+                continue
+            own, others = _columns(engine, child), _columns(engine, parent)
+            pairs = sorted(
+                (other, column)
+                for _, rank, _, source, target, *_ in rows
+                for column in own
+                if folded(column.name) == folded(source)
+                for other in others
+                if (other.key_rank == rank + 1 if target is None else folded(other.name) == folded(target))
+            )
+            if len(pairs) == len(rows):
+                targets, sources = zip(*pairs, strict=True)
+                is_deferred = _deferred_flags(self.entries[folded(child)].sql)[-1 - number]
+                found.append(ForeignKey(child, sources, parent, targets, is_deferred))
+        return found
+
+
+def pragma_rows(engine: apsw.Connection, pragma: str, name: str) -> list[Any]:
+    """Return what a pragma says about a table or an index."""
+    return engine.execute(f"PRAGMA main.{pragma}({quoted(name)})", can_cache=False).fetchall()
+
+
+def _columns(engine: apsw.Connection, table: str) -> list[ColumnFacts]:
+    return [
+        ColumnFacts(place, name, folded(declared), folded(engine.column_metadata("main", table, name)[1]), rank, hidden)
+        for place, name, declared, _, _, rank, hidden in pragma_rows(engine, "table_xinfo", table)
+    ]
+
+
+def _deferred_flags(definition: str) -> list[bool]:
+    """Return for each foreign key of a table whether it is deferred, which no pragma tells."""
+    tokens, flags = Tokens(definition), []
+    for place, word in enumerate(tokens.words):
+        if word == "references":
+            flags.append(False)
+        elif word == "deferrable" and flags:
+            flags[-1] = tokens[place - 1] != "not" and tokens.has(place + 1, "initially deferred")
+    return flags

@@ -1,0 +1,93 @@
+"""Splits SQL into tokens, to find and edit a few clauses. Whether the text is valid is left to SQLite."""
+
+import re
+from collections.abc import Container, Iterator
+from typing import Final
+
+_TOKEN: Final = re.compile(
+    r"""(?:\s++|--[^\n]*+|/\*.*?(?:\*/|\Z))*+
+    ([xX]?'(?:[^']++|'')*+'?|"(?:[^"]++|"")*+"?|`(?:[^`]++|``)*+`?|\[[^\]]*+\]?
+    |\.?\d[\w.]*+(?:(?<=[eE])[+-]\d++)?|[?:@]?[\w$\x80-\U0010ffff]++|.|\Z)""",
+    re.DOTALL | re.VERBOSE | re.ASCII,
+)
+_LITERAL: Final = re.compile(r"[xX]?'|\.?\d")
+_LOWER: Final = str.maketrans("ABCDEFGHIJKLMNOPQRSTUVWXYZ", "abcdefghijklmnopqrstuvwxyz")
+
+
+def folded(name: str) -> str:
+    """Return a name in lower case. SQLite knows the case of ASCII letters only."""
+    return name.lower() if name.isascii() else name.translate(_LOWER)
+
+
+def quoted(name: str) -> str:
+    """Return a name as SQL."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+def without_literals(sql: str, length_max: int = 300) -> str:
+    """Return the start of a statement, with a question mark for each value and without comments."""
+    parts, length = [], 0
+    for found in _TOKEN.finditer(sql):
+        parts.append(" " * (found.start() < found.start(1)) + ("?" if _LITERAL.match(found[1]) else found[1]))
+        if (length := length + len(parts[-1])) > length_max:
+            return "".join(parts).strip()[:length_max] + "…"
+    return "".join(parts).strip()
+
+
+class Tokens:
+    """The tokens of one statement, by their place. A place after the last one has the empty word."""
+
+    def __init__(self, sql: str) -> None:
+        found = [one for one in _TOKEN.finditer(sql) if one[1]]
+        if found and found[-1][1] == ";":
+            found.pop()
+        # In lower case, and still with their quotes, so that a name never looks like a keyword.
+        self.words = [folded(one[1]) for one in found]
+        # Each token with the space before it. A caller may edit these.
+        self.texts = [one[0] for one in found]
+        # The place of each opening parenthesis → that of its closing one.
+        self.closing: dict[int, int] = {}
+        opened = []
+        for place, word in enumerate(self.words):
+            if word == "(":
+                opened.append(place)
+                self.closing[place] = len(found)
+            elif word == ")" and opened:
+                self.closing[opened.pop()] = place
+
+    def __len__(self) -> int:
+        return len(self.words)
+
+    def __getitem__(self, place: int) -> str:
+        return self.words[place] if 0 <= place < len(self.words) else ""
+
+    def name(self, place: int) -> str:
+        """Return a word without its quotes."""
+        word = self[place]
+        return word[1:-1].replace(word[-1] * 2, word[-1]) if word.startswith(('"', "'", "`", "[")) else word
+
+    def has(self, place: int, phrase: str) -> bool:
+        """Return whether some words begin at a place."""
+        words = phrase.split()
+        return self.words[place : place + len(words)] == words
+
+    def text(self, start: int = 0, end: int | None = None) -> str:
+        """Return a part of the statement, with its edits."""
+        return "".join(self.texts[start:end])
+
+    def level(self, start: int = 0, end: int | None = None) -> Iterator[int]:
+        """Yield the places in a span that are not inside its parentheses."""
+        while start < (len(self.words) if end is None else end):
+            yield start
+            start = self.closing.get(start, start) + 1
+
+    def find(self, words: Container[str], start: int = 0, end: int | None = None) -> int:
+        """Return the first place of `level` that has one of some words, or else the end."""
+        found = (place for place in self.level(start, end) if self[place] in words)
+        return next(found, len(self.words) if end is None else end)
+
+    def items(self, opening: int) -> list[tuple[int, int]]:
+        """Return the spans between the commas of a list in parentheses."""
+        end = self.closing[opening]
+        commas = [place for place in self.level(opening + 1, end) if self[place] == ","]
+        return [(before + 1, after) for before, after in zip([opening, *commas], [*commas, end], strict=True)]

@@ -1,0 +1,334 @@
+"""Connections with an isolation level, on an embedded store. tests/contract compares them with PostgreSQL."""
+
+import contextlib
+import gc
+import itertools
+import sqlite3
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import quorate.sql
+import quorate.sync
+from quorate.sql import Deadlock, LockTimeout, SerializationFailure, StatementTimeout
+from quorate.sql.concurrent import lines, presence, workspace
+
+SCHEMA = """
+CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, name TEXT UNIQUE COLLATE NOCASE);
+CREATE TABLE child (id INTEGER PRIMARY KEY, t INT REFERENCES t);
+CREATE TABLE late (id INTEGER PRIMARY KEY, t INT REFERENCES t (id) DEFERRABLE INITIALLY DEFERRED);
+INSERT INTO t VALUES (1, 10, 'a'), (2, 20, 'b'), (3, 30, 'c')
+"""
+NAMES = (f"app{number}" for number in itertools.count())
+
+
+@pytest.fixture(scope="module")
+def db():
+    with quorate.sync.open(":memory:") as opened:
+        yield opened
+
+
+class Site:
+    def __init__(self, db, pool):
+        self.db, self.pool, self.name, self.opened = db, pool, next(NAMES), []
+        self.plain = self.open(isolation_level=None)
+        self.plain.executescript(SCHEMA)
+
+    def open(self, isolation="read committed", **options):
+        options = {"timeout": 20, "check_same_thread": False} | options
+        self.opened.append(quorate.sql.open(self.db, self.name, isolation=isolation, **options))
+        return self.opened[-1]
+
+    def begin(self, *args, **options):
+        (sql := self.open(*args, **options)).execute("BEGIN")
+        return sql
+
+    def column(self, query):
+        return [row[0] for row in self.plain.execute(query)]
+
+    @property
+    def coordinator(self):
+        return self.db._inner.executor.node.sql.coordinators[b"quorate:sql:{%b}:turn:" % self.name.encode()]
+
+    def waiting(self, sql, text):
+        """Start a statement, and return its future once it waits."""
+        future = self.pool.submit(sql.execute, text)
+        while not (self.coordinator.locks.queues or self.coordinator.turn.is_wanted):
+            assert not future.done(), f"it has not waited: {future.exception()}"
+            time.sleep(0.002)
+        return future
+
+
+@pytest.fixture
+def site(db):
+    with ThreadPoolExecutor(2) as pool:
+        yield (own := Site(db, pool))
+        for sql in own.opened:
+            sql.rollback()
+        assert own.column("PRAGMA integrity_check") == ["ok"]
+        assert not own.column("PRAGMA foreign_key_check")
+        for sql in own.opened:
+            sql.close()
+
+
+@pytest.fixture
+def requests(monkeypatch):
+    made, call = [], lines.Line.call
+    monkeypatch.setattr(lines.Line, "call", lambda *args: made.append(1) or call(*args))
+    return made
+
+
+def test_writers_of_different_rows_see_only_what_is_committed(site):
+    one, two = site.begin(), site.begin()
+    one.execute("UPDATE t SET n = n + 1 WHERE id = 1")
+    two.execute("UPDATE t SET n = n + 2 WHERE n = 20")
+    assert one.execute("SELECT sum(n) FROM t").fetchone() == (61,)
+    two.commit()
+    assert one.execute("SELECT sum(n) FROM t").fetchone() == (63,)
+    one.commit()
+    assert (site.column("SELECT n FROM t"), one.total_changes) == ([11, 22, 30], 1)
+
+
+@pytest.mark.parametrize("level", ["read committed", "repeatable read", "serializable"])
+def test_a_writer_of_the_same_row_waits(site, level):
+    one, two = site.begin(), site.begin(level)
+    one.execute("UPDATE t SET n = n + 1 WHERE id = 1")
+    second = site.waiting(two, "UPDATE t SET n = n + 1 WHERE id = 1 RETURNING n")
+    one.commit()
+    if level == "read committed":
+        assert second.result().fetchall() == [(12,)]
+    else:
+        assert isinstance(second.exception(), SerializationFailure)
+        with pytest.raises(SerializationFailure, match="failed earlier"):
+            two.commit()
+
+
+def test_a_deadlock_fails_one_side_and_frees_the_other(site):
+    one, two = site.begin(), site.begin()
+    one.execute("UPDATE t SET n = 1 WHERE id = 1")
+    two.execute("UPDATE t SET n = 2 WHERE id = 2")
+    first = site.waiting(one, "UPDATE t SET n = 1 WHERE id = 2")
+    with pytest.raises(Deadlock):
+        two.execute("UPDATE t SET n = 2 WHERE id = 1")
+    assert first.result().rowcount == 1
+    one.commit()
+    assert site.column("SELECT n FROM t") == [1, 1, 30]
+
+
+@pytest.mark.parametrize("level", ["read committed", "repeatable read"])
+@pytest.mark.parametrize("key", ["id INTEGER PRIMARY KEY AUTOINCREMENT", "id INTEGER PRIMARY KEY", "id"])
+@pytest.mark.parametrize(
+    "rows", ["(x) VALUES (1)", "VALUES (NULL, 1)", "DEFAULT VALUES", "(x) SELECT n FROM t LIMIT 1"]
+)
+def test_open_inserts_get_different_ids(site, level, key, rows):
+    site.plain.executescript(f"""CREATE TABLE u ({key}, x); CREATE TABLE audit ({key}, u);
+        CREATE TRIGGER noted AFTER INSERT ON u BEGIN INSERT INTO audit (u) VALUES (new.rowid); END""")
+    writers = [site.begin(level, timeout=0) for _ in range(3)]
+    cursors = [sql.execute(f"INSERT INTO u {rows} RETURNING rowid") for sql in writers]
+    assert [(one.fetchone()[0], one.lastrowid) for one in cursors] == [(1, 1), (2, 2), (3, 3)]
+    for sql in reversed(writers):
+        sql.commit()
+    assert site.column("SELECT u FROM audit") == site.column("SELECT rowid FROM u") == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("INSERT INTO t (name) VALUES ('x')", "INSERT INTO t (name) VALUES ('X')"),
+        ("DELETE FROM t WHERE id = 1", "INSERT INTO child (t) VALUES ('1')"),
+        ("INSERT INTO child (t) VALUES (1)", "DELETE FROM t WHERE id = 1"),
+        ("UPDATE t SET n = 5 WHERE id = 1", "INSERT INTO t (name) VALUES ('a')"),
+    ],
+)
+def test_a_constraint_waits_for_the_open_transaction(site, first, second):
+    one, two = site.begin(), site.begin()
+    one.execute(first)
+    later = site.waiting(two, second)
+    one.commit()
+    assert isinstance(later.exception(), sqlite3.IntegrityError)
+
+
+def test_a_deferred_foreign_key_is_locked_and_checked_at_the_commit(site):
+    one = site.begin()
+    one.execute("INSERT INTO late (t) VALUES (1)")
+    site.plain.execute("DELETE FROM t WHERE id = 1")
+    with pytest.raises(sqlite3.IntegrityError):
+        one.commit()
+    assert not one.in_transaction
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT id FROM t ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED",
+        'SELECT "a".id FROM t AS "a" JOIN t b ON b.id = 3 WHERE a.n < 0 OR 1 ORDER BY 1 LIMIT 1 FOR UPDATE OF a SKIP LOCKED;',
+        "SELECT x.id FROM (SELECT * FROM t LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED) x",
+        "UPDATE t SET n = 0 WHERE id = (SELECT id FROM t ORDER BY id FOR UPDATE SKIP LOCKED LIMIT 1) RETURNING id",
+        "WITH x AS (SELECT id FROM t ORDER BY n LIMIT 1 FOR UPDATE SKIP LOCKED) DELETE FROM t WHERE id IN x RETURNING id",
+    ],
+)
+def test_skip_locked_gives_each_transaction_another_row(site, query):
+    assert [site.begin(timeout=0).execute(query).fetchall() for _ in range(4)] == [[(1,)], [(2,)], [(3,)], []]
+
+
+def test_a_timeout_names_the_holder_without_its_values(site):
+    site.begin().execute("UPDATE t SET name = 'secret' WHERE id = 1")
+    for text in ("SELECT * FROM t FOR SHARE NOWAIT", "DELETE FROM t"):
+        with pytest.raises(LockTimeout, match=r"a row of t, .* process \d+ .*UPDATE t SET name = \? WHERE id = \?"):
+            site.begin(timeout=0.02).execute(text)
+    assert site.plain.execute("DELETE FROM t WHERE id = 2").rowcount == 1
+
+
+def test_a_rollback_to_a_savepoint_frees_its_rows(site):
+    one = site.begin()
+    for text in ("UPDATE t SET n = 1 WHERE id = 1", "SAVEPOINT s", "UPDATE t SET n = 2 WHERE id = 2"):
+        one.execute(text)
+    site.plain.execute("UPDATE t SET n = 3 WHERE id = 3")
+    assert one.execute("SELECT sum(n) FROM t").fetchone() == (6,)
+    one.execute("ROLLBACK TO s")
+    site.plain.execute("UPDATE t SET n = n + 1 WHERE id = 2")
+    one.commit()
+    assert site.column("SELECT n FROM t") == [1, 21, 3]
+
+
+@pytest.mark.parametrize(("other", "commits"), [(2, False), (3, True)])
+def test_a_serializable_transaction_fails_only_if_a_result_has_changed(site, other, commits):
+    one = site.begin("serializable")
+    one.execute("UPDATE t SET n = 0 WHERE n = 10")
+    assert one.execute("SELECT sum(n) FROM t WHERE id < 3").fetchone() == (20,)
+    site.plain.execute("UPDATE t SET n = 0 WHERE id = ?", [other])
+    with contextlib.nullcontext() if commits else pytest.raises(SerializationFailure):
+        one.commit()
+    assert site.column("SELECT n FROM t WHERE id = 1") == [0 if commits else 10]
+
+
+def test_a_change_of_the_schema_waits_for_writers_and_keeps_its_own_rows(site):
+    one, two = site.begin(), site.begin()
+    one.execute("UPDATE t SET n = 1 WHERE id = 1")
+    two.execute("UPDATE t SET n = 2 WHERE id = 2")
+    change = site.waiting(two, "ALTER TABLE t ADD extra DEFAULT 7")
+    one.commit()
+    change.result()
+    later = site.waiting(one, "UPDATE t SET n = 3 WHERE id = 3")
+    assert site.column("SELECT n FROM t") == [1, 20, 30]
+    two.commit()
+    later.result()
+    one.commit()
+    assert site.column("SELECT n + extra FROM t") == [8, 9, 10]
+
+
+def test_a_connection_without_a_level_waits_for_row_locks_but_does_not_stop_others(site):
+    one, old = site.begin(), site.open(None)
+    one.execute("UPDATE t SET n = n + 1 WHERE id = 1")
+    turn = site.waiting(old, "UPDATE t SET n = n * 2")
+    site.plain.execute("UPDATE t SET n = n + 1 WHERE id = 2")
+    one.commit()
+    turn.result()
+    old.commit()
+    assert site.column("SELECT n FROM t") == [22, 42, 60]
+
+
+def test_an_open_cursor_keeps_its_rows_and_makes_no_query_stale(site):
+    site.plain.executemany("INSERT INTO t (n) VALUES (?)", [(1,)] * 500)
+    rows = (sql := site.open()).execute("SELECT n FROM t")
+    site.plain.execute("DELETE FROM t")
+    assert (sql.execute("SELECT count(*) FROM t").fetchone(), len(rows.fetchall())) == ((0,), 503)
+
+
+def test_the_usual_transaction_needs_three_requests(site, requests):
+    sql = site.open()
+    sql.execute("SELECT * FROM t").fetchall()
+    site.plain.execute("UPDATE t SET n = 0 WHERE id = 3")
+    requests.clear()
+    with sql:
+        sql.execute("SELECT n FROM t WHERE id = ? FOR UPDATE", [1])
+        sql.execute("UPDATE t SET n = ? WHERE id = ?", [5, 1])
+        sql.execute("INSERT INTO child (t) VALUES (?)", [1])
+    assert len(requests) == 3
+
+
+@pytest.mark.parametrize("level", ["read committed", "serializable"])
+def test_a_large_transaction_needs_few_requests_and_commits_beside_others(site, requests, level):
+    one = site.begin(level)
+    requests.clear()
+    one.executemany("INSERT INTO child (t) VALUES (?)", [(1,)] * 12_000)
+    one.execute("UPDATE child SET t = 2")
+    assert len(requests) < 20
+    site.plain.execute("INSERT INTO late (t) VALUES (3)")
+    one.commit()
+    assert site.plain.execute("INSERT INTO child (t) VALUES (2)").lastrowid == 12_001
+    assert site.column("SELECT sum(t) FROM child") == [24_002]
+
+
+@pytest.mark.parametrize(
+    ("schema", "write"),
+    [
+        ("CREATE TABLE u (x, y AS (x))", "INSERT INTO u VALUES ('word')"),
+        ("CREATE TABLE u (x, y)", "INSERT INTO u VALUES ('word', CAST(x'ff' AS TEXT))"),
+        ("CREATE TABLE u (x, y)", "INSERT INTO u VALUES ('word', zeroblob(200000))"),
+        ("CREATE TABLE u (x); CREATE INDEX i ON u (own(x))", "INSERT INTO u VALUES ('word')"),
+        ("CREATE VIRTUAL TABLE u USING fts5 (x)", "INSERT INTO u VALUES ('word')"),
+        ("CREATE TABLE u (x PRIMARY KEY, y) WITHOUT ROWID", "INSERT INTO u VALUES ('word', 1)"),
+    ],
+)
+def test_unusual_tables_and_values_commit(site, monkeypatch, schema, write):
+    monkeypatch.setattr(workspace, "LOG_BYTES_MAX", 100_000)
+    one = site.open()
+    for sql in (one, site.plain):
+        sql.create_function("own", 1, len, deterministic=True)
+    one.executescript(schema)
+    one.execute("UPDATE t SET n = 1 WHERE id = 1")
+    site.plain.execute("UPDATE t SET n = 2 WHERE id = 2")
+    one.execute(write)
+    one.commit()
+    assert (site.column("SELECT x FROM u"), site.column("SELECT n FROM t")) == (["word"], [1, 2, 30])
+
+
+def test_rows_and_jobs_commit_together_beside_other_writers(site):
+    queue, one = site.db.queue(site.name), site.begin()
+    one.execute("UPDATE t SET n = 1 WHERE id = 1")
+    queue.put_in(one, "kept")
+    one.execute("SAVEPOINT s")
+    queue.put_in(one, "undone")
+    one.execute("ROLLBACK TO s")
+    with site.db.transaction() as tx:
+        quorate.sql.open(tx, site.name, isolation="read committed").execute("UPDATE t SET n = 2 WHERE id = 2")
+        queue.put_in(tx, "joined")
+        one.commit()
+    assert site.column("SELECT n FROM t") == [1, 2, 30]
+    assert [job.payload for job in queue.jobs("ready").jobs] == ["kept", "joined"]
+
+
+def test_a_statement_that_times_out_leaves_its_transaction_usable(site):
+    one = site.begin()
+    one.execute("UPDATE t SET n = 1 WHERE id = 1")
+    one._driver.clock.timeout_s = 0.05
+    endless = "WITH RECURSIVE r(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM r)"
+    for text in ("SELECT max(i) FROM r", "SELECT i FROM r", "UPDATE t SET n = (SELECT max(i) FROM r)"):
+        with pytest.raises(StatementTimeout):
+            one.execute(f"{endless} {text}").fetchall()
+    one.commit()
+    assert site.column("SELECT n FROM t") == [1, 20, 30]
+
+
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN IMMEDIATE"])
+@pytest.mark.parametrize("idle_timeout", [None, 0.3])
+def test_an_idle_transaction_loses_its_locks(site, monkeypatch, begin, idle_timeout):
+    monkeypatch.setattr(presence, "BLOCKING_IDLE_S", 0.3)
+    (one := site.open(idle_timeout=idle_timeout)).execute(begin)
+    one.execute("UPDATE t SET n = 1")
+    site.plain.execute("UPDATE t SET n = 2 WHERE id = 2")
+    with pytest.raises(sqlite3.OperationalError, match="idle_timeout"):
+        one.commit()
+    assert site.column("SELECT n FROM t") == [10, 2, 30]
+
+
+def test_a_dropped_connection_frees_its_rows_without_a_garbage_collection(site):
+    gc.disable()
+    try:
+        site.begin().execute("DELETE FROM t")
+        site.opened.pop()
+        assert site.open(timeout=2).execute("DELETE FROM t").rowcount == 3
+    finally:
+        gc.enable()
