@@ -39,9 +39,12 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.process import run_local_cluster, run_node, serve_real
     from quorate.api.provisioning import rewrite_for_restore, write_cluster, write_next_node
     from quorate.api.range_backup import restore_backup, save_backup
+    from quorate.api.url_options import CONNECTION_OPTIONS, ISOLATION_LEVELS, connection_options, parse_isolation
     from quorate.api.urls import Location, parse_url, shared_client
 
 __all__ = [
+    "CONNECTION_OPTIONS",
+    "ISOLATION_LEVELS",
     "App",
     "AppQueue",
     "AppStream",
@@ -67,6 +70,7 @@ __all__ = [
     "WorkerOptions",
     "connect",
     "connect_sync",
+    "connection_options",
     "create_backup",
     "create_backup_sync",
     "current_step",
@@ -84,6 +88,7 @@ __all__ = [
     "open_skipping_sync",
     "open_sync",
     "parse_config",
+    "parse_isolation",
     "parse_url",
     "read_keyspaces",
     "restore_backup",

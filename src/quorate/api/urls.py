@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote
 
 from quorate.api.blocking.database import SyncDatabase, connect_sync, open_sync
+from quorate.api.url_options import CONNECTION_OPTIONS
 from quorate.kernel.errors import UsageError
 
 _SCHEME: Final = "quorate://"
@@ -40,9 +41,12 @@ def parse_url(url: str) -> Location:
     place, _, query = url.removeprefix(_SCHEME).partition("?")
     authority, _, name = place.partition("/")
     login, _, addresses = authority.rpartition("@")
-    options: dict[str, Any] = dict(parse_qsl(query, keep_blank_values=True))
-    if unknown := sorted(options.keys() - _OPTIONS):
-        raise UsageError(f"the URL has the unknown option {unknown[0]!r}; known are: {', '.join(_OPTIONS)}")
+    pairs, known = parse_qsl(query, keep_blank_values=True), sorted([*_OPTIONS, *CONNECTION_OPTIONS, "node"])
+    if unknown := sorted(dict(pairs).keys() - known):
+        raise UsageError(f"the URL has the unknown option {unknown[0]!r}; known are: {', '.join(known)}")
+    options: dict[str, Any] = {word: text for word, text in pairs if word in _OPTIONS}
+    # SQLAlchemy accepts only one address before the path.
+    addresses = ",".join(filter(None, [addresses, *(text for word, text in pairs if word == "node")]))
     user, _, password = login.partition(":")
     options |= {word: unquote(text) for word, text in (("user", user), ("password", password)) if text}
     if "request_timeout" in options:

@@ -30,8 +30,10 @@ def is_in_ranges(db: api.SyncDatabase, name: str) -> bool:
 @contextmanager
 def opened(db: api.SyncDatabase | None, name: str, keyspace: str | None, access: Access) -> Iterator[sql.Database]:
     """Open a database by its name, or without a client by its URL. Errors of SQLite become those of the command."""
+    options: dict[str, Any] = {"isolation_level": None}
     with ExitStack() as stack:
         if db is None:
+            options |= api.connection_options(name)
             location = sql.parse_url(name)
             login: dict[str, Any] = access.login | location.options
             db = stack.enter_context(
@@ -40,7 +42,7 @@ def opened(db: api.SyncDatabase | None, name: str, keyspace: str | None, access:
             name, keyspace = location.name, keyspace or location.keyspace
         source = db.ranges(keyspace) if keyspace and keyspace != "default" else db
         try:
-            yield stack.enter_context(closing(sql.open(source, name, isolation_level=None)))
+            yield stack.enter_context(closing(sql.open(source, name, **options)))
         except sqlite3.Error as cause:
             raise sql.reported(cause) from cause
 

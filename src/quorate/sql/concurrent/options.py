@@ -3,10 +3,11 @@
 import math
 from dataclasses import dataclass
 
+from quorate.api import ISOLATION_LEVELS
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import UsageError
 
-READ_COMMITTED, REPEATABLE_READ, SERIALIZABLE = LEVELS = ("read committed", "repeatable read", "serializable")
+READ_COMMITTED, REPEATABLE_READ, SERIALIZABLE = LEVELS = ISOLATION_LEVELS
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,14 +19,6 @@ class DriverOptions:
     idle_timeout_s: float | None = None
     # Whether a transaction of the store commits the rows.
     is_joined: bool = False
-
-
-def checked_level(level: object) -> str:
-    """Return one of LEVELS. As in PostgreSQL, read uncommitted means read committed. Raise UsageError."""
-    name = str(level).lower().replace("_", " ").replace("uncommitted", "committed")
-    if name not in LEVELS:
-        raise UsageError(f"isolation must be one of {', '.join(map(repr, LEVELS))}, got {level!r}")
-    return name
 
 
 def checked_timeout(span: TimeSpan | None, name: str) -> float | None:

@@ -11,11 +11,11 @@ import apsw
 
 from quorate.api import (
     App,
+    parse_isolation,
 )
 from quorate.kernel.errors import Conflict, QuorateError
 from quorate.sql import dbapi
 from quorate.sql.concurrent.driver import Driver
-from quorate.sql.concurrent.options import checked_level
 from quorate.sql.concurrent.workspace import PinnedSession
 from quorate.sql.databases.errors import new_encoding, to_sqlite
 from quorate.sql.databases.file import DatabaseFile
@@ -65,7 +65,7 @@ class Database(dbapi.Connection):
     def isolation(self, level: str) -> None:
         if self._driver is None:
             raise sqlite3.ProgrammingError("this connection has no isolation level; pass `isolation` when you open it")
-        self._driver.set_level(checked_level(level))
+        self._driver.set_level(parse_isolation(level))
 
     @property
     def in_transaction(self) -> bool:

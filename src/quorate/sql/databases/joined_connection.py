@@ -9,11 +9,12 @@ from typing import Any, Final
 
 import apsw
 
+from quorate.api import parse_isolation
 from quorate.kernel.errors import QuorateError
 from quorate.sql import dbapi
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, without_clauses
-from quorate.sql.concurrent.options import LEVELS, checked_level
+from quorate.sql.concurrent.options import LEVELS
 from quorate.sql.databases.connection import Database
 from quorate.sql.databases.errors import to_sqlite
 from quorate.sql.databases.outbox import Outbox
@@ -92,7 +93,7 @@ class JoinedDatabase(Database):
 
     @isolation.setter
     def isolation(self, level: str) -> None:
-        level = checked_level(level)
+        level = parse_isolation(level)
         if self._driver is not None:
             self._driver.set_level(max(level, self._driver.level, key=LEVELS.index))
         self._level = level

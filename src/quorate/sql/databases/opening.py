@@ -1,8 +1,9 @@
 """Opens, lists and drops databases."""
 
+import functools
 import math
 from collections.abc import Callable, Coroutine
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, ParamSpec, TypeAlias, TypeVar
 
 from quorate import client
 from quorate.api import (
@@ -11,13 +12,15 @@ from quorate.api import (
     SyncRangeKeyspace,
     SyncRangeTransaction,
     SyncTransaction,
+    connection_options,
+    parse_isolation,
     parse_url,
     shared_client,
 )
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, UsageError
 from quorate.sql import dbapi
-from quorate.sql.concurrent.options import DriverOptions, checked_level, checked_timeout
+from quorate.sql.concurrent.options import DriverOptions, checked_timeout
 from quorate.sql.concurrent.participant import RowParticipant
 from quorate.sql.concurrent.workspace import PinnedSession
 from quorate.sql.databases.connection import Database
@@ -28,6 +31,7 @@ from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store, cache_of, list_names, store_of
 
 T = TypeVar("T")
+P = ParamSpec("P")
 Source: TypeAlias = App | SyncDatabase | SyncRangeKeyspace | SyncTransaction | SyncRangeTransaction | str
 
 
@@ -68,6 +72,19 @@ def _place_of(source: Source, name: str | None) -> _Place:
     )
 
 
+def _with_options_of_url(function: Callable[P, Database]) -> Callable[P, Database]:
+    """Take the keywords that the caller has left out from the source, if that is a URL."""
+
+    @functools.wraps(function)
+    def call(*args: P.args, **options: P.kwargs) -> Database:
+        if isinstance(source := args[0] if args else options.get("source"), str):
+            options.update(connection_options(source) | options)
+        return function(*args, **options)
+
+    return call
+
+
+@_with_options_of_url
 def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     source: Source,
     name: str | None = None,
@@ -89,7 +106,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
 
     Args:
         source: A client, an app, a keyspace in ranges, a URL, or a transaction that commits the rows, such as `job.tx`
-            or `job.tx_in(keyspace)`.
+            or `job.tx_in(keyspace)`. A URL can also set the keywords.
         name: The name of the database; by default the one in the URL.
         isolation: "read committed", "repeatable read" or "serializable", with row locks as in PostgreSQL. Without
             it, a writer has the whole database.
@@ -111,7 +128,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     if isolation is not None:
         idle_s = checked_timeout(0 if is_handler and idle_timeout is None else idle_timeout, "idle_timeout")
         statement_s = checked_timeout(statement_timeout, "statement_timeout")
-        driven = DriverOptions(checked_level(isolation), statement_s, idle_s, place.tx is not None)
+        driven = DriverOptions(parse_isolation(isolation), statement_s, idle_s, place.tx is not None)
     elif statement_timeout is not None or idle_timeout is not None:
         raise UsageError(
             'statement_timeout and idle_timeout need an isolation level, such as isolation="read committed"'
