@@ -5,6 +5,7 @@ import sys
 
 import pytest
 from sqlalchemy import event
+from sqlalchemy.dialects import registry
 
 from quorate.sql.alchemy import Dialect
 
@@ -24,4 +25,7 @@ def load_provisioning(_dialect):
 
 
 Dialect.load_provisioning = classmethod(load_provisioning)
-sys.exit(pytest.main(sys.argv[1:]))
+if sys.argv[1] == "rows":  # the suite chooses its set-up and its tests by the "sqlite" in the URL
+    registry.register("sqlite.quorate", "quorate.sql.alchemy.concurrent", "ConcurrentDialect")
+    registry.register("sqlite.quorate_async", "quorate.sql.alchemy.concurrent", "AsyncConcurrentDialect")
+sys.exit(pytest.main(sys.argv[2:]))

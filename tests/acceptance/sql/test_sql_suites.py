@@ -36,11 +36,12 @@ def test_only_known_tests_of_cpython_fail(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("driver", ["quorate", "quorate_async"])
-def test_only_known_tests_of_sqlalchemy_fail(driver: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("locks", ["rows", "database"])
+def test_only_known_tests_of_sqlalchemy_fail(driver: str, locks: str, tmp_path: Path) -> None:
     assert SDIST[0] == f"sqlalchemy=={version('sqlalchemy')}", "take the hash of the sdist from requirements.lock"
     suite, report = from_index(*SDIST, sdist=True, is_isolated=True), tmp_path / "report.xml"
     # With -s, the suite uses the installed package.
-    command = [sys.executable, "-s", HERE / "alchemy_suite.py", suite / "test/dialect/test_suite.py", "-qq"]
+    command = [sys.executable, "-s", HERE / "alchemy_suite.py", locks, suite / "test/dialect/test_suite.py", "-qq"]
     command += [
         f"--dburi=sqlite+{driver}:///suite?directory=:memory:",
         f"--junitxml={report}",

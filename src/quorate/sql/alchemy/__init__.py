@@ -1,4 +1,4 @@
-"""SQLAlchemy on a database: `create_engine("sqlite+quorate://host:port/app")`, and `create_async_engine` likewise."""
+"""SQLAlchemy on a database: `create_engine("quorate://host:port/app")`, and `create_async_engine` likewise."""
 
 from quorate.sql.alchemy.asynchronous import AsyncDialect
 from quorate.sql.alchemy.dialect import Dialect

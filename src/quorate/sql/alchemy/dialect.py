@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import closing, suppress
-from typing import Any
+from typing import Any, cast
 from weakref import WeakKeyDictionary
 
 import apsw
@@ -26,7 +26,7 @@ class Dialect(SQLiteDialect_pysqlite):
 
     driver = "quorate"
     supports_statement_cache = True
-    statement_compiler = _Compiler
+    statement_compiler: type[SQLiteCompiler] = _Compiler
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
@@ -61,7 +61,8 @@ class Dialect(SQLiteDialect_pysqlite):
 
         @event.listens_for(engine, "connect", insert=True)
         def mark(connection: Any, *_: object) -> None:
-            dialect._database_of(connection)._is_pooled = True
+            dialect._check_kind(database := dialect._database_of(connection))
+            database._is_pooled = True
 
         @event.listens_for(engine, "checkout")
         def check(connection: Any, *_: object) -> None:
@@ -73,8 +74,14 @@ class Dialect(SQLiteDialect_pysqlite):
         return util.parse_version_string(apsw.apsw_version())
 
     def create_connect_args(self, url: URL) -> Any:
-        """Return the arguments of `connect`."""
-        return [], arguments_of(url)
+        """Return the arguments of `connect`. `isolation_level` in the URL is the default of that of `create_engine`."""
+        if self._on_connect_isolation_level is None and (levels := url.normalized_query.get("isolation_level")):
+            self._on_connect_isolation_level = cast("Any", levels[-1].upper().replace("_", " ").replace("-", " "))
+        return [], arguments_of(url.difference_update_query(["isolation_level"]))
+
+    def _check_kind(self, database: Any) -> None:
+        if database.isolation is not None:
+            raise exc.ArgumentError("the option isolation needs a URL that begins with quorate://")
 
     def connect(self, *args: Any, **options: Any) -> Any:
         """Open a connection."""

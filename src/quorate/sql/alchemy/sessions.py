@@ -27,7 +27,7 @@ def connection_of(session: Any) -> Any:
         return session.run_sync(connection_of)
     connection = session.connection() if isinstance(session, Session) else session
     if not isinstance(connection, Connection) or not isinstance(connection.dialect, Dialect):
-        raise UsageError(f"expected a session or connection of an engine for sqlite+quorate://, got {session!r}")
+        raise UsageError(f"expected a session or connection of an engine for quorate://, got {session!r}")
     if not connection.in_transaction():  # without one, `commit` of SQLAlchemy would do nothing
         connection.begin()
     return connection.connection.driver_connection

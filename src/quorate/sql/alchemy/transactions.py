@@ -4,18 +4,14 @@
 Here it begins before the first statement that can be part of one.
 """
 
-import re
 from typing import Final
 
-from quorate.sql.databases import Database
+from quorate.sql.databases import Database, needs_transaction
+from quorate.sql.dbapi.statements import words_of
 
 LEVELS: Final = ("SERIALIZABLE", "IMMEDIATE", "READ COMMITTED", "READ UNCOMMITTED", "AUTOCOMMIT")
 FOR_UPDATE: Final = " /* FOR UPDATE */"
 
-_WORDS: Final = re.compile(r"(?:\s+|--[^\n]*|/\*.*?(?:\*/|\Z))*+(\w*+)\s*+(?:\w++\.)?(\w*)", re.DOTALL)
-# SQLite refuses or ignores these inside a transaction.
-_OUTSIDE: Final = frozenset(["BEGIN", "COMMIT", "END", "ROLLBACK", "VACUUM", "ATTACH", "DETACH", "PRAGMA"])
-_PRAGMAS_INSIDE: Final = frozenset(["USER_VERSION", "APPLICATION_ID", "DEFER_FOREIGN_KEYS"])
 _QUERIES: Final = frozenset(["SELECT", "VALUES", "EXPLAIN"])
 
 
@@ -30,10 +26,9 @@ def prepare_for(connection: Database, statement: str, level: str) -> None:
 
 
 def _begin(connection: Database, statement: str, level: str) -> None:
-    words = _WORDS.match(statement)
-    verb, second = (words[1].upper(), words[2].upper()) if words else ("", "")
-    if verb in _OUTSIDE and not (verb == "PRAGMA" and second in _PRAGMAS_INSIDE):
+    if not needs_transaction(statement):
         return
+    verb = next(words_of(statement), "").upper()
     if level == "IMMEDIATE" or FOR_UPDATE in statement:
         connection._begin_for_caller("BEGIN IMMEDIATE")
     elif level != "READ COMMITTED":

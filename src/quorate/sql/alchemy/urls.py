@@ -1,34 +1,26 @@
 """Turns a URL of SQLAlchemy into the arguments of `quorate.sql.open`."""
 
-from typing import Any, Final
+from typing import Any
 from urllib.parse import quote, urlencode
 
-from sqlalchemy import URL, exc, util
+from sqlalchemy import URL, exc
 
-_CONNECTION_OPTIONS: Final[dict[str, Any]] = {
-    "timeout": float,
-    "detect_types": int,
-    "cached_statements": int,
-    "check_same_thread": util.asbool,
-}
+from quorate.api import connection_options
+from quorate.kernel.errors import UsageError
 
 
 def arguments_of(url: URL) -> dict[str, Any]:
-    """Return the keywords for `open`. `node` adds addresses, because SQLAlchemy accepts only one before the path."""
-    query = {key: list(values) for key, values in url.normalized_query.items()}
-    options: dict[str, Any] = {"check_same_thread": False}  # the pool lends a connection to one thread at a time
-    for key, parse in _CONNECTION_OPTIONS.items():
-        for text in query.pop(key, ()):
-            try:
-                options[key] = parse(text)
-            except ValueError:
-                raise exc.ArgumentError(f"{key} in the URL has the invalid value {text!r}") from None
+    """Return the keywords for `open`. They repeat the options, because `connect_args` may replace the source."""
     if url.host and not url.port:
-        raise exc.ArgumentError(f"the URL needs the port of {url.host}: sqlite+quorate://{url.host}:6380/app")
-    first = [f"[{url.host}]:{url.port}" if ":" in url.host else f"{url.host}:{url.port}"] if url.host else []
-    addresses = ",".join([*first, *query.pop("node", ())])
-    login = ""
+        raise exc.ArgumentError(f"the URL needs the port of {url.host}: {url.drivername}://{url.host}:6380/app")
+    address = login = ""
+    if url.host:
+        address = f"[{url.host}]:{url.port}" if ":" in url.host else f"{url.host}:{url.port}"
     if url.username or url.password:
         login = f"{quote(url.username or 'default', safe='')}:{quote(url.password or '', safe='')}@"
-    path = quote(url.database or "", safe="") + ("?" + urlencode(query, doseq=True) if query else "")
-    return options | {"source": f"quorate://{login}{addresses}/{path}"}
+    source = f"quorate://{login}{address}/{quote(url.database or '', safe='')}?{urlencode(url.query, doseq=True)}"
+    try:
+        # The pool lends a connection to one thread at a time.
+        return {"check_same_thread": False, **connection_options(source), "source": source}
+    except UsageError as cause:
+        raise exc.ArgumentError(str(cause)) from None
