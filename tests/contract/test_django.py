@@ -108,6 +108,14 @@ def test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone(p
             assert sql.execute("SELECT * FROM probe_row").fetchall() == [(1, 7)]
 
 
+def test_the_engine_that_locks_the_database_keeps_its_guarantees(probe):
+    probe.environment["PROBE_ENGINE"] = "quorate.django.db"
+
+    output = probe.run("test", "probe.turns", "probe.check_database.Writers", "probe.check_tasks.Enqueue")
+
+    assert int(re.search(r"Ran (\d+) tests", output)[1]) >= 11
+
+
 GUNICORN = ("gunicorn", "--preload", "--workers=2", "--threads=2", "--timeout=0", "--bind=fd://{}", "shop.wsgi")
 UVICORN = ("uvicorn", "--fd={}", "--lifespan=off", "shop.asgi:application")
 
@@ -214,6 +222,7 @@ def test_commands_share_an_embedded_store_with_a_server_that_reloads(probe, data
         wait_until(lambda: "Starting" in server.text())
         probe.run("migrate", "--run-syncdb")
         assert probe.run("dbshell", "--", "INSERT INTO probe_row (value) VALUES (7) RETURNING value") == "value\n7\n"
+        assert probe.run("dbshell", "--", "SELECT value FROM probe_row FOR UPDATE") == "value\n7\n"
         assert wait_until(lambda: ask("count")) == "1"
         urls.write_text(urls.read_text().replace('"count"', '"total"'))
         assert wait_until(is_reloaded) == "1"

@@ -3,6 +3,13 @@
 from django.db import models
 
 
+class Counter(models.Model):
+    """The last number that was given out."""
+
+    name = models.CharField(max_length=20, primary_key=True)
+    last = models.PositiveIntegerField(default=0)
+
+
 class Order(models.Model):
     """An order. Their numbers have no gaps, as those of invoices must not."""
 

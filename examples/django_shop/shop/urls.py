@@ -2,11 +2,11 @@
 
 from django.core.cache import cache
 from django.db import transaction
-from django.db.models import Count, Max
+from django.db.models import Count
 from django.http import HttpRequest, JsonResponse
 from django.urls import path
 
-from shop.models import Order
+from shop.models import Counter, Order
 from shop.tasks import write_receipt
 
 
@@ -17,9 +17,12 @@ def orders(request: HttpRequest) -> JsonResponse:
         return JsonResponse({"orders": list(rows), "sold": cache.get("sold", 0)})
     if not request.POST.get("item"):
         return JsonResponse({"error": "item is required"}, status=400)
-    with transaction.atomic():  # blocks take turns, so no other request gets the same number
-        last = Order.objects.aggregate(last=Max("number", default=0))["last"]
-        order = Order.objects.create(number=last + 1, item=request.POST["item"])
+    with transaction.atomic():
+        # The lock lasts until the commit, so no other request gets the same number.
+        counter, _ = Counter.objects.select_for_update().get_or_create(name="orders")
+        counter.last += 1
+        counter.save()
+        order = Order.objects.create(number=counter.last, item=request.POST["item"])
         write_receipt.enqueue(order.id)  # commits with the order
     cache.add("sold", 0, timeout=None)
     cache.incr("sold")

@@ -1,3 +1,3 @@
-"""Backends for Django: `db`, `cache.QuorateCache` and `tasks.QuorateBackend`. Settings name them by their paths."""
+"""Backends for Django: this package for the database, `cache.QuorateCache` and `tasks.QuorateBackend`."""
 
 __all__: list[str] = []

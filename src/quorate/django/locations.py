@@ -14,7 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 
-from quorate.api import SyncDatabase
+from quorate.api import CONNECTION_OPTIONS, SyncDatabase
 from quorate.django.shared_store import address_of
 from quorate.kernel.errors import UsageError
 from quorate.sql import parse_url, shared_client
@@ -105,6 +105,13 @@ def renamed(url: str, name: str) -> str:
     return f"{_SCHEME}{place.partition('/')[0]}/{quote(name, safe='')}{mark}{query}"
 
 
+def with_options(url: str, options: Mapping[str, Any]) -> str:
+    """Return a URL with other options of a connection."""
+    place, _, query = url.partition("?")
+    kept = [pair for pair in query.split("&") if pair.partition("=")[0] not in CONNECTION_OPTIONS]
+    return f"{place}?{'&'.join(filter(None, [*kept, urlencode(options)]))}".removesuffix("?")
+
+
 @functools.lru_cache(maxsize=1024)
 def _locate(url: str, user: str, password: str, *, is_for_tests: bool = False) -> Location:
     parts = _parse(url)
@@ -139,7 +146,7 @@ def locate_service(url: str) -> Location:
     for alias in sorted(connections.settings, key=lambda alias: alias != DEFAULT_DB_ALIAS):
         settings = connections.settings[alias]
         real = settings.get(REAL_NAME, settings["NAME"])
-        if is_url(real) and (not url or url == real):
+        if is_url(real) and (not url or with_options(url, {}) == with_options(real, {})):
             if settings["NAME"] == real and _is_testing():
                 return _locate(real, settings["USER"], settings["PASSWORD"], is_for_tests=True)
             return locate_database(settings)

@@ -1,11 +1,17 @@
 import os
 
+URL = os.environ["PROBE_DATABASE"]
 DATABASES = {
     "default": {
-        "ENGINE": "quorate.django.db",
-        "NAME": os.environ["PROBE_DATABASE"],
+        "ENGINE": os.environ.get("PROBE_ENGINE", "quorate.django"),
+        "NAME": URL,
         # What projects on SQLite often have.
         "OPTIONS": {"timeout": 120, "init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;"},
+    },
+    "mirror": {
+        "ENGINE": "quorate.django",
+        "NAME": URL + ("&" if "?" in URL else "?") + "isolation=repeatable_read",
+        "TEST": {"MIRROR": "default"},
     },
     "foreign": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
 }
@@ -13,7 +19,7 @@ CACHE = {"BACKEND": "quorate.django.cache.QuorateCache"}
 CACHES = {
     "default": CACHE,
     "prefixed": {**CACHE, "KEY_PREFIX": ":1"},
-    "located": {**CACHE, "LOCATION": os.environ["PROBE_DATABASE"]},
+    "located": {**CACHE, "LOCATION": URL},
 }
 BACKEND = {"BACKEND": "quorate.django.tasks.QuorateBackend"}
 TASKS = {

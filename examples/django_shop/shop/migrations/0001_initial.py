@@ -6,10 +6,17 @@ from django.db import migrations, models
 
 
 class Migration(migrations.Migration):
-    """Creates orders and receipts."""
+    """Creates counters, orders and receipts."""
 
     initial = True
     operations: ClassVar = [
+        migrations.CreateModel(
+            name="Counter",
+            fields=[
+                ("name", models.CharField(max_length=20, primary_key=True, serialize=False)),
+                ("last", models.PositiveIntegerField(default=0)),
+            ],
+        ),
         migrations.CreateModel(
             name="Order",
             fields=[

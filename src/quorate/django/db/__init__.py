@@ -1,1 +1,1 @@
-"""The database backend: Django's backend for SQLite, on a database in the cluster."""
+"""The backend whose `atomic()` blocks take turns. `quorate.django` extends it with row locks."""

@@ -2,18 +2,28 @@
 
 from typing import Any, Final
 
+from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base as sqlite
 from django.db.backends.sqlite3.features import DatabaseFeatures as SQLiteFeatures
 from django.utils.asyncio import async_unsafe
 
 import quorate.sql
+from quorate.api import connection_options
 from quorate.django.db.client import DatabaseClient
 from quorate.django.db.creation import DatabaseCreation
 from quorate.django.locations import Location, locate_database
+from quorate.kernel.errors import UsageError
 from quorate.sql import dbapi
 
 _TIMEOUT_S: Final = 30
 """How long a writer waits for its turn. That includes an election, and the lease of a writer that has died."""
+
+
+def _options_in(url: str) -> dict[str, Any]:
+    options = connection_options(url)
+    if fixed := sorted(options.keys() & {"autocommit", "check_same_thread", "detect_types", "isolation_level"}):
+        raise UsageError(f"Django sets {fixed[0]} of a connection itself; remove it from NAME")
+    return options
 
 
 class Cursor(sqlite.SQLiteCursorWrapper, dbapi.Cursor):
@@ -46,6 +56,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     creation_class = DatabaseCreation
     features_class = DatabaseFeatures
     transaction_mode: str | None
+    # A block that begins by reading could not write once another one has committed. So blocks take turns.
+    _default_transaction_mode: str | None = "IMMEDIATE"
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -62,9 +74,16 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Return the keywords of `quorate.sql.open`."""
         params: dict[str, Any] = super().get_connection_params()
         del params["database"], params["uri"]
-        # A block that begins by reading could not write once another one has committed. So blocks take turns.
-        self.transaction_mode = self.transaction_mode or "IMMEDIATE"
-        return {"timeout": _TIMEOUT_S, **params}
+        self.transaction_mode = self.transaction_mode or self._default_transaction_mode
+        try:
+            return self._keywords_of(_options_in(str(self.settings_dict["NAME"])), params)
+        except UsageError as cause:
+            raise ImproperlyConfigured(f"DATABASES[{self.alias!r}] is invalid: {cause}") from None
+
+    def _keywords_of(self, in_url: dict[str, Any], given: dict[str, Any]) -> dict[str, Any]:
+        if "isolation" in in_url | given:
+            raise UsageError('an isolation level needs "ENGINE": "quorate.django"')
+        return {"timeout": _TIMEOUT_S, **in_url, **given}
 
     @async_unsafe  # type: ignore[untyped-decorator]
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:

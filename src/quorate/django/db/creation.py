@@ -9,8 +9,9 @@ from django.db import connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX, BaseDatabaseCreation
 
 import quorate.sql
+from quorate.api import connection_options
 from quorate.django.cache import remove_caches
-from quorate.django.locations import REAL_NAME, Location, is_url, locate_database, name_in, renamed
+from quorate.django.locations import REAL_NAME, Location, is_url, locate_database, name_in, renamed, with_options
 from quorate.kernel.errors import Denied
 
 
@@ -52,6 +53,11 @@ class DatabaseCreation(BaseDatabaseCreation):
             )
         return url
 
+    def test_db_signature(self) -> tuple[object, ...]:
+        """Return what aliases of one database have in common, even if their engines or options differ."""
+        parts = quorate.sql.parse_url(self._get_test_db_name())
+        return parts.cluster, parts.directory, parts.keyspace, parts.name
+
     def _get_database_display_str(self, verbosity: int, database_name: str) -> Any:
         return super()._get_database_display_str(verbosity, name_in(database_name))  # the URL may have a password
 
@@ -71,9 +77,10 @@ class DatabaseCreation(BaseDatabaseCreation):
         return url
 
     def set_as_test_mirror(self, primary_settings_dict: dict[str, Any]) -> None:
-        """Use the test database of another alias."""
-        self.connection.settings_dict.setdefault(REAL_NAME, self.connection.settings_dict["NAME"])
-        super().set_as_test_mirror(primary_settings_dict)
+        """Use the test database of another alias, with the level and the timeouts of this one."""
+        settings = self.connection.settings_dict
+        real = settings.setdefault(REAL_NAME, settings["NAME"])
+        settings["NAME"] = with_options(primary_settings_dict["NAME"], connection_options(str(real)))
 
     def get_test_db_clone_settings(self, suffix: str) -> dict[str, Any]:
         """Return the settings of one process of `--parallel`."""

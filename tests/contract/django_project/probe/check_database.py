@@ -4,13 +4,12 @@ from pathlib import Path
 
 from django.core.cache import cache
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connection, transaction
+from django.db import connection, connections, transaction
 from django.db.models import F
 from django.test import LiveServerTestCase, SimpleTestCase, TransactionTestCase
 
 from probe.models import Row
 from probe.threads import in_threads
-from quorate.django.db.base import DatabaseWrapper
 
 
 class Writers(TransactionTestCase):
@@ -72,7 +71,7 @@ class LiveServer(LiveServerTestCase):
 
 def wrapper(name, test_name=None, **settings):
     base = {key: value for key, value in connection.settings_dict.items() if not key.startswith("QUORATE")}
-    return DatabaseWrapper({**base, "NAME": name, "TEST": {"NAME": test_name}, **settings})
+    return type(connections["default"])({**base, "NAME": name, "TEST": {"NAME": test_name}, **settings})
 
 
 class Settings(SimpleTestCase):
