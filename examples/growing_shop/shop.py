@@ -23,6 +23,10 @@ app = quorate.App(URL, timeout=60) if "://" in URL else quorate.App(directory=UR
 mail = app.queue("mail")
 
 
+def tables(source) -> quorate.sql.Database:
+    return quorate.sql.open(source, "shop", isolation="read committed", timeout=60)
+
+
 @step
 def reserve() -> None:
     quorate.sync.current_step().tx.execute("DECR", "shop:stock")
@@ -31,7 +35,7 @@ def reserve() -> None:
 @step
 def confirm(order: int) -> None:
     tx = quorate.sync.current_step().tx  # the row, the key and the mail commit with the step
-    quorate.sql.open(tx, "shop").execute("UPDATE orders SET paid = paid + ? WHERE id = ?", [PRICE, order])
+    tables(tx).execute("UPDATE orders SET paid = paid + ? WHERE id = ?", [PRICE, order])
     tx.execute("INCRBY", "shop:revenue", PRICE)
     mail.sync.put_in(tx, order)
 
@@ -46,14 +50,14 @@ async def checkout(order: int) -> None:
 @mail.worker()
 def send(job) -> None:
     job.tx.execute("RPUSH", "shop:sent", job.payload)  # stands for a mail server
-    quorate.sql.open(job.tx, "shop").execute("UPDATE orders SET mails = mails + 1 WHERE id = ?", [job.payload])
+    tables(job.tx).execute("UPDATE orders SET mails = mails + 1 WHERE id = ?", [job.payload])
 
 
 app.workflows(checkout)
 
 
 def query(statement: str) -> list[tuple]:
-    with closing(quorate.sql.open(app, "shop", timeout=60)) as sql, sql:
+    with closing(tables(app)) as sql, sql:
         return sql.execute(statement).fetchall()
 
 
@@ -63,7 +67,7 @@ def open_shop() -> None:
 
 
 def place_order() -> int:
-    with closing(quorate.sql.open(app, "shop", timeout=60)) as sql, sql:
+    with closing(tables(app)) as sql, sql:
         (order,) = sql.execute("INSERT INTO orders DEFAULT VALUES RETURNING id").fetchone()
         app.sync.start_in(sql, checkout, order, id=str(order))  # only if the row commits
     return order
