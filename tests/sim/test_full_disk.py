@@ -60,7 +60,11 @@ def test_sql_deletes_free_their_pages_and_other_statements_are_refused(options):
         await make_short(bed.cluster)
         for text in ("DELETE FROM t WHERE n = 7", "DELETE FROM t WHERE n > 20", "DROP TABLE old", "DROP VIEW v"):
             await script(bed, db, text)
-            for growth in ("INSERT INTO t VALUES (0, 0)", f"INSERT INTO t {ROWS.format(9, 900)}", "UPDATE t SET n = 0"):
+            for growth in (
+                "INSERT INTO t VALUES (0, 0)",
+                f"INSERT INTO t {ROWS.format(9, 900)}",
+                "UPDATE t SET n = .5",
+            ):
                 with pytest.raises(sqlite3.OperationalError, match="disk space"):
                     await script(bed, db, growth)
         assert await stored_page_count(bed, db) < 12
@@ -71,6 +75,27 @@ def test_sql_deletes_free_their_pages_and_other_statements_are_refused(options):
         assert await stored_page_count(bed, db) == 0
 
     run(test, **options)
+
+
+@pytest.mark.parametrize("page_bytes", [512, 4096, 65536])
+def test_statements_that_shorten_rows_work_although_they_free_no_page(page_bytes):
+    async def test(bed, db):
+        await script(bed, db, f"PRAGMA page_size = {page_bytes}; CREATE TABLE t (n, b, c DEFAULT 'old', d)")
+        await script(bed, db, f"CREATE INDEX i ON t (b); INSERT INTO t (n, b) {ROWS.format(200, 9)}")
+        await make_short(bed.cluster)
+        for text in (
+            *(f"UPDATE t SET b = NULL WHERE n = {number}" for number in (7, 200, 90)),
+            "UPDATE t SET c = 'x' WHERE n % 9 = 0",
+            "ALTER TABLE t DROP COLUMN d",
+            "ALTER TABLE t DROP COLUMN c",
+        ):
+            await script(bed, db, text)
+            for other in ("UPDATE t SET b = 'x' WHERE n = 7", "UPDATE t SET n = 6 WHERE n = 5", "ALTER TABLE t ADD e"):
+                with pytest.raises(sqlite3.OperationalError, match="disk space"):
+                    await script(bed, db, other)
+        assert await bed.query(db, "SELECT * FROM t WHERE n = 7") == [(7, None)]
+
+    run(test)
 
 
 def test_a_delete_succeeds_among_refused_inserts_and_in_a_transaction_of_the_store():

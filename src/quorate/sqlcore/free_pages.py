@@ -37,8 +37,23 @@ def _record_count(number: int, block: bytes, page_bytes: int) -> int:
     return count
 
 
+def _unused_bytes(number: int, blocks: bytes, page_bytes: int) -> int:
+    """Return the free space inside the pages with records, given whole pages that begin at a block."""
+    total = 0
+    for start in range(0, len(blocks), page_bytes):
+        page, at = blocks[start : start + page_bytes], 0 if number or start else HEADER_BYTES
+        kind, hole, cell_count, content_start, fragment_bytes = struct.unpack_from(">BHHHB", page, at)
+        if kind in _WITH_RECORDS:
+            pointers_end = at + (12 if kind == 2 else 8) + 2 * cell_count
+            total += (content_start or 65_536) - pointers_end + fragment_bytes
+            while at < hole <= page_bytes - 4:  # the chain of free blocks ascends
+                at, (hole, hole_bytes) = hole, struct.unpack_from(">HH", page, hole)
+                total += hole_bytes
+    return total
+
+
 def is_shrinking(base: Head, changes: Changes, old_block: Callable[[int], bytes | None]) -> bool:
-    """Return whether changes leave fewer pages in use, or else a shorter file, or else fewer records.
+    """Return whether changes leave fewer pages in use, or else a shorter file, or else fewer or shorter records.
 
     Changes that leave all pages as they were count too, because a DELETE writes the root of an empty table.
 
@@ -53,7 +68,16 @@ def is_shrinking(base: Head, changes: Changes, old_block: Callable[[int], bytes 
         is_same = is_same and old is not None and old[start:] == new[start:]
         if old is not None:
             added_count += _record_count(number, new, page_bytes) - _record_count(number, old, page_bytes)
-    return is_same or added_count < 0
+    if is_same or added_count:
+        return is_same or added_count < 0
+    gained_bytes, width = 0, max(1, page_bytes // BLOCK_BYTES)
+    for first in dict.fromkeys(number - number % width for number in changes.numbers()):
+        olds = {number: old_block(number) or ZEROS for number in range(first, first + width)}
+        if olds[first] != ZEROS:
+            news = (changes.get(number) or old for number, old in olds.items())
+            gained_bytes += _unused_bytes(first, b"".join(news), page_bytes)
+            gained_bytes -= _unused_bytes(first, b"".join(olds.values()), page_bytes)
+    return gained_bytes > 0
 
 
 def without_freed_pages(base: Head, changes: Changes) -> Changes:
