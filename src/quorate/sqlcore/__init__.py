@@ -1,10 +1,10 @@
 """What clients and nodes both know about SQL databases. It is internal, and loads SQLite."""
 
-from quorate.sqlcore import messages
+from quorate.sqlcore import messages, versions
 from quorate.sqlcore.block_index import EMPTY_NODE, BlockIndex, find_block, find_tag
 from quorate.sqlcore.changes import ZEROS, Changes, View, read_blocks, write_blocks
 from quorate.sqlcore.error_codes import temporary_failure, with_code
-from quorate.sqlcore.free_pages import page_bytes_of
+from quorate.sqlcore.free_pages import is_shrinking, page_bytes_of, without_freed_pages
 from quorate.sqlcore.layout import (
     BLOCK_BYTES,
     FANOUT,
@@ -33,6 +33,7 @@ from quorate.sqlcore.row_log import (
     added_references,
     broken_reference,
     children_clause,
+    identity_of,
     picked,
     read_row,
     removed_parents,
@@ -82,6 +83,8 @@ __all__ = [
     "find_block",
     "find_tag",
     "folded",
+    "identity_of",
+    "is_shrinking",
     "messages",
     "page_bytes_of",
     "page_name",
@@ -93,7 +96,9 @@ __all__ = [
     "removed_parents",
     "replay",
     "temporary_failure",
+    "versions",
     "with_code",
+    "without_freed_pages",
     "without_literals",
     "write_blocks",
 ]

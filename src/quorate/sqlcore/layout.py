@@ -71,6 +71,8 @@ class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
     replaced: bytes
     # The joined ids of the transactions that a node has committed with it. Older clients ignore them.
     transactions: bytes = b""
+    # The row logs of all its transactions, while a branch needs them.
+    logs: list[bytes] | None = None
 
 
 class ReaderNote(msgspec.Struct, array_like=True, frozen=True, gc=False):

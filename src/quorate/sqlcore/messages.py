@@ -19,6 +19,12 @@ DATABASE: Final = "\2database"
 """Shared by every transaction that has a lock. Among the tables that were read, it stands for all of them."""
 COMMIT: Final = "\2commit"
 """Shared by the commits that the node makes. A client that writes the pages itself has it alone."""
+BRANCH: Final = "\2branch"
+"""Held by the transaction that replays the commits of the others; see `sql/concurrent/branches.py`."""
+REFERENCES: Final = "\1"
+"""After the name of a table: the group of the values in it that children refer to."""
+REMOVALS: Final = "\3"
+"""After the name of a table: shared by the transactions that remove rows or unique values from it."""
 
 # The most that one request may ask of a node, which serves nothing else meanwhile.
 KEY_COUNT_MAX: Final = 4_000
@@ -137,6 +143,8 @@ class LockAnswer(msgspec.Struct, array_like=True, gc=False):
     # The keys that others have, and a description of one of these transactions.
     busy: Keys = {}
     holder: str = ""
+    # Whether the commit that this answer allows must store its row log.
+    keeps_logs: bool = False
 
 
 class End(msgspec.Struct, array_like=True, tag=2, gc=False):

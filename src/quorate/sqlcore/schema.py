@@ -92,6 +92,17 @@ class Schema:
         entry = self.entries.get(folded(name))
         return entry.name if entry is not None and entry.kind == "table" and entry.root_page else None
 
+    def owner_of(self, name: str) -> str:
+        """Return the virtual table whose data an ordinary one has, or the empty name."""
+        stem, _, end = folded(name).rpartition("_")
+        owner = self.entries.get(stem) if end in _SHADOW_ENDS else None
+        return owner.name if owner is not None and owner.kind == "table" and not owner.root_page else ""
+
+    def shape_of(self, engine: apsw.Connection, name: str) -> object:
+        """Return what must stay the same for a log of a table to apply. A replay checks the constraints itself."""
+        triggers = {one.name for one in self.triggers if folded(one.table) == folded(name)}
+        return self.stored_table(name) == name and (self.table(engine, name).columns, triggers)
+
     def table(self, engine: apsw.Connection, name: str) -> TableFacts:
         """Return an ordinary table. Raise an error of SQLite if there is none of that name."""
         if (table := self._tables.get(name)) is None:
@@ -109,8 +120,6 @@ class Schema:
         alias = None if has_key_index else next((column for column in columns if column.key_rank), None)
         free_names = [one for one in ROWID_NAMES if all(folded(column.name) != one for column in columns)]
         identity = tuple(quoted(one.name) for one in ([alias] if alias else primary_key)) or tuple(free_names[:1])
-        stem, _, end = folded(name).rpartition("_")
-        owner = self.entries.get(stem) if end in _SHADOW_ENDS else None
         # Quotes in a name are doubled in the text of a definition.
         mention = folded(name) if name.isidentifier() else ""
         children = [one.name for one in self.entries.values() if one.kind == "table" and mention in folded(one.sql)]
@@ -125,7 +134,7 @@ class Schema:
             and name.isprintable()
             and not name.startswith("sqlite_")
             and all(column.hidden != _VIRTUAL for column in columns),
-            owner=owner.name if owner is not None and owner.kind == "table" and not owner.root_page else "",
+            owner=self.owner_of(name),
             has_triggers=any(folded(trigger.table) == folded(name) for trigger in self.triggers),
             references=self._foreign_keys(engine, name),
             referrers=[key for child in children for key in self._foreign_keys(engine, child, name)],

@@ -28,8 +28,9 @@ class NewVersion:
 
     def __init__(self, pages: BlockIndex, base: Head, changes: Changes) -> None:
         self.head = base
-        # The pages of the last write, by name.
-        self.added: dict[bytes, bytes] = {}
+        # For its `Record`.
+        self.transactions = b""
+        self.logs: list[bytes] | None = None
         self._given = changes
         self._pages = pages
         self._base = base
@@ -44,8 +45,8 @@ class NewVersion:
         """Whether it may be written while the disks are short of space."""
         return is_shrinking(self._base, self._given, partial(self._pages.cached, self._base))
 
-    async def build(self, transactions: bytes = b"") -> dict[bytes, bytes]:
-        """Set `head`, and return the keys and values of the last write. See `Record` for the argument."""
+    async def build(self) -> dict[bytes, bytes]:
+        """Set `head`, and return the keys and values of the last write."""
         base, changes = self._base, self._changes
         is_cut = changes.floor < block_count(base.size_bytes)
         if is_cut or changes.count > RECENT_COUNT_MAX or len({*base.recent, *changes.numbers()}) > RECENT_COUNT_MAX:
@@ -53,11 +54,13 @@ class NewVersion:
         else:
             roots, recent = base.roots, dict(base.recent)
             for number, tag in (await self._pages.tags(base, 0, changes.numbers())).items():
-                recent[number] = self._replace(0, number, tag, changes.get(number))
+                recent[number] = self._write_block(number, tag)
         schema = changes.tag if changes.changes_schema else base.schema
         self.head = Head(self._sequence, changes.tag, changes.size_bytes, changes.header, schema, roots, recent)
-        self.added = self._added
-        return self._part(LAST_PART, transactions) | {self._pages.layout.head: self.head.encode()}
+        return self._part(LAST_PART) | {self._pages.layout.head: self.head.encode()}
+
+    def _write_block(self, number: int, old_tag: bytes) -> bytes:
+        return self._replace(0, number, old_tag, self._changes.get(number))
 
     def _replace(self, level: int, number: int, old_tag: bytes, page: bytes | bytearray | None) -> bytes:
         """Note that a page is replaced or removed, and return its new tag."""
@@ -99,14 +102,17 @@ class NewVersion:
         for number in range(max(changes.floor, run * FANOUT), end):
             _set_tag(leaf, number, self._replace(0, number, tag_at(leaf, number), None))
         for number in changes.numbers_in(run):
-            _set_tag(leaf, number, self._replace(0, number, tag_at(leaf, number), changes.get(number)))
+            _set_tag(leaf, number, self._write_block(number, tag_at(leaf, number)))
         return leaf
 
-    def _part(self, part: int, transactions: bytes = b"") -> dict[bytes, bytes]:
+    def _part(self, part: int) -> dict[bytes, bytes]:
         """Return the keys and values of the pages that were added since the last part, and of their record."""
         layout = self._pages.layout
-        added = b"" if part == LAST_PART else b"".join(self._added)
-        record = Record(self._pages.wall_ms(), added, b"".join(self._replaced), transactions)
+        wall_ms, replaced = self._pages.wall_ms(), b"".join(self._replaced)
+        if part == LAST_PART:
+            record = Record(wall_ms, b"", replaced, self.transactions, self.logs)
+        else:
+            record = Record(wall_ms, b"".join(self._added), replaced)
         puts = {layout.record(self._sequence, self._changes.tag, part): encode(record)}
         puts.update((layout.page(name), page) for name, page in self._added.items())
         self._added, self._replaced = {}, []

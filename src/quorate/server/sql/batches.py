@@ -87,7 +87,9 @@ class Batches:
             self.replayer.begin(base)
             added = self._replay(taken)
             version = NewVersion(self._heads.pages, base, self.replayer.finish(tag))
-            puts = await version.build(b"".join(one.id for one in added))
+            version.transactions = b"".join(one.id for one in added)
+            version.logs = [one.rows for one in added.values()] if self._turn.may_have_branch else None
+            puts = await version.build()
         except StorageError:
             raise
         except Exception:  # noqa: BLE001  (a client can store any bytes as a database)

@@ -228,6 +228,7 @@ class Coordinator:
             answer.busy, answer.holder = busy, self._holder(one, key := next(iter(busy)), request.keys[key])
         elif announced is not None:
             recent.announce(announced.tag, [announced])
+            answer.keeps_logs = self.turn.may_have_branch
         elif request.wanted_ids and answer.changed is not None:
             answer.ids = {table: self._new_ids(one, table, *wanted) for table, wanted in request.wanted_ids.items()}
         self._decide(one, answer)

@@ -45,6 +45,11 @@ class SharedTurn:
         """Whether the applied state names this coordinator."""
         return self.hold is not None and self._site.tenure(self._own_name)[0].get(HOLDER) == self.hold.epoch
 
+    @property
+    def may_have_branch(self) -> bool:
+        """Whether a transaction has the lock BRANCH, or may still come to take it again."""
+        return messages.BRANCH in self._locks.holders or self._site.clock.now() < self._site.reclaims_until
+
     def when_current(self, then: Callable[[], None]) -> None:
         """Call a function once earlier coordinators can no longer commit."""
         if self.hold is None:

@@ -1,10 +1,13 @@
 """Commits a transaction that has row locks.
 
 The node replays a small log itself, together with those of other transactions. Otherwise the client takes the lock
-COMMIT, moves to the current version, and writes the pages: with jobs, in ranges, for a large log, and whenever the node
-has returned one. Other transactions go on meanwhile, and only their commits wait.
+COMMIT, moves to the current version, and writes the pages: with jobs, in ranges, for a longer log, and whenever the
+node has returned one. Other transactions go on meanwhile, and only their commits wait. See also `branches.py`.
 """
 
+import contextlib
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import apsw
@@ -15,7 +18,7 @@ from quorate.sql.concurrent.options import SERIALIZABLE
 from quorate.sql.concurrent.row_keys import merge
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.commits import Commit
-from quorate.sql.databases.errors import broken_foreign_key, ended, not_serializable
+from quorate.sql.databases.errors import SerializationFailure, broken_foreign_key, ended, not_serializable
 from quorate.sql.databases.keys import Unexpected
 from quorate.sql.databases.sessions import Session
 from quorate.sqlcore import Changes, Head, View, broken_reference, messages
@@ -23,6 +26,9 @@ from quorate.sqlcore import Changes, Head, View, broken_reference, messages
 # Queries that took longer are not repeated while other commits wait.
 _REPEAT_S_MAX: Final = 0.05
 ATTEMPT_COUNT_MAX: Final = 5
+# A larger log is committed as a branch.
+BRANCH_ROW_COUNT: Final = 5_000
+_STORED_LOG_BYTES_MAX: Final = 1 << 20
 
 
 def commit(tx: RowTransaction) -> None:
@@ -31,14 +37,14 @@ def commit(tx: RowTransaction) -> None:
     if tx.has_turn:
         _commit_with_turn(tx)
         return
-    if not space.log and not tx.steps:
+    if not space.log and not tx.steps and tx.branch is None:
         return
     if _maybe_commit_on_node(tx):
         tx.locks.end(is_released=True)
         tx.holder = None
     else:
         for left_count in reversed(range(ATTEMPT_COUNT_MAX)):
-            version = Commit(session.store.pages, *build(tx))
+            version = build(tx)()
             try:
                 session.runner.run(_store(version, tx))
                 break
@@ -57,15 +63,11 @@ async def _store(version: Commit, tx: RowTransaction) -> None:
 def _announcement(tx: RowTransaction) -> messages.LockRequest:
     """Return a request with the deferred keys, and with what the transaction has used."""
     used: messages.Keys = {}
-    deferred: messages.Keys = {}
     for use in tx.uses:
         merge(used, use.used)
-        merge(deferred, use.deferred)
-    merge(used, deferred)
+    merge(used, deferred := tx.deferred_keys())
     if len(used) > messages.KEY_COUNT_MAX:
         used = dict.fromkeys(map(messages.group_of, used), messages.WRITE)
-    if len(deferred) > messages.HELD_COUNT_MAX:
-        deferred = dict.fromkeys(map(messages.group_of, deferred), messages.WRITE)
     *parts, last = in_parts(deferred)
     for part in parts:
         tx.locks.ask(messages.LockRequest(keys=part))
@@ -78,12 +80,19 @@ def _announcement(tx: RowTransaction) -> messages.LockRequest:
     return messages.LockRequest(snapshot=tx.space.head.tag, keys=last, tables=tx.read_tables, written=written)
 
 
+def _encoded(tx: RowTransaction, count_max: int, bytes_max: int) -> bytes | None:
+    """Return the log, unless it is too large."""
+    if len(tx.space.log) > count_max or tx.space.recorder.size_bytes > 16 * bytes_max:
+        return None
+    rows = messages.encode(tx.space.log)
+    return rows if len(rows) <= bytes_max else None
+
+
 def _maybe_commit_on_node(tx: RowTransaction) -> bool:
     space = tx.space
-    is_large = len(space.log) > messages.ROW_COUNT_MAX or space.recorder.size_bytes > 8 * messages.ROWS_BYTES_MAX
-    if tx.steps or is_large or space.session.store.pages.keys.name:
+    if tx.steps or tx.branch or space.session.store.pages.keys.name:
         return False
-    if len(rows := messages.encode(space.log)) > messages.ROWS_BYTES_MAX:
+    if (rows := _encoded(tx, messages.ROW_COUNT_MAX, messages.ROWS_BYTES_MAX)) is None:
         return False
     request = _announcement(tx)
     assert request.written is not None, "a commit is announced"
@@ -93,28 +102,47 @@ def _maybe_commit_on_node(tx: RowTransaction) -> bool:
     return tx.locks.ask(request).verdict is messages.Verdict.COMMITTED
 
 
-def build(tx: RowTransaction) -> tuple[Head, Changes]:
-    """Return the current version and the changes to it. Other commits wait until the transaction has ended."""
-    space, tag = tx.space, tx.space.session.store.pages.new_tag()
+def build(tx: RowTransaction) -> Callable[[], Commit]:
+    """Make the pages for the current version. Other commits wait from now until the transaction has ended."""
+    space, pages = tx.space, tx.space.session.store.pages
+    tag, logs = pages.new_tag(), None
+    if tx.branch is not None:
+        if not tx.branch.is_uploaded:
+            check_references(tx)
+        # It is not announced, so that every open statement runs again, and sees the new schema.
+        return tx.branch.finish(
+            messages.LockRequest(keys={messages.COMMIT: messages.WRITE}, written=messages.Written({}, {})), tag
+        )
     if not tx.has_turn:
         marks.hit("sql: a client made the pages for its rows")
-        _move_to_current(tx, tag)
+        rows = _encoded(tx, BRANCH_ROW_COUNT, _STORED_LOG_BYTES_MAX)
+        if rows is None and (merged := _maybe_build_as_branch(tx)) is not None:
+            return merged
+        logs = [rows] if _move_to_current(tx, tag).keeps_logs and rows is not None else None
+        if space.engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]:
+            space.show(space.head)  # SQLite's count is not reliable after a replay
     check_references(tx)
-    if not tx.has_turn and space.engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]:
-        space.show(space.head)  # SQLite has counted a violation on a version that it has not been told of
-    taken = [Changes(space.head.size_bytes, space.head.header)]
-
-    def take(view: View, changes: Changes | None) -> View:
-        taken[0] = changes or taken[0]
-        taken[0].tag = tag
-        return View(view.head, (taken[0],))
-
-    taken[0].tag = tag
-    space.commit_engine(take)
-    return space.head, taken[0]
+    return partial(Commit, pages, space.head, space.take_changes(tag), logs)
 
 
-def _move_to_current(tx: RowTransaction, tag: bytes) -> None:
+def _maybe_build_as_branch(tx: RowTransaction) -> Callable[[], Commit] | None:
+    """Commit a large log without making other commits wait for long. Return None if one of them is in the way."""
+    tag, branch = tx.space.session.store.pages.new_tag(), tx.new_branch({})
+    if tx.needs_full_check and tx.space.has_foreign_keys:
+        raise broken_foreign_key()
+    request, loss_count = _announcement(tx), tx.locks.loss_count
+    assert request.written is not None, "a commit is announced"
+    request.keys[messages.COMMIT], request.written.tag = messages.WRITE, tag
+    branch.owned = dict.fromkeys(tx.read_tables, branch.applied)
+    with contextlib.suppress(SerializationFailure):
+        merged = branch.finish(request, tag)
+        if tx.locks.loss_count == loss_count:  # otherwise only a replay of its own log shows that it still applies
+            return merged
+    tx.space.reset()
+    return None
+
+
+def _move_to_current(tx: RowTransaction, tag: bytes) -> messages.LockAnswer:
     locks, trail_count = tx.locks, len(tx.locks.trail)
     tx.space.finish_queries()
     for _ in range(ATTEMPT_COUNT_MAX):
@@ -127,7 +155,7 @@ def _move_to_current(tx: RowTransaction, tag: bytes) -> None:
             locks.release(trail_count)
         tx.move_checking(tx.head_in(answer), results)
         if not is_slow:
-            return
+            return answer
     raise not_serializable("other transactions keep changing the tables that its slow queries have read")
 
 
@@ -136,7 +164,7 @@ def check_references(tx: RowTransaction) -> None:
     space = tx.space
     if not space.has_foreign_keys:
         return
-    if tx.has_turn:
+    if tx.writes_pages:
         is_broken = tx.needs_full_check and bool(space.run("SELECT 1 FROM pragma_foreign_key_check LIMIT 1").get)
     else:
         is_broken = bool(space.log) and broken_reference(space.engine, space.planner.schema, space.log) is not None

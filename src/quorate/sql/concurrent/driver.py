@@ -1,7 +1,7 @@
 """Runs the statements of a connection that has an isolation level.
 
-Queries read a version without locks. Writes and locking queries go through `writes.py`. Anything else needs the turn of
-the database: inside a transaction from then on, and outside of one as on a connection without a level.
+Queries read a version without locks. Writes and locking queries go through `writes.py`. A change of the schema begins a
+branch (`branches.py`). Anything else needs the turn of the database, as on a connection without a level.
 """
 
 import sqlite3
@@ -18,10 +18,10 @@ from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.kinds import Control, StatementKind, control_of, kind_of
 from quorate.sql.concurrent.limits import StatementClock
-from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, without_clauses
+from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.results import PART_COUNT, PendingRows
-from quorate.sql.concurrent.runs import NeedsTurnError
+from quorate.sql.concurrent.runs import UnloggableError
 from quorate.sql.concurrent.transaction import RowTransaction, current_head
 from quorate.sql.concurrent.workspace import PinnedSession, Workspace
 from quorate.sql.concurrent.writes import LockingStatement
@@ -31,7 +31,7 @@ from quorate.sql.databases.keys import Step
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.dbapi.results import Outcome, SeenResult
 from quorate.sql.dbapi.statements import Statement
-from quorate.sqlcore import Head, messages, with_code
+from quorate.sqlcore import Head, Tokens, messages, with_code
 
 T = TypeVar("T")
 
@@ -93,7 +93,7 @@ class Driver:
 
     def execute_many(self, connection: Driven, statement: Statement, items: Iterable[Any]) -> int:
         """Run a statement for each item, with one request for many of them. Return the number of changed rows."""
-        if kind_of(statement) not in (StatementKind.WRITE, StatementKind.OTHER):
+        if kind_of(statement) not in (StatementKind.WRITE, StatementKind.SCHEMA, StatementKind.OTHER):
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
         count, rest = 0, iter(items)
         while part := list(islice(rest, _ITEM_COUNT)):
@@ -111,10 +111,10 @@ class Driver:
             self.control(statement.text)
             return _NOTHING
         is_rows = kind in (StatementKind.WRITE, StatementKind.LOCKING)
-        connection._before_driven(is_write=is_rows or kind is StatementKind.OTHER, is_rows=is_rows)
+        connection._before_driven(is_write=kind not in (StatementKind.QUERY, StatementKind.SETTING), is_rows=is_rows)
         for parameters in items:
             connection._trace(statement.text, parameters)
-        self.clock.start(is_schema_change=kind is StatementKind.OTHER)
+        self.clock.start(is_schema_change=kind in (StatementKind.SCHEMA, StatementKind.OTHER))
         return self.guarded(statement.text, partial(self._dispatch, connection, statement, kind, items))
 
     def guarded(self, text: str, work: Callable[[], T]) -> T:
@@ -170,7 +170,7 @@ class Driver:
         self.clock.stop()
         if tx is None or tx.failure is not None or tx.refusal:
             return error
-        if tx.has_turn and not space.engine.in_transaction:
+        if tx.writes_pages and not space.engine.in_transaction:
             if isinstance(error, apsw.ConstraintError) and not self._is_joined:  # OR ROLLBACK
                 self._end()
             else:
@@ -181,7 +181,7 @@ class Driver:
         return error
 
     def _dispatch(self, connection: Driven, statement: Statement, kind: StatementKind, items: Sequence[Any]) -> Outcome:
-        tx, space, text = self.tx, self.space, statement.text
+        tx, space = self.tx, self.space
         is_plain = space.engine.authorizer is None and not connection._has_local_tables()
         if kind is StatementKind.QUERY:
             return self._query(
@@ -189,22 +189,17 @@ class Driver:
             )
         if kind is StatementKind.SETTING:
             return self._setting(statement)
-        if kind is not StatementKind.OTHER:
-            try:
-                if is_plain and not (tx and tx.has_turn):
-                    return self._write(text, items, counts=statement.changes_rows)
-            except NeedsTurnError:
-                pass
-            text = without_clauses(text) if MAY_HAVE_CLAUSE(text) else text
-        self.expect_pages(is_write=True)
-        space.file.expects_write = tx is None and is_plain and kind is not StatementKind.OTHER
-        return self._run_as_is(text, items, counts=statement.changes_rows)
+        if tx is None and is_plain and kind is not StatementKind.OTHER:
+            return self._alone(statement, kind, items)
+        return self._write(statement, kind, items, is_plain=is_plain)
 
     def expect_pages(self, *, is_write: bool) -> None:
         """Prepare for SQLite to read or write anything."""
         tx, space = self.tx, self.space
         space.finish_queries()
-        if tx is not None and not tx.has_turn:
+        if tx is not None and tx.branch is not None:
+            tx.branch.lock({messages.DATABASE: messages.WRITE} if is_write else {})
+        elif tx is not None and not tx.has_turn:
             if is_write:
                 tx.take_turn()
             else:
@@ -234,7 +229,7 @@ class Driver:
 
     def _setting(self, statement: Statement) -> Outcome:
         tx, space = self.tx, self.space
-        if tx is not None and not tx.has_turn:
+        if tx is not None and not tx.writes_pages:
             if statement.pragma == "foreign_keys" and space.log:  # a log is checked as a whole, or not at all
                 tx.take_turn()
             elif statement.pragma != "defer_foreign_keys":  # SQLite refuses some inside a transaction
@@ -256,6 +251,9 @@ class Driver:
         seen: SeenResult | None = None
         if tx is None and statement.reads_content:
             space.pin(current_head(space.session))
+        elif tx is not None and tx.branch is not None:
+            if statement.reads_content:
+                tx.maybe_lock_for(text if knows_tables else "", parameters if knows_tables else ())
         elif tx is not None and not tx.has_turn and (statement.reads_content or tx.level != READ_COMMITTED):
             self._show_for_query(tx, text if knows_tables else "", parameters)
             if tx.level != READ_COMMITTED and statement.reads_content:
@@ -290,26 +288,45 @@ class Driver:
             tx.show_current()
             return
         space.move(space.head)
-        tables = space.planner.tables_of(space.engine, text, parameters)
+        try:
+            tables = space.planner.tables_of(space.engine, text, parameters)
+        except apsw.SQLError:  # it may be meant for a later schema
+            tables = (messages.DATABASE,)
         answer = tx.locks.ask(messages.LockRequest(snapshot=space.head.tag, tables=tables))
         if answer.head is not None:
             space.move(tx.head_in(answer))
 
-    def _write(self, text: str, items: Sequence[Any], *, counts: bool) -> Outcome:
-        is_alone = self.tx is None
-        tx = self.tx or self._begin()
-        tx.locks.statement = text
-        statement = LockingStatement(tx, self.clock, text, items)
+    def _alone(self, statement: Statement, kind: StatementKind, items: Sequence[Any]) -> Outcome:
+        tx = self._begin()
+        tx.locks.statement = statement.text
+        if kind is StatementKind.SCHEMA:
+            tx.level = READ_COMMITTED
         try:
-            run = statement.execute()
-            outcome = Outcome(run.rows, run.plan.columns, run.count if counts else -1)
-            if is_alone:
-                self._commit(tx)
-        except BaseException:
-            if is_alone or statement.has_rolled_back:
-                self._roll_back()
-            raise
+            outcome = self._write(statement, kind, items, is_plain=True)
+            self._commit(tx)
+        finally:
+            self._end()
         return outcome
+
+    def _write(self, statement: Statement, kind: StatementKind, items: Sequence[Any], *, is_plain: bool) -> Outcome:
+        """Run a statement with the narrowest locks that it can have: rows, tables, or the database."""
+        tx, text = self.tx, statement.text
+        is_narrow = is_plain and kind is not StatementKind.OTHER
+        if tx is not None and is_narrow and kind is not StatementKind.SCHEMA and not tx.writes_pages:
+            locking = LockingStatement(tx, self.clock, text, items)
+            try:
+                run = locking.execute()
+                return Outcome(run.rows, run.plan.columns, run.count if statement.changes_rows else -1)
+            except UnloggableError:
+                pass
+            finally:
+                if locking.has_rolled_back:
+                    self._roll_back()
+        is_locking = kind is not StatementKind.SCHEMA and MAY_HAVE_CLAUSE(text) and has_clause(Tokens(text))
+        text = without_clauses(text) if is_locking else text
+        if not (tx is not None and is_narrow and tx.maybe_lock_for(text, items[0], with_reads=bool(is_locking))):
+            self.expect_pages(is_write=True)
+        return self._run_as_is(text, items, counts=statement.changes_rows)
 
     def join(self, step: Step) -> None:
         """Add the commands of a service to the open transaction, or commit them."""
@@ -427,7 +444,7 @@ class Driver:
                 self.calls.clear()
                 self.space.clear()
             finally:
-                if tx.has_turn:
+                if tx.writes_pages:
                     self.space.forget_schema()
                 if tx.holder is not None:
                     tx.holder.end()

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import Iterator
-from functools import lru_cache, partial
+from functools import lru_cache
 from itertools import islice
 from typing import Final
 
@@ -14,16 +14,16 @@ from quorate.services import current_work
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.lines import Line
 from quorate.sql.concurrent.presence import ENDED_BY_OPERATOR, Attendee
+from quorate.sql.databases.commits import records_between
 from quorate.sql.databases.errors import deadlock, ended, lock_timeout, not_serializable
-from quorate.sql.databases.keys import PASSING, RETRY_S, repeated
+from quorate.sql.databases.keys import PASSING, RETRY_S
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.sessions import Session
-from quorate.sqlcore import LAST_PART, NO_TAG, TAG_BYTES, Record, decode, messages, without_literals
+from quorate.sqlcore import TAG_BYTES, messages, without_literals
 
 _RETRY_FOR: Final = seconds(30)
 # A coordinator that has just begun makes requests wait briefly, which must not fail one that has no patience.
 _START_FOR: Final = seconds(2)
-_RECORD_COUNT: Final = 500
 _SHOWN_LENGTH: Final = 2_000
 
 _Verdict = messages.Verdict
@@ -42,6 +42,8 @@ class LockHolder(Attendee):
         self.untold: messages.Keys = {}
         # Whether it has locked rows by a query. Such a lock may guard anything, so no comparison can replace it.
         self.has_guards = False
+        # How often it had to take its locks again.
+        self.loss_count = 0
         self._session, self._clock, self._fork_count = session, clock, fork_count()
         self._line: Line | None = None
         self._registration = 0
@@ -142,6 +144,7 @@ class LockHolder(Attendee):
     def _reclaim(self) -> None:
         """Take all locks again. Whether their rows have changed meanwhile is found by the next replay."""
         marks.hit("sql: a transaction took its locks again")
+        self.loss_count += 1
         self._registration = 0
         try:
             for keys in in_parts(self.held):
@@ -213,24 +216,18 @@ def in_parts(keys: messages.Keys) -> Iterator[messages.Keys]:
 def describe_wait(answer: messages.LockAnswer) -> str:
     """Return what a request did not get, and who has it. The key itself contains values, so it is not shown."""
     key = next(iter(answer.busy))
-    table = messages.group_of(key).removesuffix("\1")
+    table = messages.group_of(key).rstrip(messages.REFERENCES + messages.REMOVALS)
     what = f"a row of {table}" if "\0" in key else "the database" if key.startswith("\2") else f"the table {table}"
     return f"{what}, which is held by {answer.holder or 'a client that does not report itself'}"
 
 
 async def _is_recorded(pages: Pages, transaction: Attendee) -> bool:
     """Return whether a transaction, which can no longer commit, has committed. Raise TimedOut if that is unknown."""
-    layout, head, seen = pages.layout, await pages.read_head(), set()
-    start, end = (layout.record(one + 1, NO_TAG, 0) for one in (transaction.held_at, head.sequence))
-    while start < end and (rows := await repeated(pages.db, partial(pages.keys.scan, start, end, _RECORD_COUNT))):
-        for key, value in rows:
-            sequence, _tag, part = layout.parse_record(key)
-            if part == LAST_PART:
-                seen.add(sequence)
-                ids = decode(value, Record).transactions
-                if any(ids.startswith(transaction.id, at) for at in range(0, len(ids), TAG_BYTES)):
-                    return True
-        start = rows[-1][0] + b"\0"
-    if len(seen) != head.sequence - transaction.held_at:
+    head = await pages.read_head()
+    records = await records_between(pages, transaction.held_at, head.sequence)
+    ids = b"".join(one.transactions for one in records.values())
+    if any(ids.startswith(transaction.id, at) for at in range(0, len(ids), TAG_BYTES)):
+        return True
+    if len(records) != head.sequence - transaction.held_at:
         raise TimedOut("the record of the outcome was removed before this client could read it")
     return False

@@ -11,7 +11,7 @@ import apsw
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.plans import VERBS, WRITE_VERBS
-from quorate.sql.dbapi.statements import Statement
+from quorate.sql.dbapi.statements import Statement, words_of
 from quorate.sqlcore import Tokens, with_code
 
 _STORED_PRAGMAS: Final = ("user_version", "application_id", "schema_version", "auto_vacuum", "default_cache_size")
@@ -37,6 +37,7 @@ class StatementKind(Enum):
     CONTROL = auto()
     # It changes only the connection.
     SETTING = auto()
+    SCHEMA = auto()
     # It may change anything in the database.
     OTHER = auto()
 
@@ -75,8 +76,10 @@ def _classified(statement: Statement) -> StatementKind:
         return StatementKind.WRITE
     if verb in ("select", "values") and MAY_HAVE_CLAUSE(text) and has_clause(Tokens(text)):
         return StatementKind.LOCKING
+    if verb in ("create", "drop", "alter", "analyze", "reindex"):
+        return StatementKind.OTHER if {"temp", "temporary"} & {*words_of(text)} else StatementKind.SCHEMA
     # SQLite reports an unknown verb, for which no transaction should wait first.
-    is_known = verb in ("create", "drop", "alter", "analyze", "reindex", "vacuum", "attach", "detach")
+    is_known = verb in ("vacuum", "attach", "detach")
     return StatementKind.OTHER if is_known else StatementKind.QUERY
 
 

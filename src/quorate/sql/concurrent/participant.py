@@ -13,7 +13,6 @@ from quorate.sql.concurrent.driver import Driver
 from quorate.sql.databases.commits import Commit, _has_happened
 from quorate.sql.databases.errors import SerializationFailure
 from quorate.sql.databases.keys import PASSING
-from quorate.sqlcore import Changes, Head
 
 _OVER: Final = (
     "the transaction of this connection has ended, timed out or was cancelled; use the connection only inside its "
@@ -25,7 +24,7 @@ class RowParticipant:
     """A database in a transaction of the store; see `quorate.client.Transaction.participants`."""
 
     def __init__(
-        self, connection: sqlite3.Connection, driver: Driver, build: Callable[[], tuple[Head, Changes]]
+        self, connection: sqlite3.Connection, driver: Driver, build: Callable[[], Callable[[], Commit]]
     ) -> None:
         assert driver.tx is not None, "its transaction is open from the start"
         self.connection = connection
@@ -34,7 +33,7 @@ class RowParticipant:
         # Other commits wait from `prepare` on. So it comes last, and databases come in one order for all.
         self.rank = (self._store.pages.keys.name, self._store.name)
         self._part: Transaction | None = None
-        self._changes: tuple[Head, Changes] | None = None
+        self._make: Callable[[], Commit] | None = None
         self._version: Commit | None = None
         self._attempt_count = 0
         weakref.finalize(self, driver.abandon, _OVER).atexit = False
@@ -46,15 +45,15 @@ class RowParticipant:
             part = pages.db.transaction()
             if (
                 tx.space.log
-                or tx.has_turn
+                or tx.writes_pages
                 or tx.read_tables
                 or tx.failure
                 or tx.refusal
                 or self.connection.in_transaction
                 or (tx.holder and tx.holder.refusal)
             ):
-                self._changes = self._changes or await self._built()
-                self._version = Commit(pages, *self._changes)
+                self._make = self._make or await self._built()
+                self._version = self._make()
                 await self._version.prepare()
                 await pages.keys.add(self._version.write, part)
             for step in tx.steps:
@@ -62,9 +61,9 @@ class RowParticipant:
             self._part = part
         return self._part
 
-    async def _built(self) -> tuple[Head, Changes]:
+    async def _built(self) -> Callable[[], Commit]:
         try:
-            built: tuple[Head, Changes] = await run_function(self._build)
+            built: Callable[[], Commit] = await run_function(self._build)
         except sqlite3.Error as cause:
             if isinstance(cause.__cause__, PASSING):
                 raise cause.__cause__ from None
@@ -80,11 +79,9 @@ class RowParticipant:
         if version is None or self._tx.has_turn or self._attempt_count >= ATTEMPT_COUNT_MAX:
             return False
         is_sent = self._part is not None
-        if (await pages.read_head()).tag == self._tx.space.head.tag or (
-            is_sent and await _has_happened(pages, version.head)
-        ):
+        if (await pages.read_head()).tag == version._base.tag or (is_sent and await _has_happened(pages, version.head)):
             return False
-        self._part = self._version = self._changes = None
+        self._part = self._version = self._make = None
         return True
 
     def finish(self, *, is_applied: bool) -> None:

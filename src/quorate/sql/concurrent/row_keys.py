@@ -22,6 +22,7 @@ from quorate.sqlcore import (
     Values,
     added_references,
     folded,
+    identity_of,
     messages,
     picked,
     pragma_rows,
@@ -93,12 +94,18 @@ class RowKeys:
             now[table.name] = messages.SHARE
             if old is not None:
                 now[key_of_row(table, change.old_rowid, old)] = messages.WRITE
+            if old is not None and (
+                new is None or identity_of(table, change.old_rowid, old) != identity_of(table, change.new_rowid, new)
+            ):
+                now[table.name + messages.REMOVALS] = messages.SHARE
             if new is not None and (old is None or table.primary_key or change.new_rowid != change.old_rowid):
                 now[key_of_row(table, change.new_rowid, new)] = messages.WRITE
             for index in self.unique_indexes(engine, table):
                 if old is None or new is None or picked(index.columns, old) != picked(index.columns, new):
                     for key in filter(None, (_unique_key(engine, table, index, row) for row in (old, new))):
                         now[key] = messages.WRITE
+                    if old is not None:
+                        now[table.name + messages.REMOVALS] = messages.SHARE
             if table.referrers:
                 add_referenced(now, removed_parents(table, change), messages.WRITE)
             for pair in added_references(table, change) if with_references and table.references else ():
@@ -116,7 +123,7 @@ def key_of_row(table: TableFacts, rowid: int, values: Values) -> str:
 def add_referenced(keys: messages.Keys, references: Iterable[tuple[ForeignKey, Values]], mode: int) -> None:
     """Add the keys of values in parents."""
     for foreign_key, values in references:
-        columns, group = foreign_key.parent_columns, foreign_key.parent + "\1"
+        columns, group = foreign_key.parent_columns, foreign_key.parent + messages.REFERENCES
         text = _text(map(_as_stored, columns, values), [one.collation for one in columns])
         key = f"{group}\0{[one.place for one in columns]}\0{text}"
         keys[group], keys[key] = messages.SHARE, max(mode, keys.get(key, 0))

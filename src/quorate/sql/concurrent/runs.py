@@ -14,7 +14,7 @@ from quorate.sql.concurrent.workspace import Workspace
 from quorate.sqlcore import RowChange, Values, children_clause, messages, read_row, removed_parents
 
 
-class NeedsTurnError(Exception):
+class UnloggableError(Exception):
     """The changes of a statement cannot be recorded. It has had no effect."""
 
 
@@ -61,7 +61,7 @@ class StatementRun:
         finally:
             recorder.changes = recorder.run = None
         if recorder.has_failed:
-            raise NeedsTurnError
+            raise UnloggableError
         if plan.renumbered:
             self._renumber()
         if plan.outer:
@@ -128,7 +128,7 @@ class StatementRun:
         try:
             values = read_row(self._space.engine.cursor(), table, identity)
         except UnicodeDecodeError:
-            raise NeedsTurnError from None
+            raise UnloggableError from None
         if values is None:
             return None, {}
         entry = RowChange(table.name, 0 if table.primary_key else identity[0], values, 0, None, is_lock=True)
@@ -168,7 +168,7 @@ class StatementRun:
             found = self._children()
         elif self.plan.displacing_text:
             probe = StatementRun(space, self.plan, self._items)
-            with space.without_effects(), contextlib.suppress(NeedsTurnError):
+            with space.without_effects(), contextlib.suppress(UnloggableError):
                 uncounted = space.uncounted
                 try:
                     probe.start(text=self.plan.displacing_text)
@@ -179,7 +179,7 @@ class StatementRun:
                 one for one in probe.changes if one.new is None and not schema.table(space.engine, one.table).owner
             ]
         keys = space.planner.keys.of_changes(space.engine, found, with_references=False)[0]
-        return dict.fromkeys(keys, messages.PASS)
+        return {key: messages.PASS for key in keys if not key.endswith(messages.REMOVALS)}
 
     def _children(self) -> list[RowChange]:
         engine, schema, found = self._space.engine, self._space.planner.schema, []

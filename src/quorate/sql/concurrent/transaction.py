@@ -4,10 +4,13 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
+
+import apsw
 
 from quorate.kernel import marks, seconds
-from quorate.sql.concurrent.holder import LockHolder
+from quorate.sql.concurrent.branches import Branch, table_keys
+from quorate.sql.concurrent.holder import LockHolder, in_parts
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.workspace import Stop, Workspace
@@ -33,6 +36,8 @@ class Savepoint(NamedTuple):
     trail_count: int = 0
     step_count: int = 0
     use_count: int = 0
+    # See `Branch.applied`.
+    applied: int = 0
 
 
 class KeyUse(NamedTuple):
@@ -76,8 +81,8 @@ class RowTransaction:
     failure: Exception | None = None
     # Why not even a rollback to a savepoint helps.
     refusal: str = ""
-    # Whether it has the turn. Then SQLite runs its statements as they are, and the log ends.
     has_turn: bool = False
+    branch: Branch | None = None
     # Whether SQLite's count of violated foreign keys may be wrong, because a replay does not keep it.
     needs_full_check: bool = False
     _table_lock_count: int = TABLE_LOCK_KEY_COUNT
@@ -88,6 +93,11 @@ class RowTransaction:
         if self.holder is None:
             self.holder = self.new_holder()
         return self.holder
+
+    @property
+    def writes_pages(self) -> bool:
+        """Whether its log has ended, and SQLite runs its statements as they are."""
+        return self.has_turn or self.branch is not None
 
     # -- versions --------
 
@@ -173,6 +183,65 @@ class RowTransaction:
         self._table_lock_count = len(held) + TABLE_LOCK_KEY_COUNT
         return answer
 
+    def deferred_keys(self) -> messages.Keys:
+        """Return the keys that it has to lock before it commits."""
+        keys = {key: mode for use in self.uses for key, mode in use.deferred.items()}
+        return (
+            keys
+            if len(keys) <= messages.HELD_COUNT_MAX
+            else dict.fromkeys(map(messages.group_of, keys), messages.WRITE)
+        )
+
+    def new_branch(self, keys: messages.Keys) -> Branch:
+        """Lock some tables, and begin a branch on the current version."""
+        space, locks, trail_count = self.space, self.locks, len(self.locks.trail)
+        try:
+            # It never waits for the one while it has the other, because a large writer of these tables needs BRANCH.
+            while True:
+                for part in in_parts(self.deferred_keys() | keys):
+                    locks.ask(messages.LockRequest(keys=part))
+                request = messages.LockRequest(
+                    keys={messages.BRANCH: messages.WRITE}, patience=messages.Patience.NOWAIT
+                )
+                if not locks.ask(request).busy:
+                    break
+                locks.release(trail_count)
+                locks.ask(messages.LockRequest(keys={messages.BRANCH: messages.PASS}))
+            before_commit = len(locks.trail)
+            request = messages.LockRequest(snapshot=space.head.tag, tables=self.read_tables)
+            request.keys, request.written = {messages.COMMIT: messages.WRITE}, messages.Written({}, {})
+            answer = locks.ask(request)  # the commits in progress may have no logs
+            locks.release(before_commit)
+            space.finish_queries()
+            if (
+                space.head.sequence != answer.sequence
+                or len(space.log) < messages.ROW_COUNT_MAX
+                or space.engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]
+            ):
+                space.reset()
+                space.file.forget_content()
+            self.move_checking(self.head_in(answer), self.results_in_doubt(answer.changed) if self.read_tables else [])
+        except BaseException:
+            locks.release(trail_count)
+            raise
+        self.needs_full_check = bool(space.log and broken_reference(space.engine, space.planner.schema, space.log))
+        return Branch(space, locks)
+
+    def maybe_lock_for(self, text: str, parameters: Any, *, with_reads: bool = False) -> bool:
+        """Prepare for a statement on a branch, which it may begin. Return False if it needs the turn instead."""
+        space = self.space
+        if self.branch is None:
+            if self.has_turn or self.level != READ_COMMITTED:
+                return False
+            self.show_current()
+            if not space.head.size_bytes:
+                return False
+            keys = table_keys(space.engine, space.planner.schema, text, parameters, with_reads=with_reads)
+            self.branch = self.new_branch(keys)
+        space.finish_queries()
+        self.branch.lock(table_keys(space.engine, self.branch.schema, text, parameters, with_reads=with_reads))
+        return True
+
     def take_turn(self) -> None:
         """Wait for the whole database, and continue on its current version."""
         space, session, locks = self.space, self.space.session, self.locks
@@ -205,7 +274,9 @@ class RowTransaction:
         space, trail_count = self.space, len(self.holder.trail) if self.holder else 0
         if space.engine.in_transaction:
             space.run(f"SAVEPOINT q{len(self.savepoints)}")
-        self.savepoints.append(Savepoint(name, trail_count, len(self.steps), len(self.uses)))
+        self.savepoints.append(
+            Savepoint(name, trail_count, len(self.steps), len(self.uses), self.branch.applied if self.branch else 0)
+        )
         space.savepoints.append(len(space.log))
 
     def release_savepoint(self, number: int) -> None:
@@ -221,17 +292,19 @@ class RowTransaction:
         space.finish_queries()
         if space.engine.in_transaction:
             is_cut = length < len(space.log)
-            self.needs_full_check |= self.has_turn and is_cut and length > 0
-            if number < 0 or (is_cut and space.replayed_count and not self.has_turn and space.has_shadow_rows()):
+            self.needs_full_check |= self.writes_pages and is_cut and length > 0
+            if number < 0 or (is_cut and space.replayed_count and not self.writes_pages and space.has_shadow_rows()):
                 space.reset()
             else:
                 space.run(f"ROLLBACK TO q{number}")
         del self.savepoints[number + 1 :], space.savepoints[number + 1 :], space.log[length:]
         del self.steps[savepoint.step_count :], self.uses[savepoint.use_count :]
+        if self.branch is not None:
+            self.branch.applied = max(savepoint.applied, self.branch.origin.sequence)
         for result in self.results:
             if result.position > length:
                 result.position, result.is_repeated = length, None
-        if self.holder is not None and not self.has_turn and len(self.holder.trail) > savepoint.trail_count:
+        if self.holder is not None and not self.writes_pages and len(self.holder.trail) > savepoint.trail_count:
             self.holder.release(savepoint.trail_count)
 
 

@@ -26,7 +26,7 @@ from quorate.sql.databases.store import Store
 from quorate.sqlcore import Changes, Head, RowChange, RowDiffersError, View, replay
 
 LOG_BYTES_MAX: Final = 256 << 20
-"""A transaction whose log needs more memory continues with the turn of the database, which needs no log."""
+"""A transaction whose log needs more memory continues as a branch, which needs no log."""
 _ROW_BYTES: Final = 250
 _FOREIGN_KEYS, _TRIGGERS = apsw.SQLITE_DBCONFIG_ENABLE_FKEY, apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER
 
@@ -180,10 +180,11 @@ class Workspace:
 
     def show(self, head: Head, stops: Sequence[Stop] = ()) -> None:
         """Like `move`, but let a ConstraintError pass, and keep the earlier pages. An error changes nothing."""
-        before = self.head
+        before, shapes = self.head, None
         if head.schema != before.schema:
             if self.log:
-                raise not_serializable("the schema has changed")
+                self.move(before)
+                shapes = self._shapes()
             self._planner = None
         if self.log or head.tag != before.tag:
             self.finish_queries()
@@ -193,6 +194,8 @@ class Workspace:
             self.run("BEGIN")
             if self.defers_all:
                 self.run("PRAGMA defer_foreign_keys = ON")
+            if shapes is not None and shapes != self._shapes():
+                raise not_serializable("another transaction has altered its tables")
             if self.log or self.savepoints or stops:
                 self._replay_all(stops)
         except BaseException as cause:
@@ -201,6 +204,9 @@ class Workspace:
             if isinstance(cause, RowDiffersError):
                 raise not_serializable(f"another transaction has changed a row of {cause}") from None
             raise
+
+    def _shapes(self) -> dict[str, object]:
+        return {name: self.planner.schema.shape_of(self.engine, name) for name in {one.table for one in self.log}}
 
     def _replay_all(self, stops: Sequence[Stop]) -> None:
         done = 0
@@ -252,6 +258,21 @@ class Workspace:
             self.run("COMMIT")
         finally:
             self.session.on_commit = None
+
+    def take_changes(self, tag: bytes) -> Changes:
+        """Commit in SQLite, and return what that has changed in the pinned state."""
+        assert self.session.pinned is not None, "a version is shown"
+        top = self.session.pinned.top
+        taken = [Changes(top.size_bytes, top.header)]
+
+        def take(view: View, changes: Changes | None) -> View:
+            taken[0] = changes or taken[0]
+            taken[0].tag = tag
+            return View(view.head, (taken[0], *view.layers))
+
+        taken[0].tag = tag
+        self.commit_engine(take)
+        return taken[0]
 
     def reset(self) -> None:
         """Roll SQLite back. The next `move` shows the log again."""

@@ -18,7 +18,7 @@ from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.row_keys import key_of_row, merge
-from quorate.sql.concurrent.runs import NeedsTurnError, StatementRun
+from quorate.sql.concurrent.runs import StatementRun, UnloggableError
 from quorate.sql.concurrent.transaction import KeyUse, RowTransaction
 from quorate.sql.databases.errors import broken_foreign_key, lock_timeout, not_serializable
 from quorate.sql.dbapi.parameters import kept
@@ -79,7 +79,7 @@ class LockingStatement:
     def _try_version(self) -> StatementRun | None:
         try:
             return self._try_run()
-        except (apsw.SQLError, apsw.IOError, sqlite3.NotSupportedError, NeedsTurnError):
+        except (apsw.SQLError, apsw.IOError, sqlite3.NotSupportedError, UnloggableError):
             # An old version may have another schema, or be gone.
             failure = self._space.file.failure
             if self._is_fresh or not (failure is None or isinstance(failure.__cause__, HistoryCollected)):
@@ -96,7 +96,7 @@ class LockingStatement:
         space.move(space.head)
         plan = space.planner.plan(space.engine, self._text, self._items[0], has_foreign_keys=space.has_foreign_keys)
         if not plan.is_loggable:
-            raise NeedsTurnError
+            raise UnloggableError
         if self._run is None or self._run.plan is not plan:
             self._run = StatementRun(space, plan, self._items)
         if plan.is_lenient and self._obstacles is None:
@@ -159,13 +159,15 @@ class LockingStatement:
         """Get the locks and ids of a run, and return whether it stays valid."""
         held = self._locks.held
         guessing = {
-            table: one for table, one in run.ids.items() if one.guessed and held.get(table.name) != messages.WRITE
+            table: one
+            for table, one in run.ids.items()
+            if one.guessed and not (self._may_move and held.get(table.name) == messages.WRITE)
         }
         for table, supply in guessing.items():
             for number in supply.guessed:
                 wanted[_WAIT].pop(messages.row_key(table.name, number), None)
         id_counts = {table.name: len(supply.guessed) for table, supply in guessing.items()}
-        answer = self._tx.lock_tables(wanted[_WAIT], id_counts) if self._may_move else None
+        answer = self._tx.lock_tables({key: 0 for keys in wanted.values() for key in keys}, id_counts)
         if answer is not None:
             self._kept |= {key: mode for key, mode in held.items() if "\0" not in key}
             return self._stays_valid(run, answer) and not guessing and self._maybe_lock(run, wanted)
@@ -210,7 +212,6 @@ class LockingStatement:
         """Get ids for a snapshot that is older than the coordinator knows. The lowest ones depend on later commits."""
         space, snapshot = self._space, self._space.head
         run.undo()
-        self._check_schema(head)
         try:
             space.show(head)
             lowest = {table.name: lowest_new_id(space.engine, table) for table in run.ids}
@@ -255,18 +256,14 @@ class LockingStatement:
 
     # -- a snapshot that stays --------
 
-    def _check_schema(self, head: Head) -> None:
-        if head.schema != self._space.head.schema:
-            raise not_serializable("the schema has changed")
-
     def _check_rows(self, run: StatementRun, changed: messages.Keys) -> None:
         """Fail if another transaction has written a row that this run has found, even with the same values."""
         engine, schema = self._space.engine, self._space.planner.schema
         found = {key_of_row(schema.table(engine, one.table), one.old_rowid, one.old) for one in run.changes if one.old}
         for key, mode in changed.items():
-            is_found = key in found or "\1\0" in key or (key in self._passed and run.error is None)
+            is_found = key in found or messages.REFERENCES + "\0" in key or (key in self._passed and run.error is None)
             if mode == messages.WRITE and is_found:
-                table = messages.group_of(key).removesuffix("\1")
+                table = messages.group_of(key).removesuffix(messages.REFERENCES)
                 raise not_serializable(f"another transaction has changed a row of {table}")
 
     def _check_on_current(self, run: StatementRun) -> None:
@@ -274,7 +271,6 @@ class LockingStatement:
         space, snapshot, head = self._space, self._space.head, self._tx.head_in(self._doubts[-1])
         for answer in self._doubts:
             self._check_rows(run, answer.changed or {})
-        self._check_schema(head)
         run.keep()
         length = len(space.log)
         try:
@@ -289,6 +285,7 @@ class LockingStatement:
         except BaseException as cause:
             space.reset()
             space.head = snapshot
+            space.forget_schema()
             is_read = self._tx.read_tables and not set(self._tx.read_tables).isdisjoint(run.plan.tables)
             if isinstance(cause, apsw.ConstraintError) and (run.plan.is_lenient or is_read):
                 raise not_serializable(f"another transaction has written the same key ({cause})") from None

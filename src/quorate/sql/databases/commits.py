@@ -21,6 +21,8 @@ from quorate.sqlcore import (
     Changes,
     Head,
     NewVersion,
+    Record,
+    decode,
 )
 
 _RECORD_COUNT: Final = 256
@@ -32,8 +34,9 @@ class Commit(NewVersion):
 
     _pages: Pages
 
-    def __init__(self, pages: Pages, base: Head, changes: Changes) -> None:
+    def __init__(self, pages: Pages, base: Head, changes: Changes, logs: list[bytes] | None = None) -> None:
         super().__init__(pages, base, changes)
+        self.logs = logs
         # The last write, after `prepare`.
         self.write = Write({pages.layout.head: base.stamp}, deletes=[pages.layout.cleanup] * self.is_cleanup)
 
@@ -41,11 +44,11 @@ class Commit(NewVersion):
         """Stage what does not fit into the last write. Its errors are definite."""
         self.write.puts = await self.build()
 
-    def _part(self, part: int, transactions: bytes = b"") -> dict[bytes, bytes]:
+    def _part(self, part: int) -> dict[bytes, bytes]:
         cache = self._pages.cache
         for name, page in self._added.items():
             cache.put(name, page)
-        return super()._part(part, transactions)
+        return super()._part(part)
 
     async def _stage(self) -> None:
         marks.hit("sql: a commit staged pages")
@@ -83,6 +86,21 @@ class Commit(NewVersion):
                 await asyncio.sleep(RETRY_S)
             else:
                 return
+
+
+async def records_between(pages: Pages, after: int, until: int) -> dict[int, Record]:
+    """Return the records of the commits in a span of sequences, as far as they are still stored."""
+    layout, found = pages.layout, {}
+    start, end = (layout.record(one + 1, NO_TAG, 0) for one in (after, until))
+    while start < end and until not in found:
+        if not (rows := await repeated(pages.db, partial(pages.keys.scan, start, end, _RECORD_COUNT))):
+            break
+        for key, value in rows:
+            sequence, _tag, part = layout.parse_record(key)
+            if part == LAST_PART:
+                found[sequence] = decode(value, Record)
+        start = rows[-1][0] + b"\0"
+    return found
 
 
 async def _has_happened(pages: Pages, version: Head) -> bool:

@@ -15,6 +15,7 @@ from quorate.sql import dbapi
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, without_clauses
 from quorate.sql.concurrent.options import LEVELS
+from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.connection import Database
 from quorate.sql.databases.errors import to_sqlite
 from quorate.sql.databases.outbox import Outbox
@@ -22,7 +23,6 @@ from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.shared_transaction import ENTANGLED, Share, SharedTransaction
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.statements import Statement, words_of
-from quorate.sqlcore import Changes, Head
 
 # SQLite refuses these inside a transaction, or they do not belong to one.
 _OUTSIDE: Final = frozenset(["vacuum", "attach", "detach", "journal_mode", "wal_checkpoint", "auto_vacuum"])
@@ -47,7 +47,7 @@ class EngineOwner(Database):
         """Whether `end` has something to commit or to refuse."""
         return super().in_transaction or self.shared.has_failed
 
-    def build(self) -> tuple[Head, Changes]:
+    def build(self) -> Callable[[], Commit]:
         """Like `end`, for a transaction with row locks; see `commits.build`."""
         with self._using():
             self.check()

@@ -1,0 +1,184 @@
+"""Branches: long work on some tables that does not stop the writers of the others.
+
+A change of the schema has no row log, and a very large log takes too long to replay while other commits wait. So the
+roles are swapped. The transaction stays on one version, its *origin*, and locks the tables that it changes. While it
+has the lock BRANCH, every other commit stores its row log in its record, and the branch replays these on top of its own
+pages. It uploads its pages without a lock. Only then do other commits wait, for it to replay the last few logs and to
+make its file the new version.
+
+If its locks were lost, it finds a commit without a log or a row of its own tables, and fails.
+"""
+
+import contextlib
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, Final
+
+import apsw
+
+from quorate.kernel import marks
+from quorate.sql.concurrent.holder import LockHolder
+from quorate.sql.concurrent.row_keys import RowKeys
+from quorate.sql.concurrent.staging import MergedCommit, StagedPages
+from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.databases.commits import records_between
+from quorate.sql.databases.errors import not_serializable
+from quorate.sqlcore import (
+    ROW_LOGS,
+    Changes,
+    Head,
+    RowDiffersError,
+    Schema,
+    View,
+    folded,
+    messages,
+    pragma_rows,
+    replay,
+)
+
+_RECORD_COUNT: Final = 128
+# Other commits are stopped once the branch is at most this many behind, or has tried this often to get there.
+_BEHIND_COUNT_MAX: Final = 8
+_ROUND_COUNT_MAX: Final = 5
+_ON_SECOND_NAME: Final = (
+    apsw.SQLITE_CREATE_INDEX,
+    apsw.SQLITE_DROP_INDEX,
+    apsw.SQLITE_CREATE_TRIGGER,
+    apsw.SQLITE_DROP_TRIGGER,
+    apsw.SQLITE_ALTER_TABLE,
+)
+_ON_ROWS: Final = (apsw.SQLITE_INSERT, apsw.SQLITE_UPDATE, apsw.SQLITE_DELETE)
+
+
+def table_keys(
+    engine: apsw.Connection, origin: Schema, text: str, parameters: Any, *, with_reads: bool
+) -> messages.Keys:
+    """Compile a statement, and return what a branch has to lock for it."""
+    keys: list[str] = []
+    for action, first, second in _actions(engine, text, parameters):
+        name = second if action in _ON_SECOND_NAME else first
+        entry = origin.entries.get(folded(name))
+        if action in (apsw.SQLITE_INSERT, apsw.SQLITE_UPDATE):
+            parents = (origin.stored_table(row[2]) for row in pragma_rows(engine, "foreign_key_list", name))
+            keys += [parent + messages.REMOVALS for parent in parents if parent]
+        if entry is None or name.startswith("sqlite_"):
+            continue
+        # The module of a virtual table caches what it has read, unaware of replays.
+        is_virtual = entry.kind == "table" and not entry.root_page
+        if action in _ON_ROWS or action == apsw.SQLITE_ALTER_TABLE:
+            keys += [origin.owner_of(name) or entry.name, entry.name + messages.REFERENCES]
+        elif action in _ON_SECOND_NAME or (action == apsw.SQLITE_READ and (with_reads or is_virtual)):
+            keys.append(entry.name)
+    if engine.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, -1):
+        keys = [messages.DATABASE]
+    return dict.fromkeys(keys, messages.WRITE)
+
+
+def _actions(engine: apsw.Connection, text: str, parameters: Any) -> Iterator[tuple[int, str, str]]:
+    found: dict[tuple[int, str, str], None] = {}
+
+    def note(action: int, first: str | None, second: str | None, *_: object) -> int:
+        found[action, first or "", second or "" if action in _ON_SECOND_NAME else ""] = None
+        return apsw.SQLITE_OK
+
+    cursor, before = engine.cursor(), engine.authorizer
+    cursor.exec_trace, engine.authorizer = lambda *_: False, note
+    try:
+        with contextlib.suppress(apsw.ExecTraceAbort):
+            cursor.execute(text, parameters, can_cache=False)
+    finally:
+        engine.authorizer = before
+    return iter(found)
+
+
+class Branch:
+    """The branch of one transaction. The workspace shows its origin, which is after all commits without logs."""
+
+    def __init__(self, space: Workspace, locks: LockHolder) -> None:
+        self.origin, self.schema = space.head, space.planner.schema
+        # The sequence of the last commit that it has replayed.
+        self.applied = space.head.sequence
+        # Groups of keys that no commit after some sequence may have used.
+        self.owned: dict[str, int] = {}
+        self._space, self._locks = space, locks
+        self._pages, self._run = space.session.store.pages, space.session.runner.run
+        self._staged: StagedPages | None = None
+        # What it has replayed after the upload.
+        self._late: Changes | None = None
+
+    def lock(self, keys: messages.Keys) -> None:
+        """Lock some tables, and see all commits that have ended."""
+        trail_count = len(self._locks.trail)
+        if missing := {key: mode for key, mode in keys.items() if self._locks.held.get(key) != mode}:
+            try:
+                self._locks.ask(messages.LockRequest(keys=missing))
+            except BaseException:
+                self._locks.release(trail_count)
+                raise
+        self._catch_up(self._space.session.latest_view().head)
+        self.owned = dict.fromkeys(keys, self.applied) | self.owned
+
+    def _catch_up(self, head: Head) -> None:
+        space = self._space
+        if head.sequence < self.applied or head.schema != self.origin.schema:
+            raise not_serializable("the database was replaced, or its schema has changed")
+        while self.applied < head.sequence:
+            marks.hit("sql: a branch replayed other commits")
+            space.finish_queries()
+            until = min(head.sequence, self.applied + _RECORD_COUNT)
+            records = self._run(records_between(self._pages, self.applied, until))
+            logs = [(sequence, one.logs) for sequence, one in records.items() if one.logs is not None]
+            if len(logs) != until - self.applied:
+                raise not_serializable("its locks were lost, and other transactions have committed meanwhile")
+            space.run("SAVEPOINT others")
+            try:
+                self._replay(logs)
+            except BaseException:
+                if space.engine.in_transaction:
+                    space.run("ROLLBACK TO others; RELEASE others")
+                raise
+            space.run("RELEASE others")
+            self.applied = until
+
+    def _replay(self, commits: list[tuple[int, list[bytes]]]) -> None:
+        engine = self._space.engine
+        keys = RowKeys(schema := Schema(engine))
+        try:
+            with self._space.without_effects():
+                for sequence, logs in commits:
+                    changes = [one for log in logs for one in ROW_LOGS.decode(log) if not one.is_lock]
+                    now, later = keys.of_changes(engine, changes, with_references=self._locks.loss_count > 0)
+                    used = (*now, *later, messages.DATABASE)
+                    if changes and any(self.owned.get(key, sequence) < sequence for key in used):
+                        raise not_serializable("another transaction has changed the tables that it depends on")
+                    replay(engine, schema, changes)
+        except (RowDiffersError, apsw.ConstraintError, apsw.SQLError, IndexError) as cause:
+            why = f"the rows of another transaction do not apply here ({cause}); BEGIN IMMEDIATE makes others wait"
+            raise not_serializable(why) from None
+
+    @property
+    def is_uploaded(self) -> bool:
+        """Whether SQLite has committed its own changes."""
+        return self._staged is not None
+
+    def finish(self, request: messages.LockRequest, tag: bytes) -> partial[MergedCommit]:
+        """Upload the pages, get the lock COMMIT with a request, and return the commit. It may be called again."""
+        space = self._space
+        if self._staged is None:
+            self._staged = StagedPages(self._pages, self.origin, space.take_changes(self._pages.new_tag()))
+        self._run(self._staged.upload())
+        space.session.pinned = View(self.origin, (*filter(None, [self._late]), self._staged.changes))
+        if not space.engine.in_transaction:
+            space.run("BEGIN")
+        for _ in range(_ROUND_COUNT_MAX if self._staged.keys else 0):
+            before = self.applied
+            self._catch_up(space.session.latest_view().head)
+            if self.applied - before <= _BEHIND_COUNT_MAX:
+                break
+        self._catch_up(head := self._pages.to_head(self._locks.ask(request).head))
+        late = space.take_changes(tag)
+        if self._late is None:
+            self._late = late
+        else:
+            self._late.absorb(late)
+        return partial(MergedCommit, self._staged, head, self._late)
