@@ -1,4 +1,4 @@
-"""The node's part in SQL databases: row locks, ids, and commits of row logs. See docs/decisions/0040-databases.md.
+"""The node's part in SQL databases: row locks, ids, and commits of row logs. See docs/decisions/0046-row-locks.md.
 
 Only `desk.py` is loaded with the node. The rest needs SQLite, and is loaded by the first request.
 """

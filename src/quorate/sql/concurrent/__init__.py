@@ -1,1 +1,1 @@
-"""Transactions that lock rows, as in PostgreSQL. Begin with `driver.py` and docs/decisions/0040-databases.md."""
+"""Transactions that lock rows, as in PostgreSQL. Begin with `driver.py` and docs/decisions/0046-row-locks.md."""
