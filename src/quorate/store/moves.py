@@ -148,11 +148,14 @@ class Moves:
         return db in self.hidden and key.startswith(tuple(self.hidden[db]))
 
     def interruptions(self) -> Iterator[list[bytes]]:
-        """Yield the commands that stop all moves, for a restore. It must not find that keys change by themselves."""
+        """Yield the commands that stop all moves, for a restore. It must not find that keys change by themselves.
+
+        The restored ranges begin at the present. An old commit time could move their clock ahead, and expire keys.
+        """
         for name, move in self.records.items():
-            if move.is_running:
+            if move.is_running or move.time:
                 phase = move.phase if move.has_moved else Phase.OPEN
-                yield record(name, replace(move, step=move.step + 1, phase=phase, is_running=False))
+                yield record(name, replace(move, step=move.step + 1, phase=phase, is_running=False, time=0))
 
     def run(self, args: list[bytes]) -> Reply:
         """Run one of `COMMANDS`. Only nodes can send them."""

@@ -9,6 +9,7 @@ import pytest
 import quorate
 from quorate.api import Member, backups, serve_real
 from quorate.api.backups.founding import _group_digest
+from quorate.client import move_keys
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.server import SYSTEM_DB, open_state
 from quorate.store import MemoryBase, etcd
@@ -75,16 +76,21 @@ def test_the_digest_has_the_etcd_keys_that_cannot_expire() -> None:
 
 @pytest.mark.real
 @pytest.mark.slow
-def test_a_backup_from_a_clock_that_was_ahead_restores_keys_with_their_remaining_time(tmp_path, monkeypatch):
+@pytest.mark.parametrize("moves", [False, True])
+def test_a_backup_from_a_clock_that_was_ahead_restores_keys_with_their_remaining_time(tmp_path, monkeypatch, moves):
     async def main():
         repository = backups.Repository(backups.open_objects(str(tmp_path / "backups")))
-        keyspaces = {"shop": {"placement": {"by": "range"}, "prefix": "s:"}}
+        keyspaces = {"shop": {"placement": {"by": "range"}, "prefix": "s:", "move_in": moves}}
         options = {"redis": "127.0.0.1:0", "admin_password": "secret", "keyspaces": keyspaces, "ready_timeout": 120}
         monkeypatch.setattr(time, "time_ns", lambda real=time.time_ns: real() + 365 * 86_400 * 10**9)
         async with quorate.join(tmp_path / "old", name="old", node=1, peers={1: "127.0.0.1:0"}, **options) as old:
             for key in (b"lock", b"s:lock"):
                 await old.executor.write([b"SET", key, b"v", b"EX", b"3600"])
             async with quorate.connect(f"quorate://{old.server.redis_address}", user="admin", password="secret") as db:
+                if moves:
+                    await move_keys(db, "shop")
+                for line in ("XADD s:x 1 f v", "XGROUP CREATE s:x g 0", "XREADGROUP GROUP g ann STREAMS s:x >"):
+                    await db.execute(*line.split())
                 backup = await backups.Archiver(db.executor, repository, print).create()
         monkeypatch.undo()
         timeline = backups.Timeline(repository)
@@ -94,5 +100,7 @@ def test_a_backup_from_a_clock_that_was_ahead_restores_keys_with_their_remaining
             await new.wait_until_ready(120)
             for key in (b"lock", b"s:lock"):
                 assert 1_800 < await new.executor.write([b"EXPIRETIME", key]) - time.time() < 3_602
+            assert await new.execute("XPENDING", "s:x", "g", "-", "+", 9) == [[b"1-0", b"ann", 0, 1]]
+            assert await new.execute("XCLAIM", "s:x", "g", "bob", 0, "1-0", "JUSTID") == [b"1-0"]
 
     asyncio.run(main())

@@ -192,3 +192,8 @@ def read_keys(args: Sequence[bytes]) -> list[bytes]:
     """Return the keys of XREAD or XREADGROUP."""
     read = stream_read(args)
     return [] if read is None else read.keys
+
+
+def idle_time_ms(space: Space, now_ms: int, delivered_ms: int) -> int:
+    """Return the time since a delivery. After a restore from a clock that was ahead, that may be in the future."""
+    return max(0, now_ms - delivered_ms) if space.store.format >= 4 else now_ms - delivered_ms

@@ -13,6 +13,7 @@ from quorate.store.commands.stream_arguments import (
     container,
     existing,
     group_of,
+    idle_time_ms,
     is_id,
     named_group,
     parse_bound,
@@ -261,7 +262,7 @@ class _Claim:
         elif entry_id not in self.group.owners:
             if self.is_forced:
                 self.claimed.append(entry_id)
-        elif store.time_ms - self.group.delivery(entry_id).time_ms >= self._idle_ms:
+        elif idle_time_ms(self._space, store.time_ms, self.group.delivery(entry_id).time_ms) >= self._idle_ms:
             self.claimed.append(entry_id)
 
     def apply(self) -> list[Reply]:

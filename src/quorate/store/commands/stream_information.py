@@ -10,6 +10,7 @@ from quorate.store.commands.stream_arguments import (
     container,
     existing,
     group_of,
+    idle_time_ms,
     named_group,
     parse_range,
     rows,
@@ -59,7 +60,7 @@ def _xpending(space: Space, args: list[bytes]) -> Reply:
             break
         space.store.spend(LOOKED_UP)
         time_ms, attempt_count = group.delivery(entry_id)
-        if (idle_ms := space.store.horizon_ms - time_ms) >= idle_ms_min:
+        if (idle_ms := idle_time_ms(space, space.store.horizon_ms, time_ms)) >= idle_ms_min:
             space.store.spend(ORDERED)
             found.append([show(entry_id), group.owners[entry_id], idle_ms, attempt_count])
     return found
