@@ -25,7 +25,8 @@ WORKS = {
     "rebuild": [
         "UPDATE t SET n = 0 WHERE id = 2",
         "CREATE TABLE new (id INTEGER PRIMARY KEY AUTOINCREMENT, text, t REFERENCES t, extra)",
-        "INSERT INTO new SELECT *, (SELECT count(*) FROM other) FROM big",
+        "INSERT INTO new SELECT *, 0 FROM big",
+        "UPDATE new SET extra = (SELECT count(*) FROM other)",
         "DROP TABLE big",
         "ALTER TABLE new RENAME TO big",
     ],
@@ -126,3 +127,24 @@ def test_a_change_of_the_schema_commits_with_a_transaction_of_the_store(site):
         site.plain.execute("INSERT INTO other (text) VALUES ('kept')")
     assert site.column("SELECT text FROM other") == ["kept"]
     assert site.column("SELECT count(text) FROM big INDEXED BY i") == [700]
+
+
+@pytest.mark.parametrize(
+    "copy",
+    [
+        "CREATE TABLE new (id INTEGER PRIMARY KEY, t INT REFERENCES t); INSERT INTO new SELECT id, t FROM child",
+        "CREATE TABLE new (id INTEGER PRIMARY KEY, t INT); INSERT INTO new SELECT * FROM main.child",
+        "CREATE TABLE new AS SELECT * FROM child",
+    ],
+)
+def test_no_row_is_lost_between_the_copy_of_a_table_and_its_removal(site, copy):
+    one = site.begin()
+    for text in copy.split("; "):
+        one.execute(text)
+    site.open(timeout=0, isolation_level=None).execute("UPDATE t SET n = 0")
+    later = site.waiting(site.open(isolation_level=None), "INSERT INTO child (t) VALUES (2)")
+    one.execute("DROP TABLE child")
+    one.execute("ALTER TABLE new RENAME TO child")
+    one.commit()
+    later.result()
+    assert site.column("SELECT t FROM child") == [2]

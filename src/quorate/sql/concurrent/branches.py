@@ -29,6 +29,7 @@ from quorate.sqlcore import (
     Head,
     RowDiffersError,
     Schema,
+    Tokens,
     View,
     folded,
     messages,
@@ -54,8 +55,13 @@ def table_keys(
     engine: apsw.Connection, origin: Schema, text: str, parameters: Any, *, with_reads: bool
 ) -> messages.Keys:
     """Compile a statement, and return what a branch has to lock for it."""
-    keys: list[str] = []
-    for action, first, second in _actions(engine, text, parameters):
+    keys, actions = list[str](), list(_actions(engine, text, parameters))
+    filled = (name for action, name, _ in actions if action in (apsw.SQLITE_INSERT, apsw.SQLITE_CREATE_TABLE))
+    if any(folded(name) not in origin.entries and not name.startswith("sqlite_") for name in filled):
+        # It may be rebuilding a table. What others wrote between this copy and DROP TABLE would be lost.
+        for name in filter(None, map(origin.stored_table, _sources(engine, text, parameters))):
+            keys += [name, name + messages.REFERENCES]
+    for action, first, second in actions:
         name = second if action in _ON_SECOND_NAME else first
         entry = origin.entries.get(folded(name))
         if action in (apsw.SQLITE_INSERT, apsw.SQLITE_UPDATE):
@@ -72,6 +78,21 @@ def table_keys(
     if engine.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, -1):
         keys = [messages.DATABASE]
     return dict.fromkeys(keys, messages.WRITE)
+
+
+def _sources(engine: apsw.Connection, text: str, parameters: Any) -> list[str]:
+    """Return the names from which a statement selects."""
+    if "select" not in text.lower():
+        return []
+    has_keys, tokens = engine.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, -1), Tokens(text)
+    engine.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, 0)  # SQLite would add the parents that it checks
+    try:
+        names = [name for action, name, _ in _actions(engine, text, parameters) if action == apsw.SQLITE_READ]
+    finally:
+        engine.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, has_keys)
+    # It does not report a table whose rows it can copy as they are.
+    places = (at + 2 for at in range(len(tokens)) if tokens.has(at, "* from"))
+    return names + [tokens.name(at + 2 * (tokens[at + 1] == ".")) for at in places]
 
 
 def _actions(engine: apsw.Connection, text: str, parameters: Any) -> Iterator[tuple[int, str, str]]:
