@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import apsw
 
-from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause
+from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.plans import VERBS, WRITE_VERBS
 from quorate.sql.dbapi.statements import Statement, words_of
@@ -70,6 +70,8 @@ def _classified(statement: Statement) -> StatementKind:
         if statement.pragma in _WRITING_PRAGMAS or (has_value and statement.pragma in _STORED_PRAGMAS):
             return StatementKind.OTHER
         return StatementKind.SETTING if has_value and not statement.reads_content else StatementKind.QUERY
+    if verb == "explain" and MAY_HAVE_CLAUSE(text):  # it locks nothing
+        statement.text = without_clauses(text)
     if verb == "with":
         verb = (tokens := Tokens(text))[tokens.find(VERBS)]
     if verb in WRITE_VERBS:
