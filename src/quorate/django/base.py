@@ -38,7 +38,6 @@ class _Cursor(serial.Cursor):
 class DatabaseWrapper(serial.DatabaseWrapper):
     """A connection that locks rows, and is read committed unless the settings name another level."""
 
-    display_name = "Quorate"
     features_class = DatabaseFeatures
     SchemaEditorClass = DatabaseSchemaEditor
     _default_transaction_mode = None
@@ -51,6 +50,10 @@ class DatabaseWrapper(serial.DatabaseWrapper):
         if len(levels) > 1:
             raise UsageError("isolation and isolation_level name different levels; give only one")
         return in_url | given | {"isolation": levels.pop() if levels else in_url.get("isolation", "read committed")}
+
+    def is_usable(self) -> bool:
+        """Return whether the connection is open. It survives the loss of nodes, so this needs no request."""
+        return self.connection is not None and self.connection._refusal is None
 
     def create_cursor(self, name: str | None = None) -> serial.Cursor:
         """Return a new cursor."""

@@ -15,7 +15,7 @@ from quorate.sql.alchemy import drops
 from quorate.sql.alchemy.asynchronous import AsyncDialect
 from quorate.sql.alchemy.compilers import DECLARED_KEY_TYPE, SchemaCompiler, StatementCompiler
 from quorate.sql.alchemy.dialect import Dialect
-from quorate.sql.databases import needs_transaction
+from quorate.sql.databases import needs_transaction, table_dropped_by
 
 _LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT")
 
@@ -49,8 +49,8 @@ class ConcurrentDialect(Dialect):
             # As with `sqlite3`, None means AUTOCOMMIT, or that an event handler sends BEGIN.
             if database.isolation_level is not None and not database.in_transaction and needs_transaction(statement):
                 database._begin_for_caller("BEGIN")
-            if drops.is_drop(statement):
-                drops.drop_table(database, statement, lambda: execute(inner))
+            if table := table_dropped_by(statement):
+                drops.drop_table(database, table, lambda: execute(inner))
             else:
                 execute(inner)
             database._confirm_base()  # SQLAlchemy would not wrap an error of `rowcount`
@@ -70,7 +70,7 @@ class ConcurrentDialect(Dialect):
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         """Undo the transaction."""
-        dbapi_connection.rollback()
+        super().do_rollback(dbapi_connection)  # type: ignore[no-untyped-call]
         drops.dropped.pop(self._database_of(dbapi_connection), None)
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:

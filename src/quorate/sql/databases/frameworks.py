@@ -1,9 +1,14 @@
 """What the backends of Django and SQLAlchemy both need to know about SQLite."""
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
+import apsw
+
 from quorate.sql import dbapi
+from quorate.sql.dbapi.statements import words_of
 
 _WORDS: Final = re.compile(r"(?:\s+|--[^\n]*|/\*.*?(?:\*/|\Z))*+(\w*+)\s*+(?:\w++\.)?(\w*)", re.DOTALL)
 # SQLite refuses or ignores these inside a transaction.
@@ -27,3 +32,31 @@ def copy_last_id(connection: dbapi.Connection, *, source: str, target: str) -> N
             " WHERE name COLLATE NOCASE = :target",
             {"source": source, "target": target},
         )
+
+
+def table_dropped_by(statement: str) -> str | None:
+    """Return the name after DROP TABLE, in lower case; None for any other statement."""
+    words = words_of(statement)
+    return [None, *words][-1] if next(words, "") == "drop" and next(words, "") == "table" else None
+
+
+def references(connection: dbapi.Connection) -> list[tuple[str, str]]:
+    """Return the child and the parent of each foreign key. The parent may not exist."""
+    return connection.execute(
+        'SELECT DISTINCT child.name, key."table" FROM sqlite_schema AS child,'
+        " pragma_foreign_key_list(child.name) AS key WHERE child.type = 'table'"
+    ).fetchall()
+
+
+@contextmanager
+def without_foreign_keys(connection: dbapi.Connection) -> Iterator[bool]:
+    """Turn foreign keys off for a change of the schema, and give whether they were on.
+
+    A pragma could not turn them on again in a transaction that has failed.
+    """
+    were_on = connection.getconfig(apsw.SQLITE_DBCONFIG_ENABLE_FKEY)
+    connection.setconfig(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, False)  # noqa: FBT003
+    try:
+        yield were_on
+    finally:
+        connection.setconfig(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, were_on)

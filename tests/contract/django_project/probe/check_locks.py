@@ -35,7 +35,9 @@ class Locks(TransactionTestCase):
             with self.assertRaises(OperationalError) as caught, transaction.atomic("mirror"):
                 Row.objects.using("mirror").select_for_update(nowait=True).first()
         assert caught.exception.__cause__.sqlstate == "55P03"
-        assert free(Row.objects) == [first, second]
+        with transaction.atomic():
+            assert "SCAN probe_row" in Row.objects.select_for_update().explain()
+            assert free(Row.objects) == [first, second]
 
     def test_ordinary_work_never_locks_the_database(self):
         """That lock would have to wait for the open transaction."""
@@ -96,12 +98,12 @@ class Locks(TransactionTestCase):
         assert rows.count() == 0
 
 
-def rebuild_rows():
+def rebuild_rows(**options):
     field = models.IntegerField(default=0, null=True)
     field.set_attributes_from_name("value")
     field.model = Row
     for pair in ((Row.value.field, field), (field, Row.value.field)):
-        with connection.schema_editor() as editor:
+        with connection.schema_editor(**options) as editor:
             editor.alter_field(Row, *pair)
 
 
@@ -135,10 +137,36 @@ class Migrations(TransactionTestCase):
         assert Row.objects.create().id > last
 
     def test_a_migration_that_fails_its_last_check_is_rolled_back(self):
-        with self.assertRaises(IntegrityError), connection.schema_editor():
-            Post.objects.create(row_id=-1)
-        assert (connection.in_atomic_block, Post.objects.count()) == (False, 0)
+        Post.objects.create(row=Row.objects.create())
+        with self.assertRaisesMessage(IntegrityError, "probe_post"), connection.schema_editor() as editor:
+            editor.delete_model(Row)
+        assert (connection.in_atomic_block, Row.objects.count()) == (False, 1)
         self.assertRaises(IntegrityError, Post.objects.create, row_id=-1)
+
+    def test_a_data_migration_stops_no_writer_and_keeps_foreign_keys(self):
+        row = Row.objects.create()
+        with self.assertRaises(IntegrityError), connection.schema_editor() as editor:
+            Post.objects.create(row=row)
+            editor.deferred_sql.append("SELECT delete_rows()")  # as late as possible
+            connection.connection.create_function("delete_rows", 0, lambda: in_threads(row.delete)[0][0])
+        assert (Row.objects.count(), Post.objects.count()) == (0, 0)
+
+    def test_a_table_is_rebuilt_in_one_transaction_even_if_the_migration_is_not_atomic(self):
+        def count_first(execute, *args):
+            counts.update(in_threads(Row.objects.count))
+            return execute(*args)
+
+        Row.objects.create()
+        counts = set()
+        with connection.execute_wrapper(count_first):
+            rebuild_rows(atomic=False)
+        assert counts == {1}
+
+    def test_the_schema_can_change_inside_a_block(self):
+        with transaction.atomic():
+            Post.objects.create(row=Row.objects.create(value=7))
+            rebuild_rows()
+        assert Post.objects.get().row.value == 7
 
 
 class Mirror(TestCase):
