@@ -205,6 +205,13 @@ groups:
         annotations:
           summary: Runs of a workflow are paused and wait for a person.
           runbook: docs/runbook.md#quoraterunspaused
+      - alert: QuorateSqlBlocked
+        expr: max by (job) (max_over_time(quorate_sql_oldest_blocker_seconds[2m])) > 30
+        for: 0m
+        labels: {severity: ticket}
+        annotations:
+          summary: SQL transactions wait for one that has been open for over 30 seconds.
+          runbook: docs/runbook.md#quoratesqlblocked
       - alert: QuorateDrill
         expr: quorate_drill_remaining_seconds > 0
         for: 0m

@@ -117,7 +117,9 @@ def test_a_writer_fails_after_its_busy_timeout_and_can_continue(two):
     first.execute("BEGIN IMMEDIATE")
     second.execute("PRAGMA busy_timeout = 10")
     for text in ("UPDATE t SET n = 1", "CREATE TABLE u (a)", "BEGIN EXCLUSIVE"):
-        with pytest.raises(sqlite3.OperationalError, match=r"^database is locked$") as raised:
+        with pytest.raises(
+            sqlite3.OperationalError, match=r"^database is locked by transaction .* BEGIN IMMEDIATE$"
+        ) as raised:
             second.execute(text)
         assert raised.value.sqlite_errorname == "SQLITE_BUSY"
     first.close()

@@ -1,5 +1,6 @@
 """The SQL shell."""
 
+import asyncio
 import os
 import sys
 from collections.abc import Callable, Iterator
@@ -26,7 +27,7 @@ def sql(
     access: Access,
     keyspace: Annotated[
         str, typer.Argument(metavar="NAME", help="A database, its URL, or a keyspace in ranges with its tables.")
-    ],
+    ] = "",
     script: Annotated[str | None, typer.Argument(help="Statements. Default: read them from standard input.")] = None,
     notation: Annotated[
         Literal["csv", "exact-csv", "jsonl", "spreadsheet"],
@@ -41,17 +42,27 @@ def sql(
     source: Annotated[Path | None, typer.Option("--import", help="Copy this SQLite file into the database.")] = None,
     target: Annotated[Path | None, typer.Option("--export", help="Copy the database into this SQLite file.")] = None,
     replace: Annotated[bool, typer.Option("--replace", help="Overwrite the tables or the file that exist.")] = False,
+    activity: Annotated[
+        bool, typer.Option("--activity", help="Show open transactions, waits, slow statements and sizes.")
+    ] = False,
+    ended: Annotated[str | None, typer.Option("--end", metavar="ID", help="Roll back this open transaction.")] = None,
 ) -> None:
     """Run SQL and print CSV, or import or export an SQLite file. A script stops at its first error."""
     from quorate.api import connect_sync
+    from quorate.cli.sql_activity import show_or_end
     from quorate.cli.sql_databases import copy_file, is_in_ranges, opened, refuse_file_as_input, warn_if_new
     from quorate.sql import DatabaseScript, Script, Shell, connect
 
     copies = [one for one in (source, target) if one is not None]
-    if len(copies) + (script is not None or batch > 0) > 1:
-        raise UsageError("give only one of these: statements, --import, --export")
+    if len(copies) + (script is not None or batch > 0) + activity + (ended is not None) > 1:
+        raise UsageError("give only one of these: statements, --import, --export, --activity, --end")
     if replace and not copies:
         raise UsageError("--replace needs --import or --export")
+    if not keyspace and not activity:
+        raise UsageError("give the NAME of a database; `quorate sql --activity` lists them")
+    if activity or ended is not None:
+        asyncio.run(show_or_end(access, keyspace, place, ended, is_json=notation == "jsonl"))
+        return
     show = _printer(notation)
     with ExitStack() as stack:
         db = None if "://" in keyspace else stack.enter_context(connect_sync(f"quorate://{access.at}", **access.login))

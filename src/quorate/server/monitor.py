@@ -52,6 +52,7 @@ def overview_of(
     totals.pop("replicas_in_sync", None)
     totals |= {
         **request_totals(node),
+        **(node.sql.numbers() if node.sql else {}),
         "drill_remaining_seconds": drills.remaining_s,
         "leader_changes": sum(replica.news.leader_change_count for replica in node.replicas.values()),
         "slow_batches": node.timings.slow_count,
@@ -143,6 +144,8 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
         yield "QuorateCertificateExpiring", "ticket", f"A certificate expires in {day_count:.0f} days."
     if numbers.get("config_reload_failed") or numbers.get("tls_reload_failed"):
         yield "QuorateReloadFailed", "ticket", "This node has refused a new configuration or certificate."
+    if (age_s := numbers.get("sql_oldest_blocker_ms", 0) / 1_000) > 30:
+        yield "QuorateSqlBlocked", "ticket", f"SQL transactions wait for one that has been open for {age_s:.0f} s."
     if overview.drill:
         yield "QuorateDrill", "info", f"{overview.drill} ends in {overview.numbers['drill_remaining_seconds']} s."
     if any(group.unapplied_count > _UNAPPLIED_COUNT_MAX for group in overview.groups):

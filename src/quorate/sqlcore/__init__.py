@@ -5,6 +5,7 @@ from quorate.sqlcore.block_index import EMPTY_NODE, BlockIndex, find_block, find
 from quorate.sqlcore.changes import ZEROS, Changes, View, read_blocks, write_blocks
 from quorate.sqlcore.error_codes import temporary_failure, with_code
 from quorate.sqlcore.free_pages import is_shrinking, page_bytes_of, without_freed_pages
+from quorate.sqlcore.holders import CLIENT_BYTES, describe_holder, holder_name
 from quorate.sqlcore.layout import (
     BLOCK_BYTES,
     FANOUT,
@@ -25,6 +26,7 @@ from quorate.sqlcore.layout import (
     encode,
     page_name,
 )
+from quorate.sqlcore.listing import database_sizes
 from quorate.sqlcore.row_log import (
     ROW_LOGS,
     RowChange,
@@ -45,6 +47,7 @@ from quorate.sqlcore.versions import NewVersion
 
 __all__ = [
     "BLOCK_BYTES",
+    "CLIENT_BYTES",
     "EMPTY_NODE",
     "FANOUT",
     "FORMAT",
@@ -78,11 +81,14 @@ __all__ = [
     "block_count",
     "broken_reference",
     "children_clause",
+    "database_sizes",
     "decode",
+    "describe_holder",
     "encode",
     "find_block",
     "find_tag",
     "folded",
+    "holder_name",
     "identity_of",
     "is_shrinking",
     "messages",

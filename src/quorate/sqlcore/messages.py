@@ -5,7 +5,7 @@ is a key too: every transaction shares it while it has a key of that group, so o
 """
 
 from enum import IntEnum
-from typing import Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -31,10 +31,13 @@ KEY_COUNT_MAX: Final = 4_000
 ROW_COUNT_MAX: Final = 500
 ROWS_BYTES_MAX: Final = 256 << 10
 HELD_COUNT_MAX: Final = 200_000
+SLOW_COUNT_MAX: Final = 200
+TEXT_LENGTH_MAX: Final = 400
 WAIT_MS_MAX: Final = 500
 ID_MAX: Final = 1 << 62
 """Above this, SQLite chooses the ids of a table itself."""
 
+_Text: TypeAlias = Annotated[str, msgspec.Meta(max_length=TEXT_LENGTH_MAX)]
 Keys: TypeAlias = dict[str, int]
 """Keys with their modes, in the order in which they are taken."""
 
@@ -47,6 +50,18 @@ def row_key(table: str, identity: object) -> str:
 def group_of(key: str) -> str:
     """Return the group of a key, or the key itself."""
     return key.partition("\0")[0]
+
+
+def table_of(key: str) -> str:
+    """Return the table that a key belongs to."""
+    return group_of(key).rstrip(REFERENCES + REMOVALS)
+
+
+def describe_key(key: str) -> str:
+    """Return what a key locks. The key itself contains values, so it is never shown."""
+    if "\0" in key:
+        return f"a row of {table_of(key)}"
+    return "the database" if key.startswith("\2") else f"the table {table_of(key)}"
 
 
 class Patience(IntEnum):
@@ -80,10 +95,10 @@ class Verdict(IntEnum):
 class Origin(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Where a transaction runs."""
 
-    host: str
+    host: _Text
     process: int
     # The queue or workflow whose handler it belongs to.
-    work: str = ""
+    work: _Text = ""
 
 
 class Written(msgspec.Struct, array_like=True, gc=False):
@@ -116,7 +131,7 @@ class LockRequest(msgspec.Struct, array_like=True, tag=1, gc=False):
     patience: Patience = Patience.WAIT
     wait_ms: int = WAIT_MS_MAX
     # Without literals.
-    statement: str = ""
+    statement: _Text = ""
     written: Written | None = None
     origin: Origin | None = None
     # Keys with the lower modes that they get first; 0 for none.
@@ -154,22 +169,35 @@ class End(msgspec.Struct, array_like=True, tag=2, gc=False):
     number: int
 
 
+_Milliseconds: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 40)]
+
+
 class Report(msgspec.Struct, array_like=True, gc=False):
     """An open transaction, as its client sees it."""
 
-    transaction: bytes
+    transaction: Annotated[bytes, msgspec.Meta(max_length=8)]
     origin: Origin
-    statement: str
-    age_ms: int
+    statement: _Text
+    age_ms: _Milliseconds
     # 0 while a statement runs.
-    idle_ms: int
+    idle_ms: _Milliseconds
     has_turn: bool
+    # How long it has waited for the turn; None if it does not.
+    wait_ms: _Milliseconds | None = None
 
 
 class Heartbeat(msgspec.Struct, array_like=True, tag=3, gc=False):
     """Renews the leases of the open transactions of one client."""
 
     reports: list[Report]
+    # The beginning of the names under which it holds the turn.
+    client: Annotated[bytes, msgspec.Meta(max_length=16)] = b""
+    # Transactions that it has reported, and that have ended since.
+    finished: list[bytes] = []
+    # The slow statements since the last heartbeat.
+    slow: Annotated[list[tuple[_Text, _Milliseconds]], msgspec.Meta(max_length=SLOW_COUNT_MAX)] = []
+    # A transaction that did not get the turn in time.
+    asker: bytes = b""
 
 
 class HeartbeatAnswer(msgspec.Struct, array_like=True, gc=False):
@@ -178,9 +206,55 @@ class HeartbeatAnswer(msgspec.Struct, array_like=True, gc=False):
     unlocked: list[bytes]
     blocking: list[bytes]
     ended: list[bytes]
+    # A description of the transaction that is in the way of the asker.
+    holder: str = ""
 
 
-Request: TypeAlias = LockRequest | End | Heartbeat
+class Inquiry(msgspec.Struct, array_like=True, tag=10, gc=False):
+    """Asks for the `Activity` of the database."""
+
+
+class Termination(msgspec.Struct, array_like=True, tag=11, gc=False):
+    """Ends a transaction for an operator. The answer is a sentence."""
+
+    id: _Text
+
+
+class ShownTransaction(msgspec.Struct, gc=False):
+    """An open transaction, for operators."""
+
+    id: str
+    # Its process, host, user, and queue or workflow.
+    client: str
+    age_ms: int
+    state: str
+    holds: str
+    statement: str
+    # The ids of the first few that it waits for.
+    blockers: list[str]
+    can_end: bool
+
+
+class SlowStatement(msgspec.Struct, gc=False):
+    """The slow runs of one statement."""
+
+    statement: str
+    count: int
+    total_ms: int
+    longest_ms: int
+
+
+class Activity(msgspec.Struct, gc=False):
+    """What a database is doing. It contains no value of a row, a parameter or a literal."""
+
+    open_count: int
+    waiting_count: int
+    # First those that others wait for, and then the oldest, up to a limit.
+    transactions: list[ShownTransaction]
+    slowest: list[SlowStatement]
+
+
+Request: TypeAlias = LockRequest | End | Heartbeat | Inquiry | Termination
 encode: Final = msgspec.msgpack.encode
 REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
 LOCK_ANSWERS: Final = msgspec.msgpack.Decoder(LockAnswer)

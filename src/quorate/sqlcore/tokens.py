@@ -11,6 +11,12 @@ _TOKEN: Final = re.compile(
     re.DOTALL | re.VERBOSE | re.ASCII,
 )
 _LITERAL: Final = re.compile(r"[xX]?'|\.?\d")
+# SQLite takes text in double quotes for a value if no column has that name. So it is shown only where no value can be.
+_BEFORE_NAME: Final = re.compile(
+    r"""(?:\.|\b(?:(?<!distinct\ )from|join|into|update|set|table|index|view|column|exists|as|references)
+    |\binto\ ?(?:\w++|"[^"]*+")\ ?\([^()]*+)\ ?\Z""",
+    re.IGNORECASE | re.VERBOSE,
+)
 _LOWER: Final = str.maketrans("ABCDEFGHIJKLMNOPQRSTUVWXYZ", "abcdefghijklmnopqrstuvwxyz")
 
 
@@ -26,12 +32,15 @@ def quoted(name: str) -> str:
 
 def without_literals(sql: str, length_max: int = 300) -> str:
     """Return the start of a statement, with a question mark for each value and without comments."""
-    parts, length = [], 0
+    shown = ""
     for found in _TOKEN.finditer(sql):
-        parts.append(" " * (found.start() < found.start(1)) + ("?" if _LITERAL.match(found[1]) else found[1]))
-        if (length := length + len(parts[-1])) > length_max:
-            return "".join(parts).strip()[:length_max] + "…"
-    return "".join(parts).strip()
+        is_value = _LITERAL.match(found[1]) or (
+            found[1].startswith('"') and not sql.startswith(".", found.end()) and not _BEFORE_NAME.search(shown)
+        )
+        shown += " " * (found.start() < found.start(1)) + ("?" if is_value else found[1])
+        if len(shown) > length_max:
+            return shown.strip()[:length_max] + "…"
+    return shown.strip()
 
 
 class Tokens:

@@ -12,6 +12,7 @@ import signal
 import subprocess
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -19,6 +20,7 @@ import httpx
 import pytest
 import redis
 
+import quorate.sql
 import quorate.sync
 from quorate.lab.processes.programs import program
 from quorate.runtime import free_address
@@ -185,6 +187,16 @@ def paused_run(site):
         yield
 
 
+def forgotten_transaction(site):
+    with site.connect() as db, ThreadPoolExecutor() as pool, contextlib.closing(quorate.sql.open(db, "app")) as sql:
+        sql.executescript("CREATE TABLE t (n); BEGIN; INSERT INTO t VALUES (1)")
+        pool.submit(lambda: quorate.sql.open(db, "app", timeout=300).executescript("DELETE FROM t"))
+        yield "1 waiting.*holds the database"
+        shown = json.loads(site.shell("quorate sql app --activity --format jsonl"))
+        site.variables |= {"DATABASE": "app", "TRANSACTION": shown["transactions"][0]["id"]}
+        yield
+
+
 def commanded(line, pattern, site):
     site.shell(line)
     yield pattern
@@ -259,6 +271,7 @@ INCIDENTS = {
     "SlowDisk": partial(drilled, "slow-disk", [1], "node 2 is now the leader.*sync"),
     "QueueUnattended": unattended,
     "AccessDenied": partial(commanded, "redis-cli $REDIS -a hidden -r 50 QUORATE.SNAPSHOT", "quorate.snapshot"),
+    "SqlBlocked": forgotten_transaction,
     "RunsPaused": paused_run,
     "DeadLetters": dead_letter,
     "Drill": partial(drilled, "slow-network", [1], "accepted"),

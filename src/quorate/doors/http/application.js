@@ -1,4 +1,4 @@
-// The views of runs and jobs. The part of the URL after # names the view. Data reaches the page only as text nodes.
+// The views of runs, jobs and SQL. The part of the URL after # names the view. Data reaches the page only as text nodes.
 "use strict";
 const STATUSES = ["running", "paused", "failed", "cancelled", "succeeded"];
 const STATES = { failed: "Dead letters", ready: "Ready", running: "Running", delayed: "Delayed", blocked: "Blocked" };
@@ -220,9 +220,37 @@ async function jobView(fields, get) {
   make("div", { className: "pair" }, job.payload && card("Payload", payload(job.payload)), job.result && card("Result", payload(job.result)))];
 }
 
+// -- SQL --------
+
+async function sqlView(fields, get) {
+  const page = await get("databases", fields), span = ms => took({ started_at: 1, ended_at: 1 + ms / 1000 });
+  const pathOf = ({ keyspace, name }) => keyspace ? `${keyspace}/${name}` : name, code = text => text && payload({ text });
+  const all = part => page.databases.flatMap(database => database.activity[part].map(one => ({ ...one, database })));
+  const open = all("transactions"), blocking = new Set(open.flatMap(one => one.blockers));
+  const end = ({ id, client, database: { keyspace, name } }) => action("End", "transaction/end", () => ({ keyspace, name, id }), {
+    title: `End transaction ${id}?`, text: `It belongs to ${client}. Its changes are rolled back, and its application gets an error.`, isDestructive: true,
+  });
+  isFollowed = true;
+  return ["SQL", card("Databases", grid(["Name", "Size", "Open transactions", "Waiting"], page.databases.map(one => [
+    link(pathOf(one), "sql", { name: pathOf(one) }), scaled(one.size_bytes, 1000, ["B", "kB", "MB", "GB", "TB"]), count(one.activity.open_count),
+    one.activity.waiting_count ? pill(count(one.activity.waiting_count), "warning") : "0",
+  ]), "There is no database that you may read."), pager("sql", fields, page.next)),
+  card(["Open transactions", element("small", "", "first those that others wait for")],
+    grid(["Transaction", "Database", "Open for", "State", "Last statement", ""], open.map(one => [
+      [make("b", {}, one.id), note(one.client)], pathOf(one.database), span(one.age_ms),
+      [blocking.has(one.id) && pill("blocks others", "warning"), make("div", {}, one.state),
+        one.blockers.length > 0 && note(`behind ${one.blockers.join(", ")}`), one.holds && note(`holds ${one.holds}`)],
+      code(one.statement), one.can_end && end(one),
+    ]), "No transaction has locks, or has been open for long.")),
+  card(["Slowest statements", element("small", "", "runs of at least 100 ms, with their waits")],
+    grid(["Statement", "Database", "Longest", "Total", "Runs"], all("slowest").sort((a, b) => b.longest_ms - a.longest_ms).slice(0, 50).map(one => [
+      code(one.statement), pathOf(one.database), span(one.longest_ms), span(one.total_ms), count(one.count),
+    ]), "No statement was slow in the last hour."))];
+}
+
 // -- navigation --------
 
-const VIEWS = new Map(Object.entries({ runs: [runsView, "runs"], run: [runView, "runs"], queues: [queuesView, "queues"], jobs: [jobsView, "queues"], job: [jobView, "queues"] }));
+const VIEWS = new Map(Object.entries({ runs: [runsView, "runs"], run: [runView, "runs"], queues: [queuesView, "queues"], jobs: [jobsView, "queues"], job: [jobView, "queues"], sql: [sqlView, "sql"] }));
 
 async function render({ isNew = false, isQuiet = false } = {}) {
   const [, name, query] = location.hash.match(/^#\/(\w+)\??(.*)/) ?? [], [view, tab = ""] = VIEWS.get(name) ?? [], place = byId("application");
@@ -238,7 +266,7 @@ async function render({ isNew = false, isQuiet = false } = {}) {
   place.ariaBusy = !isQuiet;
   place.inert = isNew; // the buttons of the previous view belong to another run or job
   const [title, ...cards] = await view(Object.fromEntries(new URLSearchParams(query)), get).catch(error => {
-    const heading = error.status === 401 ? "Sign in to see runs and jobs" : "This view is not available";
+    const heading = error.status === 401 ? "Sign in to see runs, jobs and SQL" : "This view is not available";
     return [heading, card(heading, warning(error.message, error.status === 401 ? "" : "error"), line(refresher()))];
   });
   if (signal.aborted) return;

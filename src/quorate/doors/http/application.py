@@ -1,4 +1,4 @@
-"""Answers the requests of the console for runs and jobs, through the services that Python clients use."""
+"""Answers the requests of the console for runs, jobs and SQL, through the services that Python clients use."""
 
 import asyncio
 import logging
@@ -30,9 +30,9 @@ _IN_DOUBT: Final = "the action may have happened, so look before you repeat it"
 
 @cache
 def _routes() -> dict[str, type[View] | type[Action]]:
-    from quorate.doors.http import job_views, run_views  # slow to import, and most nodes never need them
+    from quorate.doors.http import job_views, run_views, sql_views  # slow to import, and most nodes never need them
 
-    return {**run_views.ROUTES, **job_views.ROUTES}
+    return {**run_views.ROUTES, **job_views.ROUTES, **sql_views.ROUTES}
 
 
 class Application:

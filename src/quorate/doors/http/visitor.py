@@ -88,6 +88,24 @@ class Visitor(LocalExecutor):
             self._permit(args)
             return await super().read(args, consistency)
 
+    def may_read_database(self, turn: bytes) -> bool:
+        """Return whether the user may see the activity of an SQL database."""
+        if (user := self._users.current(self._login)) is not None and user.may_run("quorate.sqlinfo"):
+            with suppress(CommandError):
+                access.Guard(user, self._users.areas).check_database("R", turn)
+                return True
+        return False
+
+    async def admin(self, args: list[bytes]) -> Any:
+        """Run SQLINFO, with the right of SQLKILL if the user has that. Raise Denied for anything else."""
+        user = self._users.current(self._login)
+        if args[0] != b"SQLINFO" or user is None or not self.may_read_database(args[1]):
+            raise Denied("this user may not read that database")
+        if self.on_write is not None:
+            self.on_write()
+        right = b"admin" if user.may_run("quorate.sqlkill") else b"read"
+        return await super().admin([b"SQL", *args[1:], user.name.encode(), right])
+
     async def queue_names(self, prefix: str = "", after: str = "") -> AsyncIterator[str]:
         """Yield the names of the queues that the user may read, also if it may not list those of others."""
         head = queue_messages.HEADER_PREFIX + b"{"

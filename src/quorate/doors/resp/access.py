@@ -18,7 +18,14 @@ T = TypeVar("T")
 _WRONG_PASSWORD: Final = ReplyError("WRONGPASS", "invalid username-password pair or user is disabled.")
 _MAY_HOLD_SCRIPTS: Final = frozenset((*access.WRAPPERS, *access.SCRIPTS, "quorate.exec"))
 # The trail omits the arguments of other commands, which may be data or secrets.
-_RECORDED_IN_FULL: Final = ("acl|deluser", "acl|setuser", "client|kill", "quorate.members", "quorate.transfer")
+_RECORDED_IN_FULL: Final = (
+    "acl|deluser",
+    "acl|setuser",
+    "client|kill",
+    "quorate.members",
+    "quorate.sqlkill",
+    "quorate.transfer",
+)
 _PUBLIC_RULE: Final = re.compile(
     r"[-+~%&].*|on|off|reset|(reset|all|no)(pass|keys|channels|commands|scripts)"
     r"|(maxconnections|maxrate|queue|workflow|stream|service|script)=.*"

@@ -17,7 +17,7 @@ import msgspec
 
 from quorate.kernel import marks, milliseconds
 from quorate.kernel.errors import QuorateError
-from quorate.server.sql.activity import OpenTransaction
+from quorate.server.sql.activity import OpenTransaction, Waits
 from quorate.server.sql.batches import Batches
 from quorate.server.sql.heads import Heads
 from quorate.server.sql.locks import LockTable
@@ -46,6 +46,7 @@ class Coordinator:
         self.site = site
         self.transactions: dict[tuple[str, bytes], OpenTransaction] = {}
         self.locks: LockTable[OpenTransaction] = LockTable(self._advance)
+        self.waits = Waits(site, self.transactions, self.locks)
         self.turn = SharedTurn(site, self.locks, self.close)
         self._heads = Heads(site)
         self._batches = Batches(site, self._heads, self.turn, self._on_outcome, self.close)
@@ -66,6 +67,12 @@ class Coordinator:
             if one is not None and one.number <= request.number and not one.is_committing:
                 self._forget(one)
             reply(b"")
+        elif isinstance(request, messages.Inquiry):
+            if not self.transactions and self.turn.hold is None and not self.turn.is_wanted:
+                self._idle_count = _IDLE_COUNT  # a list of all databases must not leave a coordinator for each
+            reply(messages.encode(self.waits.activity()))
+        elif isinstance(request, messages.Termination):
+            reply(self._terminate(request.id, None if right == b"admin" else user))
         elif right == b"read":
             reply(ReplyError("NOPERM", "locks are requested with QUORATE.SQL"))
         elif not _is_within_limits(request):
@@ -85,17 +92,45 @@ class Coordinator:
 
     def _on_heartbeat(self, heartbeat: messages.Heartbeat, user: str) -> messages.HeartbeatAnswer:
         answer, queues = messages.HeartbeatAnswer([], [], []), self.locks.queues
+        now = self.site.clock.now()
+        for transaction in heartbeat.finished[:_TRANSACTION_COUNT_MAX]:
+            if (one := self.transactions.get((user, transaction))) is not None and not one.number and not one.held:
+                self._forget(one)
         for report in heartbeat.reports[:_TRANSACTION_COUNT_MAX]:
-            if (one := self._registered(user, report.transaction)) is None:
+            # Readers report too, and must leave room for the transactions that need locks.
+            is_crowded = 2 * len(self.transactions) >= _TRANSACTION_COUNT_MAX
+            key = (user, report.transaction)
+            if (one := self.transactions.get(key) if is_crowded else self._registered(*key)) is None:
                 continue
-            one.origin, one.statement, one.idle_ms = report.origin, report.statement, report.idle_ms
-            one.began_ns, one.has_turn = self.site.clock.now() - report.age_ms * 1_000_000, report.has_turn
-            one.silent_count = 0
+            one.update(report, heartbeat.client, now)
             is_blocking = (self.turn.is_wanted or messages.DATABASE in queues) and (one.has_turn or one.held)
             answer.blocking += [one.id] * bool(is_blocking or any(key in one.held for key in queues))
             answer.unlocked += [one.id] * (not one.held and one.request is None)
             answer.ended += [one.id] * one.is_ended
+        if heartbeat.slow:
+            self.site.statistics.note_slow(self.site.turn, heartbeat.slow, now)
+        if heartbeat.asker:
+            answer.holder = self.waits.holder(self.transactions.get((user, heartbeat.asker)))
         return answer
+
+    def _terminate(self, name: str, user: str | None) -> Reply:
+        """End a transaction of one user, or of any. Clients choose the ids, so two users can have the same one."""
+        found = [one for one in self.waits.graph() if one.id.hex() == name]
+        if not found:
+            return ReplyError("ERR", f"the database {self.site.name!r} has no open transaction {name}")
+        for one in found:
+            if one.holder_name:
+                return ReplyError("ERR", f"transaction {name} belongs to {one.source}; stop that process instead")
+            if user not in (None, one.user):
+                return ReplyError("NOPERM", f"only the user {one.user} or an administrator may end transaction {name}")
+            if one.is_committing or messages.COMMIT in one.held:
+                return ReplyError("ERR", f"transaction {name} is already committing; nothing was changed")
+        is_certain = all(one.held and not one.has_turn and not one.wants_turn for one in found)
+        for one in found:
+            one.is_ended = True
+            self.release_all(one, _Verdict.ENDED)
+        outcome = "was ended" if is_certain else "ends within two seconds, unless it commits first"
+        return f"Transaction {name} {outcome}.".encode()
 
     def release_all(self, one: OpenTransaction, verdict: messages.Verdict) -> None:
         """Take all locks from a transaction, and answer its request."""
@@ -176,9 +211,11 @@ class Coordinator:
     def _maybe_take(self, one: OpenTransaction, key: str, mode: int) -> bool:
         if self.locks.maybe_take(one, key, mode):
             return True
+        one.wait_began_ns = self.site.clock.now()
         if not self.locks.maybe_wait(one, key, mode):
             marks.hit("sql: a deadlock was found")
-            self._decide(one, messages.LockAnswer(_Verdict.DEADLOCK, holder=self._holder(one, key, mode)))
+            self.site.statistics.deadlock_count += 1
+            self._decide(one, messages.LockAnswer(_Verdict.DEADLOCK, holder=self.waits.holder(one, (key, mode))))
         return False
 
     def _busy(self, one: OpenTransaction, request: messages.LockRequest) -> messages.Keys:
@@ -194,18 +231,10 @@ class Coordinator:
                     busy.setdefault(key, max(holders.values()))
         return busy
 
-    def _holder(self, one: OpenTransaction, key: str, mode: int) -> str:
-        """Describe the transaction that is in the way of a request."""
-        others = list(self.locks.blockers(one, key, mode))
-        if not others and key == messages.DATABASE:
-            others = [other for other in self.transactions.values() if other.has_turn]
-            others = others or list(self.locks.holders.get(key, ()))
-        return others[0].describe(self.site.clock.now()) if others else ""
-
     def _report_wait(self, one: OpenTransaction, reply: Callable[[Reply], None]) -> None:
         if one.reply is reply and one.awaited is not None:
             key, mode = one.awaited
-            answer = messages.LockAnswer(_Verdict.WAITING, busy={key: mode}, holder=self._holder(one, key, mode))
+            answer = messages.LockAnswer(_Verdict.WAITING, busy={key: mode}, holder=self.waits.holder(one, (key, mode)))
             _send(one, messages.encode(answer))
 
     def _answer(
@@ -225,7 +254,7 @@ class Coordinator:
             answer.head, answer.pages = self._heads.stored, self._heads.latest_pages(request.snapshot)
             answer.has_waited = one.has_waited
         if busy:
-            answer.busy, answer.holder = busy, self._holder(one, key := next(iter(busy)), request.keys[key])
+            answer.busy, answer.holder = busy, self.waits.holder(one, (key := next(iter(busy)), request.keys[key]))
         elif announced is not None:
             recent.announce(announced.tag, [announced])
             answer.keeps_logs = self.turn.may_have_branch
@@ -265,6 +294,7 @@ class Coordinator:
             if one.silent_count > LEASE_COUNT and not one.is_committing:
                 _send(one, _GONE)
                 self._forget(one)
+        self.waits.look()
         self._idle_count += 1
         if self._idle_count > _IDLE_COUNT:
             self.close()

@@ -14,6 +14,7 @@ from quorate.replication import Kind
 from quorate.server.part import PartContext
 from quorate.server.raft_part import Replica
 from quorate.server.sql.site import HOLDER, Site
+from quorate.server.sql.statistics import SqlStatistics
 from quorate.store import Backend, Caller, Reply, ReplyError, commands, needs_format, place_of
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ class Desk:
         # Token → the group, the node that has the request, the deadline, and where the reply goes.
         self._forwarded: dict[int, tuple[Replica, NodeId, int, Send]] = {}
         self._token = 0
+        self._statistics = SqlStatistics()
         # The last time at which a group had another coordinator than it has now.
         self._changed_at = dict.fromkeys(replicas, self._clock.now())
         self._is_stopped = False
@@ -117,7 +119,7 @@ class Desk:
 
         has_clients = bool(context.config.listen.redis or context.config.listen.peer)
         until = self._changed_at[replica] + _LEASE * has_clients
-        site = Site(context.env, self._clock, self._node, replica, parts[1], parts[2], turn, until)
+        site = Site(context.env, self._clock, self._node, replica, parts[1], parts[2], turn, until, self._statistics)
         found = self.coordinators[turn] = Coordinator(site)
         return found
 
@@ -167,6 +169,19 @@ class Desk:
                 self._remove(coordinator)
             else:
                 coordinator.look()
+
+    def numbers(self) -> dict[str, int]:
+        """Return the metrics of the databases that this node coordinates."""
+        now = self._clock.now()
+        pairs = [pair for one in self.coordinators.values() if one.transactions for pair in one.waits.graph().items()]
+        blocking_ns = max((now - other.began_ns for _, others in pairs for other in others), default=0)
+        return {
+            "sql_open_transactions": len(pairs),
+            "sql_waiting_transactions": sum(one.is_waiting for one, _ in pairs),
+            "sql_oldest_blocker_ms": blocking_ns // 1_000_000,
+            "sql_wait_ms": self._statistics.wait_ns // 1_000_000,
+            "sql_deadlocks": self._statistics.deadlock_count,
+        }
 
     def stop(self) -> None:
         """Fail the requests in progress, and refuse later ones."""

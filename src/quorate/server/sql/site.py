@@ -5,6 +5,7 @@ from typing import Final
 
 from quorate.env import Clock, Env
 from quorate.server.raft_part import Replica
+from quorate.server.sql.statistics import SqlStatistics
 from quorate.store import Backend, commands
 
 HOLDER: Final = b"row writers"
@@ -26,6 +27,7 @@ class Site:
     turn: bytes
     # Until this time, clients may still count on locks that an earlier coordinator has granted.
     reclaims_until: int
+    statistics: SqlStatistics
     is_closed: bool = False
 
     def tenure(self, name: bytes) -> tuple[dict[bytes, int], list[bytes]]:

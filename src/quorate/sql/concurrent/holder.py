@@ -8,12 +8,12 @@ from itertools import islice
 from typing import Final
 
 from quorate.client import fork_count
-from quorate.kernel import SECOND, marks, seconds
+from quorate.kernel import SECOND, marks, milliseconds, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, Unreachable
 from quorate.services import current_work
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.lines import Line
-from quorate.sql.concurrent.presence import ENDED_BY_OPERATOR, Attendee
+from quorate.sql.concurrent.presence import BEAT_S, ENDED_BY_OPERATOR, Attendee
 from quorate.sql.databases.commits import records_between
 from quorate.sql.databases.errors import deadlock, ended, lock_timeout, not_serializable
 from quorate.sql.databases.keys import PASSING, RETRY_S
@@ -24,6 +24,8 @@ from quorate.sqlcore import TAG_BYTES, messages, without_literals
 _RETRY_FOR: Final = seconds(30)
 # A coordinator that has just begun makes requests wait briefly, which must not fail one that has no patience.
 _START_FOR: Final = seconds(2)
+# A request that takes longer may have gone to a dead leader, and then a heartbeat must take the locks again.
+_ANSWER_WITHIN: Final = milliseconds(messages.WAIT_MS_MAX + 100)
 _SHOWN_LENGTH: Final = 2_000
 
 _Verdict = messages.Verdict
@@ -49,6 +51,7 @@ class LockHolder(Attendee):
         self._registration = 0
         # Whether a commit was sent whose outcome is unknown.
         self._is_in_doubt = False
+        session.attendance.replace(self)
         presence.enter(self, session.runner.call_soon)
 
     def ask(self, request: messages.LockRequest) -> messages.LockAnswer:
@@ -104,7 +107,9 @@ class LockHolder(Attendee):
         while True:
             left_ns = min(began + timeout_s * SECOND, clock.deadline_ns) - now
             request.wait_ms = int(min(max(left_ns / 1e6 + 1, 10), messages.WAIT_MS_MAX))
+            self.heard_until_ns = now + _ANSWER_WITHIN
             answer = self._send(request)
+            self.heard_until_ns = clock.now() + int(BEAT_S * SECOND)
             if answer.verdict is not _Verdict.WAITING:
                 break
             clock.note_wait(-now + (now := clock.now()))
@@ -190,6 +195,8 @@ class LockHolder(Attendee):
         """End the transaction, and release its locks unless the coordinator has done so."""
         if self._fork_count == fork_count():
             self._presence.attendees.pop(self.id, None)
+            if self._session.attendance.current is self:
+                self._session.attendance.replace(None)
             if not is_released and (self.held or self._registration):
                 self._tell_end()
             if self._line is not None:
@@ -214,10 +221,8 @@ def in_parts(keys: messages.Keys) -> Iterator[messages.Keys]:
 
 
 def describe_wait(answer: messages.LockAnswer) -> str:
-    """Return what a request did not get, and who has it. The key itself contains values, so it is not shown."""
-    key = next(iter(answer.busy))
-    table = messages.group_of(key).rstrip(messages.REFERENCES + messages.REMOVALS)
-    what = f"a row of {table}" if "\0" in key else "the database" if key.startswith("\2") else f"the table {table}"
+    """Return what a request did not get, and who has it."""
+    what = messages.describe_key(next(iter(answer.busy)))
     return f"{what}, which is held by {answer.holder or 'a client that does not report itself'}"
 
 

@@ -3,7 +3,6 @@
 import sqlite3
 import weakref
 from collections.abc import Callable
-from typing import Final
 
 from quorate.client import Transaction
 from quorate.kernel.errors import Conflict, HistoryCollected, Refused
@@ -12,12 +11,8 @@ from quorate.sql.concurrent.commits import ATTEMPT_COUNT_MAX
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.databases.commits import Commit, _has_happened
 from quorate.sql.databases.errors import SerializationFailure
+from quorate.sql.databases.joined import OVER
 from quorate.sql.databases.keys import PASSING
-
-_OVER: Final = (
-    "the transaction of this connection has ended, timed out or was cancelled; use the connection only inside its "
-    "handler or block"
-)
 
 
 class RowParticipant:
@@ -36,7 +31,7 @@ class RowParticipant:
         self._make: Callable[[], Commit] | None = None
         self._version: Commit | None = None
         self._attempt_count = 0
-        weakref.finalize(self, driver.abandon, _OVER).atexit = False
+        weakref.finalize(self, driver.abandon, OVER).atexit = False
 
     async def prepare(self) -> Transaction:
         """Return the commands that write the pages, and those of the services that have joined the connection."""
@@ -94,4 +89,4 @@ class RowParticipant:
         if head is not None:
             self._store.latest = (head, self._store.presence.now())
             self._store.note_commit(session.runner.call_soon)
-        self._driver.abandon(_OVER)
+        self._driver.abandon(OVER)

@@ -253,7 +253,6 @@ class RowTransaction:
             else:
                 locks.release(0)
             head = session.runner.run(session._begin(is_alone=True)).view.head
-            locks.end_turn = session.give_up_turn
             if head.sequence != locks.held_at and locks.has_guards:
                 raise not_serializable("another transaction had the whole database first")
             space.finish_queries()
@@ -261,7 +260,6 @@ class RowTransaction:
             self.move_checking(head, self.results)
             self.needs_full_check = bool(space.log and broken_reference(space.engine, space.planner.schema, space.log))
         except BaseException:
-            locks.end_turn = None
             session.give_up_turn()
             locks.release(trail_count)
             raise

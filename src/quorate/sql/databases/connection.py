@@ -17,7 +17,7 @@ from quorate.kernel.errors import Conflict, QuorateError
 from quorate.sql import dbapi
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.workspace import PinnedSession
-from quorate.sql.databases.errors import new_encoding, to_sqlite
+from quorate.sql.databases.errors import ended, new_encoding, to_sqlite
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.outbox import ADD, Outbox
@@ -47,7 +47,7 @@ class Database(dbapi.Connection):
 
     def __init__(self, session: Session, *, cached_statements: int = 128, **options: Any) -> None:
         self.name, self._cached_statement_count = session.store.name, cached_statements
-        self._file = DatabaseFile(session)
+        self._file, self._watch = DatabaseFile(session), session.attendance
         self._outbox: Outbox | None = None
         self._unfinished = weakref.WeakSet()
         engine = open_engine(self._file, cached_statements)
@@ -215,6 +215,7 @@ class Database(dbapi.Connection):
                 self._driver.control(sql)
             return
         if sql in ("BEGIN IMMEDIATE", "BEGIN EXCLUSIVE"):
+            self._file.session.attendance.note_begin(sql)
             self._expect_write(is_certain=True)
         self._before_control(sql)
         super()._run(sql)
@@ -242,6 +243,7 @@ class Database(dbapi.Connection):
         if statement.is_control:
             self._before_control(statement.text)
             return None
+        self._check_not_ended()
         if file.session.unconfirmed is not None:
             self._confirm_base()
         if statement.reads_content and file.level <= apsw.SQLITE_LOCK_SHARED:
@@ -251,7 +253,12 @@ class Database(dbapi.Connection):
     def _volatile(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
         return (self._file.reads if self._driver is None else self._driver.calls).recorded(name, function)
 
+    def _check_not_ended(self) -> None:
+        if why := self._file.session.attendance.refusal:
+            raise ended(why)
+
     def _before_write(self, statement: Statement) -> None:
+        self._check_not_ended()
         if statement.changes_rows or statement.verb in ("begin", "with"):
             self._expect_write(is_certain=True)
         elif _changes_schema(statement):
@@ -311,9 +318,11 @@ class Database(dbapi.Connection):
         if self._driver is not None:
             self._run_each(script)
             return
+        self._watch.start(script)
         try:
             super()._run_script(script)
         finally:
+            self._watch.stop()
             if self.engine.in_transaction:
                 self._file.reads.is_repeatable = False
         if self._file.level == apsw.SQLITE_LOCK_NONE:

@@ -6,10 +6,9 @@ Otherwise the handler continues on its old version, and its transaction ends wit
 A handler waits for the turn without a time limit of its own, unless that could be a deadlock.
 """
 
-import asyncio
 import sqlite3
 import weakref
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.client import Transaction, enclosing_names
@@ -21,8 +20,13 @@ from quorate.sql.databases.keys import PASSING, Step, Write
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store
 from quorate.sql.databases.turn import Busy, turn_name
+from quorate.sql.databases.writers import Ticket
 from quorate.sqlcore import Changes, Head, View
 
+OVER: Final = (
+    "the transaction of this connection has ended, timed out or was cancelled; use the connection only inside its "
+    "handler or block"
+)
 _FOREVER_S: Final = 1e9
 
 
@@ -34,7 +38,6 @@ class JoinedSession(Session):
     def __init__(self, runner: Runner, store: Store, timeout_s: float, tx: Transaction) -> None:
         super().__init__(runner, store, timeout_s)
         self._tx = weakref.ref(tx)
-        self._wait: asyncio.Timeout | None = None
         self._busy = ""
         self._head: Head | None = None
         self._changes: Changes | None = None
@@ -47,10 +50,7 @@ class JoinedSession(Session):
 
     def _view(self) -> View:
         if self._is_over:
-            raise UsageError(
-                "the transaction of this connection has ended, timed out or was cancelled; use the connection only "
-                "inside its handler or block"
-            )
+            raise UsageError(OVER)
         assert self._head is not None, "the version was chosen"
         return View(self._head, () if self._changes is None else (self._changes,))
 
@@ -88,36 +88,27 @@ class JoinedSession(Session):
         tx = self._tx()
         if tx is None or tx._handler_lock is None or enclosing_names() - {tx._handler_lock}:
             return self.timeout_s
-        others = [one._session for one in list(tx.participants.values()) if isinstance(one, Participant)]
         name = turn_name(self.store.pages)
-        is_in_order = all(one.ticket is None or turn_name(one.store.pages) < name for one in others)
+        is_in_order = all(
+            isinstance(one, Participant) and (one._session.ticket is None or turn_name(store.pages) < name)
+            for store, one in list(tx.participants.items())
+            if isinstance(store, Store)
+        )
         return _FOREVER_S if is_in_order else self.timeout_s
 
     async def _take_turn(self, wait_s: float) -> None:
         try:
-            await self._until_over(self._begin(is_alone=True, wait_s=wait_s))
+            await self._begin(is_alone=True, wait_s=wait_s)
         except Busy as busy:
             self._busy = str(busy)
-
-    async def _borrow(self, loan_s: float, wait_s: float) -> None:
-        await self._until_over(super()._borrow(loan_s, wait_s))
-
-    async def _until_over(self, waiting: Awaitable[object]) -> None:
-        self._loop = asyncio.get_running_loop()
-        try:
-            async with asyncio.timeout(0 if self._is_over else None) as self._wait:
-                await waiting
-        except TimeoutError:
-            if not self._is_over:
-                raise
-        finally:
-            self._wait = None
         if self._is_over:
             self.give_up_turn()
 
-    def _stop_waiting(self) -> None:
-        if self._wait is not None and not self._wait.expired():
-            self._wait.reschedule(0)
+    async def _queue(self, wait_s: float, *, is_alone: bool) -> Ticket:
+        if self._is_over:
+            self.attendance.leave()
+            raise UsageError(OVER)
+        return await super()._queue(wait_s, is_alone=is_alone)
 
     def commit(self, view: View, changes: Changes | None, steps: Sequence[Step]) -> View:
         """Add a transaction of SQLite to the changes of the handler."""
@@ -141,6 +132,8 @@ class JoinedSession(Session):
     async def prepare(self) -> Transaction:
         """Return the commands that commit the changes, or that only confirm the reads. Raise Conflict."""
         pages, part = self.store.pages, self.store.pages.db.transaction()
+        if why := self.attendance.refusal:
+            raise Refused(f"{why}; nothing was applied")
         if self._head is None:
             return part
         if self.ticket is None or self.ticket.view.head.tag != self._head.tag:
@@ -149,6 +142,7 @@ class JoinedSession(Session):
                 self.store.conflicts.note(self._read_for_ns if self._read_at_ns else 0)
             cause = self._busy or f"another transaction has written the database {self.store.name!r}"
             raise Conflict(f"{cause}; nothing was applied")
+        self.ticket.is_committing = True
         if self._changes is None:
             self._new_head, write = self._head, Write({pages.layout.head: self._head.stamp})
         else:
@@ -163,14 +157,15 @@ class JoinedSession(Session):
     def finish(self, *, is_applied: bool) -> None:
         """Give up the turn and the version. Any thread may call it."""
         self._is_over, self._changes = True, None
+        attendee = self.attendance.current
         self.stop_reading()
         ticket, self.ticket = self.ticket, None
         if ticket is not None:
             head = ticket.view.head if self._new_head is None else self._new_head if is_applied else None
             self._call_soon(lambda: self.store.writers.end_after(ticket, head))
-        else:
-            self.give_up_turn()
-            self._call_soon(self._stop_waiting)
+        elif attendee is not None:
+            self._call_soon(lambda: attendee.refuse(OVER))
+        self.give_up_turn()
 
 
 class Participant:

@@ -80,7 +80,7 @@ class JoinedDatabase(Database):
         with owner._lock:
             timeout_s = max(self._file.session.timeout_s, 0.001)
             dbapi.Connection.__init__(self, owner.engine, timeout=timeout_s, check_same_thread=False, **options)
-        self._lock = owner._lock
+        self._lock, self._watch = owner._lock, owner._watch
         if level is not None:
             self.isolation = level
             if self._driver is None:

@@ -3,10 +3,12 @@
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from quorate.client import fork_count
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import Refused, UsageError
+from quorate.sql.databases.attendance import Attendance
 from quorate.sql.databases.conflicts import ConnectionConflicts
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.read_ahead import ReadAhead
@@ -43,6 +45,7 @@ class Session:
         self.ticket: Ticket | None = None
         # The ticket of the current transaction, while the version that it began on is not known to be committed.
         self.unconfirmed: Ticket | None = None
+        self.attendance = Attendance(store.presence, runner.call_soon)
         self._borrowed: Ticket | None = None
         self._conflicts = ConnectionConflicts()
         self._now = store.pages.db.executor.env.clock.now
@@ -59,6 +62,8 @@ class Session:
         if self.ticket is not None:
             raise UsageError("this transaction began before fork(), and belongs to the parent process")
         self.store = store_of(pages.db, pages.keys.name, self.store.name)
+        self.attendance.replace(None)
+        self.attendance.presence = self.store.presence
         self._read_ahead.pages = self.store.pages
 
     def read_view(self) -> View:
@@ -89,7 +94,7 @@ class Session:
     async def _borrow(self, loan_s: float, wait_s: float) -> None:
         self._loop = asyncio.get_running_loop()
         with contextlib.suppress(Busy):
-            ticket = self._borrowed = await self.store.writers.begin(wait_s, is_alone=True)
+            ticket = self._borrowed = await self._queue(wait_s, is_alone=True)
             self.store.writers.limit(ticket, loan_s)
 
     def note_conflict(self) -> None:
@@ -128,15 +133,38 @@ class Session:
         self._loop = asyncio.get_running_loop()
         self._read_for_ns = self._read_for_ns or max(1, self._now() - self._read_at_ns)
         writers, ticket, self._borrowed = self.store.writers, self._borrowed, None
+        attendee = self.attendance.attend()
         if ticket is None or not writers.claim(ticket):
-            ticket = await writers.begin(wait_s or self.timeout_s, is_alone=is_alone)
-        self.ticket = ticket
+            try:
+                ticket = await self._queue(wait_s or self.timeout_s, is_alone=is_alone)
+            except Busy as busy:
+                raise await self.store.presence.with_holder(busy, attendee.id) from None
+        self.ticket, attendee.end_turn = ticket, partial(writers.revoke, ticket)
         self._earlier = None if self.ticket.after is None else self.ticket.after.done
         self.unconfirmed = None if self.ticket.after is None else self.ticket
         return self.ticket
 
+    async def _queue(self, wait_s: float, *, is_alone: bool) -> Ticket:
+        """Wait for the turn. Raise Busy, or Refused if the transaction is ended meanwhile."""
+        attendee = self.attendance.attend()
+        try:
+            if not attendee.refusal:
+                attendee.wait_began_ns = self._now()
+                async with asyncio.timeout(None) as attendee.wait:
+                    ticket = await self.store.writers.begin(wait_s, is_alone=is_alone)
+                if not attendee.refusal:
+                    return ticket
+                self.store.writers.end(ticket)
+        except TimeoutError:
+            if not attendee.refusal:
+                raise
+        finally:
+            attendee.wait = None
+        raise Refused(attendee.refusal)
+
     def keep(self, head: Head) -> None:
         """Keep the pages of a version until `stop_reading`."""
+        self.attendance.attend()
         collector = self.store.collector
         collector.reading[self] = (head.sequence, self.store.pages.db.executor.env.clock.now())
         if not collector.is_running:
@@ -145,6 +173,8 @@ class Session:
     def stop_reading(self) -> None:
         """End `keep`."""
         self.store.collector.reading.pop(self, None)
+        if self.ticket is None:
+            self.attendance.leave()
         self._read_ahead.forget()
 
     def block(self, head: Head, number: int) -> bytes:
@@ -178,6 +208,10 @@ class Session:
         ticket, self.ticket, self._borrowed = self.ticket or self._borrowed, None, None
         if ticket is not None:
             self._call_soon(lambda: self.store.writers.end(ticket))
+        if (attendee := self.attendance.current) is not None:
+            attendee.end_turn = None
+            if self not in self.store.collector.reading:
+                self.attendance.leave()
 
     def _call_soon(self, function: Callable[[], object]) -> None:
         if self._loop is not None and self.store.fork_count == fork_count():

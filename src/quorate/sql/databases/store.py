@@ -11,11 +11,12 @@ from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.presence import Presence
 from quorate.sql.databases.collector import Collector
 from quorate.sql.databases.conflicts import HandlerConflicts
-from quorate.sql.databases.keys import DefaultKeys, Keys, RangeKeys, repeated, span_of
+from quorate.sql.databases.keys import DefaultKeys, Keys, RangeKeys, repeated
 from quorate.sql.databases.page_cache import PageCache
 from quorate.sql.databases.pages import Pages
+from quorate.sql.databases.turn import Busy
 from quorate.sql.databases.writers import Writers
-from quorate.sqlcore import PREFIX, Changes, Head, Layout, decode
+from quorate.sqlcore import Changes, Head, database_sizes
 
 _KEPT_COUNT: Final = 1_000
 
@@ -34,7 +35,7 @@ class Store:
         # For transactions with row locks: a version and when it was current, and the plans for a schema.
         self.latest: tuple[Head, int] = (Head(), 0)
         self.planner: tuple[bytes, Planner] | None = None
-        self.presence = Presence(self.pages)
+        self.presence = Presence(self.pages, self.writers.grants)
         # All background work refers to the pages, and so keeps the store in the table of its client.
         self.pages.owner = self
 
@@ -54,7 +55,10 @@ class Store:
 
     async def drop(self, timeout_s: float) -> None:
         """Commit an empty file, and remove all pages. The head stays, so that the sequence never begins again."""
-        ticket = await self.writers.begin(timeout_s, is_alone=True)
+        try:
+            ticket = await self.writers.begin(timeout_s, is_alone=True)
+        except Busy as busy:
+            raise await self.presence.with_holder(busy, self.pages.new_tag()) from None
         head = ticket.view.head
         if head.size_bytes:
             changes = Changes(head.size_bytes, head.header)
@@ -99,13 +103,7 @@ def _keys(db: Database, keyspace: str) -> Keys:
 
 
 async def list_names(db: Database, keyspace: str) -> list[str]:
-    """Return the names of the databases that are not empty. It reads one key of each: the first one is its head."""
-    keys, found = _keys(db, keyspace), []
-    start, end = span_of(PREFIX + b"{")
-    while rows := await repeated(db, partial(keys.scan, start, end, 1)):
-        key, value = rows[0]
-        name = key.removeprefix(PREFIX + b"{").partition(b"}")[0].decode()
-        if key == Layout(name).head and decode(value, Head).size_bytes:
-            found.append(name)
-        start = span_of(Layout(name).prefix)[1]
-    return sorted(found)
+    """Return the names of the databases that are not empty."""
+    scan = _keys(db, keyspace).scan
+    sizes = database_sizes(lambda start, end: repeated(db, partial(scan, start, end, 1)))
+    return sorted([name async for name, _ in sizes])

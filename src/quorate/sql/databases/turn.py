@@ -6,6 +6,8 @@ renewals fail during a leader change: the commit still succeeds, unless another 
 
 import asyncio
 import contextlib
+import os
+import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -15,7 +17,7 @@ from quorate.env import restarted
 from quorate.kernel.errors import Overloaded, QuorateError
 from quorate.sql.databases.keys import PASSING, RETRY_S, repeated
 from quorate.sql.databases.pages import Pages
-from quorate.sqlcore import Head
+from quorate.sqlcore import Head, holder_name, messages
 from quorate.store import GRANTED_PREFIX
 
 LEASE_MS: Final = 3_000
@@ -47,8 +49,9 @@ class Grants:
 
     def __init__(self, pages: Pages) -> None:
         self._pages = pages
-        self._prefix = self._holder = b""
+        self.client = self._holder = b""
         self._count = 0
+        self._origin = messages.Origin(socket.gethostname(), os.getpid())
         self._end: Callable[[], None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._changed = asyncio.Event()
@@ -56,9 +59,9 @@ class Grants:
 
     def next_holder(self) -> bytes:
         """Return the name for the next turn. It is new, so that a late release cannot end a later turn."""
-        self._prefix = self._prefix or self._pages.new_tag().hex().encode()
+        self.client = self.client or self._pages.new_tag().hex().encode()
         self._count += 1
-        self._holder, self._is_granted = b"%b.%x" % (self._prefix, self._count), False
+        self._holder, self._is_granted = holder_name(self.client, self._count, self._origin), False
         return self._holder
 
     async def wait(self, is_held: Callable[[], Awaitable[bool]]) -> None:
@@ -70,7 +73,7 @@ class Grants:
                 self._changed.clear()
                 try:
                     if self._end is None:
-                        self._end = await self._pages.db.executor.watch(GRANTED_PREFIX + self._prefix, self._on_change)
+                        self._end = await self._pages.db.executor.watch(GRANTED_PREFIX + self.client, self._on_change)
                     else:
                         with contextlib.suppress(TimeoutError):
                             async with asyncio.timeout(_ASK_S):

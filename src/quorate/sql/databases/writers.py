@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorate.kernel import marks
-from quorate.kernel.errors import Conflict, DiskFull, Stopped
+from quorate.kernel.errors import Conflict, DiskFull, Refused, Stopped
 from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.keys import Step, Unexpected
 from quorate.sql.databases.pages import Pages
@@ -49,6 +49,9 @@ class Ticket:
     after: "_Batch | None"
     # Ends a ticket that is only borrowed.
     expiry: asyncio.TimerHandle | None = None
+    # Why it was taken away. That is no longer possible once its commit has begun.
+    refusal: str = ""
+    is_committing: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -93,7 +96,7 @@ class Writers:
         self._head = Head()
         self._batches: deque[_Batch] = deque()
         self._failure_count = 0
-        self._grants = Grants(pages)
+        self.grants = Grants(pages)
         self._idle_since: int | None = None
         self._is_busy = False
         self._timer: asyncio.TimerHandle | None = None
@@ -141,7 +144,7 @@ class Writers:
             last = self._batches[-1] if self._batches else None
             return Ticket(View(self._head, layers), self._failure_count, is_confirmed=False, after=last)
         asked_ns = self._now()
-        previous, self._turn, turn = self._last_turn, None, Turn(self._pages, self._grants)
+        previous, self._turn, turn = self._last_turn, None, Turn(self._pages, self.grants)
         self._last_turn = turn
         try:
             self._head = await turn.take(previous, timeout_s)
@@ -163,6 +166,12 @@ class Writers:
             ticket.expiry.cancel()
             ticket.expiry = None
         return self._owner is ticket
+
+    def revoke(self, ticket: Ticket, why: str) -> None:
+        """Take the right to write from a transaction whose thread may still use it. Its commit will fail."""
+        if not ticket.is_committing:
+            ticket.refusal = why
+            self.end(ticket)
 
     def end(self, ticket: Ticket) -> None:
         """Pass the right to write to the next transaction. A second call does nothing."""
@@ -200,6 +209,7 @@ class Writers:
         try:
             if ticket.after is not None:
                 await ticket.after.done.wait()
+            if ticket.after is not None or ticket.refusal:
                 self._check(ticket)
             if not ticket.is_confirmed and (await self._pages.read_head()).tag != ticket.view.top.tag:
                 self._drop_turn()
@@ -212,6 +222,8 @@ class Writers:
         return ticket.failure_count != self._failure_count
 
     def _check(self, ticket: Ticket) -> None:
+        if ticket.refusal:
+            raise Refused(ticket.refusal)
         if self.has_failed_since(ticket):
             raise Conflict(EARLIER_FAILED)
 
@@ -219,7 +231,7 @@ class Writers:
         """Commit a transaction, and return a version that includes it. The class of an error tells the outcome."""
         try:
             self._check(ticket)
-            changes.tag = self._pages.new_tag()
+            ticket.is_committing, changes.tag = True, self._pages.new_tag()
             # A step can be refused, as by a full queue. That must not fail other transactions.
             may_share = changes.is_small and not steps and self._now() >= self._short_until_ns
             batch = self._batches[-1] if self._batches else None

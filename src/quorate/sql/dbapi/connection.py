@@ -18,7 +18,7 @@ from quorate.sql.dbapi.cursor import Cursor
 from quorate.sql.dbapi.errors import CLOSED, translated
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.rows import Scratch
-from quorate.sql.dbapi.statements import Columns, Statement
+from quorate.sql.dbapi.statements import Columns, Statement, StatementWatch
 
 LEGACY_TRANSACTION_CONTROL = -1
 
@@ -66,6 +66,7 @@ class Connection(sqlite3.Connection):
     # A subclass sets this to have statements run by its `execute` and `execute_many`.
     _driver: Any = None
     _refusal: str | None = "Base Connection.__init__ not called."
+    _watch = StatementWatch()
 
     def __init__(
         self,

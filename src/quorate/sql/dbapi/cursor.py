@@ -136,6 +136,7 @@ class Cursor(sqlite3.Cursor):
             self._rowcount = -1
             self._seen = self._confirm = None
             statement = self._statement = connection._statements.get(sql) or connection._statement(sql)
+            connection._watch.start(sql)
             if type(parameters) is tuple or type(parameters) is list:
                 for value in parameters:
                     key = ADAPTER_KEYS.get(type(value))
@@ -183,6 +184,7 @@ class Cursor(sqlite3.Cursor):
         finally:
             self._ready = connection
             connection._lock.release()
+            connection._watch.stop()
         return Cursor.execute(self, sql, given)
 
     def _show(self, outcome: Outcome) -> Self:
@@ -274,6 +276,7 @@ class Cursor(sqlite3.Cursor):
             self._columns, engine = (), connection.engine
             self._seen = self._confirm = None
             statement = self._statement = connection._statements.get(sql) or connection._statement(sql)
+            connection._watch.start(sql)
             if connection._driver is not None:
                 self._rowcount = connection._driver.execute_many(connection, statement, map(kept, map(bindable, items)))
                 return self
@@ -296,6 +299,7 @@ class Cursor(sqlite3.Cursor):
         finally:
             self._ready = connection
             connection._lock.release()
+            connection._watch.stop()
         return self
 
     def executescript(self, sql_script: str, /) -> Self:
@@ -345,6 +349,7 @@ class Cursor(sqlite3.Cursor):
         self._ready = None
         connection._lock.acquire()
         try:
+            connection._watch.start(self._statement.text)
             rows = [self._next_row, *self._rows]
             self._next_row = None
             self._finish()
@@ -355,6 +360,7 @@ class Cursor(sqlite3.Cursor):
         finally:
             self._ready = connection
             connection._lock.release()
+            connection._watch.stop()
         if self.row_factory is None and not self._converters and connection.text_factory is str:
             return rows
         return self._built(rows)

@@ -23,6 +23,16 @@ _QUOTED_OR_END = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]?|--[^\n]*|/\*
 _ALL_COLUMNS = re.compile(r"(?<![(/])\*(?!/)")
 
 
+class StatementWatch:
+    """Is told when the statements of a connection run. This one does nothing."""
+
+    def start(self, text: str) -> None:
+        """Note that a statement begins, or continues to produce rows."""
+
+    def stop(self) -> None:
+        """Note that the application has control again."""
+
+
 class Statement:
     """Holds one statement, without the comments after it."""
 

@@ -139,11 +139,15 @@ class Guard(NamedTuple):
             for part in parts:
                 self._check_inner(part.db, part.args, named, level)
         elif name in ("quorate.sql", "quorate.sqlinfo") and not self.user.has_all_keys:
-            prefix, _, keyspace = args[1].rpartition(b"turn:")  # they stand for all keys of the database
-            area = self._area(keyspace.decode(errors="replace")) if keyspace else None
-            self._check_need(_span("RW" if spec.is_write else "R", prefix), db, area)
+            self.check_database("RW" if spec.is_write else "R", args[1])
         elif name == "quorate.atend" and len(args) > 3:
             self._check_inner(db, args[3:], named, level)
+
+    def check_database(self, modes: str, turn: bytes) -> None:
+        """Check all keys of the SQL database that the name of a turn stands for."""
+        prefix, _, keyspace = turn.rpartition(b"turn:")
+        area = self._area(keyspace.decode(errors="replace")) if keyspace else None
+        self._check_need(_span(modes, prefix), 0, area)
 
     def check_use(self, name: str, args: list[bytes]) -> None:
         """Check the command, its channels and its script, but not its keys."""

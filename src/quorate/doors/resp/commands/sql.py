@@ -60,3 +60,18 @@ def _sql(connection: Connection, args: list[bytes], *, right: bytes) -> DoorRepl
         server.last_messages[connection.id] = [args[1], args[3], user, right]
     server.backend.admin(b"SQL", [args[1], args[2], user, right], _Asker(connection))
     return NO_REPLY
+
+
+@door_command(
+    "QUORATE.SQLKILL",
+    3,
+    "Ends an SQL transaction of any user: QUORATE.SQLKILL turn id.",
+    "admin",
+    barrier=True,
+    in_multi=InMulti.REFUSE,
+)
+def _kill(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
+    from quorate.sqlcore import messages  # it loads SQLite
+
+    message = messages.encode(messages.Termination(args[2].decode(errors="replace")))
+    return _sql(connection, [*args[:2], message], right=b"admin")
