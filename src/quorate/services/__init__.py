@@ -40,6 +40,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         database_named,
         databases_in,
         end_sql_transaction,
+        explained_sql_refusal,
         keyspaces_with_sql,
         sql_activity_of,
     )
@@ -129,6 +130,7 @@ __all__ = [
     "decode_for_display",
     "encode",
     "end_sql_transaction",
+    "explained_sql_refusal",
     "fence_sql",
     "health_check",
     "is_final",

@@ -8,6 +8,7 @@ import redis
 
 import quorate.sync
 from tests.acceptance.monitoring.browser import browser_page
+from tests.contract.test_sql_activity import blocked
 
 pytestmark = [pytest.mark.soak, pytest.mark.real]
 
@@ -77,6 +78,23 @@ def test_another_site_can_neither_read_nor_start_a_drill(page, cluster, http):
         sent = f"fetch('http://{node.http}/drills/isolate', {options})"
         assert page.run(sent + ".then(response => response.type, error => error.name)") == outcome
     assert http.get(f"http://{node.http}/overview").json()["drill"] == ""
+
+
+def test_the_sql_view_shows_a_wait_and_ends_the_transaction_in_the_way(page, cluster, tmp_path):
+    with quorate.sync.connect(cluster.url, password="hidden", timeout=120) as db, blocked(db.ranges("shop"), "bank"):
+        page.open(cluster.nodes[3])
+        page.sign_in("default:hidden")
+        page.click("#views a:last-child")
+        for text in ("shop/bank", "for a row of accounts", "blocks others", "SET balance = ? WHERE id = ?"):
+            page.see("#application", text)
+        for width in (360, 1280):
+            page.call("Emulation.setDeviceMetricsOverride", width=width, height=1000, deviceScaleFactor=1, mobile=False)
+            (tmp_path / f"{width}.png").write_bytes(base64.b64decode(page.call("Page.captureScreenshot")["data"]))
+            assert page.run("document.documentElement.scrollWidth") == width
+        page.click("#application td button")
+        page.click("#confirm .danger")
+        page.see("#outcome", "was ended")
+    page.click("#logout")
 
 
 def test_the_page_reports_that_its_node_is_gone(page, cluster):

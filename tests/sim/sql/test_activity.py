@@ -83,7 +83,7 @@ async def test_a_change_of_the_schema_is_named_and_then_listed_as_slow(_bed, db,
 
     holder = start(db, kind, build)
     with pytest.raises(quorate.sql.LockTimeout, match=r"CREATE TABLE u AS SELECT slow\(\?\)$"):
-        await writer(db, "rows", after_s=0.2, timeout=1)
+        await writer(db, "rows" if kind == "turn" else "turn", after_s=0.2, timeout=1)
     assert (await sql_activity_of(db, APP)).transactions[0].state == "running"
     await holder
     await asyncio.sleep(70)  # longer than an idle coordinator lives
@@ -140,6 +140,18 @@ async def test_an_ended_transaction_refuses_statements_until_its_rollback(bed, d
     await end_sql_transaction(db, APP, one.id)
     await task
     assert await bed.query(db, READ) == [(1,)]
+
+
+@simulated
+async def test_a_deadlock_is_counted(bed, db):
+    def work(sql):
+        sql.execute(f"{READ} FOR SHARE").fetchall()
+        time.sleep(1)
+        with contextlib.suppress(quorate.sql.Deadlock):
+            sql.execute(WRITE)
+
+    await asyncio.gather(start(db, "rows", work), start(db, "rows", work))
+    assert numbers(bed)["sql_deadlocks"] == 1
 
 
 def write_and_wait(tx, kind):

@@ -9,8 +9,8 @@ from typing import Final
 
 from quorate.client import fork_count
 from quorate.kernel import SECOND, marks, milliseconds, seconds
-from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, Unreachable
-from quorate.services import current_work
+from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, TimedOut, Unreachable
+from quorate.services import current_work, explained_sql_refusal
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.lines import Line
 from quorate.sql.concurrent.presence import BEAT_S, ENDED_BY_OPERATOR, Attendee
@@ -137,6 +137,8 @@ class LockHolder(Attendee):
                 raise ended(self.refusal)
             try:
                 return messages.LOCK_ANSWERS.decode(line.call(runner, args))
+            except Refused as cause:
+                raise explained_sql_refusal(cause) from None
             except PASSING as cause:
                 self._is_in_doubt |= isinstance(cause, IndefiniteError) and bool(
                     request.written and request.written.rows

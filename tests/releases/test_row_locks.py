@@ -1,0 +1,136 @@
+"""Row locks beside the nodes and clients of b6904740, in real processes."""
+
+import asyncio
+import contextlib
+import itertools
+import lzma
+import os
+import signal
+import sqlite3
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import msgspec
+import pytest
+
+import quorate
+import quorate.sql
+import quorate.sync
+from quorate.client import Rollout
+from quorate.kernel import seconds
+from quorate.lab.processes import Children
+from quorate.runtime import free_address
+from quorate.sqlcore import Layout, Record, decode
+from tests.releases import sql_client
+from tests.releases.trees import HERE, ROOT, THIRD, environment_of, source_tree
+from tests.timing import expect_in_time
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+SCHEMA = "CREATE TABLE counter AS SELECT 0 AS n; CREATE TABLE history (id INTEGER PRIMARY KEY, n)"
+ADD, LEVEL = "UPDATE counter SET n = n + 1", "read committed"
+
+
+class Node:
+    def __init__(self, directory, previous, stack):
+        self.previous, self.stack, self.children = previous, stack, stack.enter_context(contextlib.closing(Children()))
+        peer, redis, self.path = free_address(), free_address(), directory / "node.toml"
+        self.url = f"quorate://{redis}"
+        self.path.write_text(
+            f'node = 1\ndata = "{directory / "data"}"\nadmin_password = "secret"\npeers.1 = "{peer}"\n'
+            f'redis.1 = "{redis}"\nlisten = {{ peer = "{peer}", redis = "{redis}", http = "" }}'
+        )
+
+    def start(self, tree):
+        self.children.send(1, signal.SIGKILL)
+        command = [sys.executable, "-m", "quorate", "serve", "--config", str(self.path)]
+        self.children.start(1, command, log=self.path.with_suffix(".log"), environment=environment_of(tree))
+        self.connect().put("is-up", "")
+
+    def connect(self):
+        return self.stack.enter_context(quorate.sync.connect(self.url, timeout=120))
+
+    def open(self, timeout=120, **options):
+        sql = quorate.sql.open(self.connect(), "app", timeout=timeout, check_same_thread=False, **options)
+        return self.stack.enter_context(contextlib.closing(sql))
+
+    def old_client(self):
+        def ask(line):
+            print(line, file=process.stdin, flush=True)
+            reply = process.stdout.readline()
+            assert reply, "the client has failed"
+            return reply.strip()
+
+        command, env = (
+            [sys.executable, sql_client.__file__, f"{self.url}/app"],
+            os.environ | environment_of(self.previous),
+        )
+        process = subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.stack.callback(self.stack.enter_context(process).kill)
+        return ask
+
+    async def finalize(self):
+        async with quorate.connect(self.url, user="admin", password="secret", timeout=120) as db:
+            await Rollout(db.executor, lambda _line: None, seconds(120)).finalize()
+
+
+@pytest.fixture(scope="module")
+def previous(tmp_path_factory):
+    return source_tree(THIRD, tmp_path_factory.mktemp(THIRD))
+
+
+@pytest.fixture
+def node(tmp_path, previous):
+    with contextlib.ExitStack() as stack:
+        yield Node(tmp_path, previous, stack)
+
+
+def require_named(run, waiter, name):
+    run("BEGIN IMMEDIATE")
+    with pytest.raises(quorate.sql.LockTimeout) as raised, waiter:
+        waiter.execute(ADD)
+    run("ROLLBACK")
+    expect_in_time(not str(raised.value).endswith("another transaction"), "the name of the holder")
+    assert name in str(raised.value)
+
+
+def test_row_locks_need_the_end_of_the_upgrade_and_then_lose_no_update_beside_old_clients(node):
+    node.start(node.previous)
+    (sql := node.open()).executescript(SCHEMA)
+    old, locking = [node.old_client(), node.old_client()], node.open(isolation=LEVEL)
+    for is_upgraded in (False, True):
+        if is_upgraded:
+            node.start(ROOT)
+        with pytest.raises(sqlite3.OperationalError, match=r"row locks.*rollout finalize"), locking:
+            locking.execute(ADD)
+        require_named(old[0], node.open(0.3), "b6904740")
+        require_named(sql.execute, node.open(0.6), f"process {os.getpid()} on")
+        sql_client.add(sql, 1)
+    asyncio.run(node.finalize())
+    for level in (None, LEVEL):
+        require_named(old[0], node.open(0.3, isolation=level), "b6904740")
+    with ThreadPoolExecutor(5) as pool:
+        new = [(sql, 40), *((one, 40, "BEGIN", "FOR UPDATE") for one in (locking, node.open(isolation=LEVEL)))]
+        calls = [pool.submit(sql_client.add, *one) for one in new] + [pool.submit(one, "add 40") for one in old]
+        for call in calls:
+            call.result()
+    assert sql.execute("SELECT n FROM history ORDER BY id").fetchall() == [(n,) for n in range(1, 203)]
+    assert "refused" in [one("batons") for one in old], "they have waited for others, asked for a baton, and queued"
+    assert (old[0]("collect"), node.old_client()("PRAGMA integrity_check")) == ("done", "[('ok',)]")
+
+
+def test_both_versions_read_and_collect_records_with_transaction_ids_and_row_logs(node):
+    """The fixture has all keys of a database whose rows a node has committed, one while an index was being built."""
+    stored = msgspec.msgpack.decode(lzma.decompress((HERE / "sql-row-commits-1.xz").read_bytes()))
+    layout = Layout("app")
+    records = [decode(value, Record) for key, value in stored.items() if key.startswith(layout.records)]
+    assert {(len(one.transactions), bool(one.logs)) for one in records} >= {(8, False), (8, True)}
+    node.start(ROOT)
+    db, sql = node.connect(), node.open(isolation=LEVEL)
+    for ask in (node.old_client(), lambda line: str(sql_client.answer(sql, line))):
+        db.execute("MSET", *itertools.chain(*stored.items()))
+        assert (ask("collect"), list(db.scan(layout.records))) == ("done", [])
+        assert len(list(db.scan(layout.pages))) == 4 < sum(key.startswith(layout.pages) for key in stored)
+        assert ask("SELECT n FROM counter UNION ALL SELECT n FROM history") == "[(3,), (1,), (2,)]"
+        assert ask("PRAGMA integrity_check") == "[('ok',)]"
