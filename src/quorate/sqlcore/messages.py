@@ -79,6 +79,7 @@ class Verdict(IntEnum):
     """The outcome of a request."""
 
     GRANTED = 0
+    # If the request has waited, it has got the keys before the busy one.
     NOT_GRANTED = 1
     # The request keeps its place in the queue, and is to be sent again.
     WAITING = 2

@@ -126,22 +126,27 @@ def children_clause(key: ForeignKey) -> str:
     return f"FROM main.{quoted(key.child)} WHERE {_equal(key.child_columns, key.parent_columns)}"
 
 
+def has_orphan(engine: apsw.Connection, table: TableFacts, key: ForeignKey, values: Values) -> bool:
+    """Return whether a child refers to values that no parent has. The table is either side of the key."""
+    if (query := table.statements.get(key)) is None:
+        parent = f"FROM main.{quoted(key.parent)} WHERE {_equal(key.parent_columns, key.parent_columns)}"
+        query = f"SELECT iif(EXISTS (SELECT 1 {parent}), 0, EXISTS (SELECT 1 {children_clause(key)}))"
+        table.statements[key] = query
+    return bool(engine.execute(query, values).get)
+
+
 def broken_reference(
     engine: apsw.Connection, schema: Schema, changes: Iterable[RowChange], *, with_deferred: bool = True
 ) -> ForeignKey | None:
     """Return a foreign key for which these changes, which were made, have left a child without its parent."""
-    checked: set[tuple[str, Values]] = set()
+    checked: set[tuple[ForeignKey, Values]] = set()
     for change in changes:
         table = schema.table(engine, change.table)
         if change.is_lock or not (table.references or table.referrers):
             continue
         for key, values in (*added_references(table, change), *removed_parents(table, change)):
-            if (query := table.statements.get(key)) is None:
-                parent = f"FROM main.{quoted(key.parent)} WHERE {_equal(key.parent_columns, key.parent_columns)}"
-                query = f"SELECT iif(EXISTS (SELECT 1 {parent}), 0, EXISTS (SELECT 1 {children_clause(key)}))"
-                table.statements[key] = query
-            if (with_deferred or not key.is_deferred) and (query, values) not in checked:
-                checked.add((query, values))
-                if engine.execute(query, values).get:
+            if (with_deferred or not key.is_deferred) and (key, values) not in checked:
+                checked.add((key, values))
+                if has_orphan(engine, table, key, values):
                     return key
     return None

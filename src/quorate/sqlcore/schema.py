@@ -50,6 +50,9 @@ class ForeignKey(NamedTuple):
     parent: str
     parent_columns: tuple[ColumnFacts, ...]
     is_deferred: bool
+    # Whether it changes the children, as CASCADE and SET NULL do.
+    acts_on_update: bool
+    acts_on_delete: bool
 
 
 @dataclass(eq=False, slots=True)
@@ -160,7 +163,8 @@ class Schema:
             if len(pairs) == len(rows):
                 targets, sources = zip(*pairs, strict=True)
                 is_deferred = _deferred_flags(self.entries[folded(child)].sql)[-1 - number]
-                found.append(ForeignKey(child, sources, parent, targets, is_deferred))
+                acts = [action not in ("NO ACTION", "RESTRICT") for action in rows[0][5:7]]
+                found.append(ForeignKey(child, sources, parent, targets, is_deferred, *acts))
         return found
 
 

@@ -32,6 +32,7 @@ _ENGINE_COUNT: Final = 50
 _IDLE_COUNT: Final = 300
 _TRANSACTION_COUNT_MAX: Final = 10_000
 _LOCK_COUNT_MAX: Final = 1_000_000
+_FEW_COUNT: Final = 64
 _GONE: Final = ReplyError("TIMEDOUT", "the coordinator of the database has changed; the request may have happened")
 _REPLACED: Final = ReplyError("TIMEDOUT", "a later request of the transaction has arrived")
 _CROWDED: Final = ReplyError("OVERLOADED", "the database has too many open transactions or locks")
@@ -197,7 +198,13 @@ class Coordinator:
             if request.patience and not one.has_waited and (busy := self._busy(one, request)):
                 self._heads.confirm(partial(self._answer, one, request, busy))
                 return
+        # What a statement has waited for may have changed, so it may no longer need its next row. To wait for that one
+        # could be a needless deadlock. A large statement goes on, because each new run of it is expensive.
+        is_doubtful = one.has_waited and request.snapshot and not request.written and len(request.keys) <= _FEW_COUNT
         for key, mode in one.needed:
+            if is_doubtful and "\0" in key and self.locks.is_blocked(one, key, mode):
+                self._heads.confirm(partial(self._answer, one, request, {key: mode}))
+                return
             if not self._maybe_take(one, key, mode):
                 one.has_waited = True
                 return
@@ -252,7 +259,7 @@ class Coordinator:
         announced = None if busy else request.written
         if answer.changed != {} or announced is not None:
             answer.head, answer.pages = self._heads.stored, self._heads.latest_pages(request.snapshot)
-            answer.has_waited = one.has_waited
+        answer.has_waited = one.has_waited
         if busy:
             answer.busy, answer.holder = busy, self.waits.holder(one, (key := next(iter(busy)), request.keys[key]))
         elif announced is not None:

@@ -109,8 +109,8 @@ class LockTable(Generic[L]):
                 del locker.held[key], holders[locker]
                 if not holders:
                     del self.holders[key]
-        for key in keys if self.queues else ():
-            self._wake(key)
+        if self.queues:
+            self._wake(*keys)
 
     def admit(self, is_chosen: Callable[[L], bool] = bool) -> None:
         """Allow some of the transactions that now wait for DATABASE to have it, although the table may be closed."""
@@ -121,12 +121,14 @@ class LockTable(Generic[L]):
         for locker in chosen:
             locker.is_admitted = False
 
-    def _wake(self, key: str) -> None:
+    def _wake(self, *keys: str) -> None:
+        """Grant all keys before any waiter continues. It would otherwise overtake those that wait for its next key."""
         granted = []
-        for locker, mode in list(self.queues.get(key, {}).items()):
-            if self.maybe_take(locker, key, mode):
-                self._dequeue(locker, key)
-                granted.append(locker)
+        for key in keys:
+            for locker, mode in list(self.queues.get(key, {}).items()):
+                if self.maybe_take(locker, key, mode):
+                    self._dequeue(locker, key)
+                    granted.append(locker)
         for locker in granted:
             self._on_granted(locker)
 

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 from functools import lru_cache
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Final
 
 from quorate.client import fork_count
@@ -80,6 +80,8 @@ class LockHolder(Attendee):
             self._note(request.keys)
             for table, ids in answer.ids.items():
                 self._note({messages.row_key(table, one): messages.WRITE for one in ids})
+        elif answer.verdict is _Verdict.NOT_GRANTED and answer.has_waited:
+            self._note(dict(takewhile(lambda pair: pair[0] not in answer.busy, request.keys.items())))
         for name, page in answer.pages.items():
             self._presence.pages.cache.put(name, page)
         return answer

@@ -121,7 +121,8 @@ class Planner:
             rewrite = LockingRewrite(engine, self.schema, tokens, verb)
             plan.targets, plan.outer = rewrite.targets, rewrite.outer
             plan.is_loggable &= all(target.table.is_loggable for target in plan.targets)
-            table = plan.targets[0].table if plan.outer else None
+            # FOR KEY SHARE does not keep the other columns of its row unchanged.
+            table = plan.targets[0].table if plan.outer and plan.targets[0].row_mode else None
         if tokens[verb] in WRITE_VERBS and plan.is_loggable:
             table = self._plan_write(engine, plan, tokens, verb)
         if plan.has_triggers:

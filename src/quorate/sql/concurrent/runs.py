@@ -11,7 +11,7 @@ from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
 from quorate.sql.concurrent.plans import Plan
 from quorate.sql.concurrent.row_keys import add_referenced, key_of_row, merge
 from quorate.sql.concurrent.workspace import Workspace
-from quorate.sqlcore import RowChange, Values, children_clause, messages, read_row, removed_parents
+from quorate.sqlcore import RowChange, Values, children_clause, identity_of, messages, read_row, removed_parents
 
 
 class UnloggableError(Exception):
@@ -32,6 +32,8 @@ class StatementRun:
         self.count = 0
         self.took_s = 0.0
         self.error: Exception | None = None
+        # The keys of the rows that it could not update, because of a duplicate. See `obstacles`.
+        self.refused_rows: messages.Keys = {}
         # The keys for its locking clauses, by their patience.
         self.guards: dict[messages.Patience, messages.Keys] = {}
         self._space, self._items = space, items
@@ -87,6 +89,17 @@ class StatementRun:
         """Whether the outcome is the same on every version in which its keys are unchanged."""
         found_count = len(self.rows) if self.plan.outer else self.count
         return self.error is None and (self.plan.is_blind or (self.plan.is_by_key and found_count == len(self._items)))
+
+    def remaining_rows(self, among: messages.Keys) -> messages.Keys:
+        """Return those of some keys whose rows the latest run has found, and that the shown version still has."""
+        engine, schema, keys = self._space.engine, self._space.planner.schema, {}
+        for change in self.changes if among else ():
+            table, old = schema.table(engine, change.table), change.old
+            if old is not None and (key := key_of_row(table, change.old_rowid, old)) in among:
+                with contextlib.suppress(UnicodeDecodeError):
+                    if read_row(engine.cursor(), table, identity_of(table, change.old_rowid, old)):
+                        keys |= {table.name: messages.SHARE, key: messages.LOCK}
+        return keys
 
     # -- ids --------
 
@@ -162,7 +175,7 @@ class StatementRun:
 
         It needs the state before the statement.
         """
-        space, found = self._space, list[RowChange]()
+        space, found, self.refused_rows = self._space, list[RowChange](), {}
         schema, code = space.planner.schema, getattr(self.error, "extendedresult", None)
         if code == apsw.SQLITE_CONSTRAINT_FOREIGNKEY:
             found = self._children()
@@ -178,8 +191,16 @@ class StatementRun:
             found = [
                 one for one in probe.changes if one.new is None and not schema.table(space.engine, one.table).owner
             ]
-        keys = space.planner.keys.of_changes(space.engine, found, with_references=False)[0]
-        return {key: messages.PASS for key in keys if not key.endswith(messages.REMOVALS)}
+            # Another transaction may also be changing or deleting the row that was to be updated.
+            for one in probe.changes if self.error else ():
+                if one.old and one.new:
+                    row = key_of_row(schema.table(space.engine, one.table), one.old_rowid, one.old)
+                    self.refused_rows |= {one.table: messages.SHARE, row: messages.WRITE}
+        keys = dict(self.refused_rows)
+        for one in found:
+            row = key_of_row(schema.table(space.engine, one.table), one.old_rowid, one.old or ())
+            merge(keys, {one.table: messages.PASS, row: messages.PASS})
+        return keys
 
     def _children(self) -> list[RowChange]:
         engine, schema, found = self._space.engine, self._space.planner.schema, []

@@ -295,13 +295,16 @@ class RowTransaction:
                 space.reset()
             else:
                 space.run(f"ROLLBACK TO q{number}")
+        undone = space.log[length:]
+        for result in self.results:
+            if result.position > length:
+                check = result.is_repeated if result.position - length <= messages.ROW_COUNT_MAX else None
+                result.is_repeated = check and partial(space.holds_after, undone[: result.position - length], check)
+                result.position = length
         del self.savepoints[number + 1 :], space.savepoints[number + 1 :], space.log[length:]
         del self.steps[savepoint.step_count :], self.uses[savepoint.use_count :]
         if self.branch is not None:
             self.branch.applied = max(savepoint.applied, self.branch.origin.sequence)
-        for result in self.results:
-            if result.position > length:
-                result.position, result.is_repeated = length, None
         if self.holder is not None and not self.writes_pages and len(self.holder.trail) > savepoint.trail_count:
             self.holder.release(savepoint.trail_count)
 

@@ -229,6 +229,18 @@ class Workspace:
             ):
                 replay(self.engine, schema, changes)
 
+    def holds_after(self, changes: list[RowChange], check: Callable[[], bool]) -> bool:
+        """Return whether a check passes on top of some changes, and take these back."""
+        self.run("SAVEPOINT undone")
+        try:
+            self.replay(changes)
+            return check()
+        except (RowDiffersError, apsw.ConstraintError):
+            return False
+        finally:
+            if self.engine.in_transaction:
+                self.run("ROLLBACK TO undone; RELEASE undone")
+
     @contextlib.contextmanager
     def without_effects(self, *, is_needed: bool = True) -> Iterator[None]:
         """Write without triggers, cascades and counts. Each switch makes SQLite compile all statements again."""

@@ -16,15 +16,16 @@ from quorate.kernel.errors import HistoryCollected
 from quorate.sql.concurrent.holder import describe_wait, in_parts
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.new_ids import lowest_new_id
-from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
 from quorate.sql.concurrent.row_keys import key_of_row, merge
 from quorate.sql.concurrent.runs import StatementRun, UnloggableError
 from quorate.sql.concurrent.transaction import KeyUse, RowTransaction
 from quorate.sql.databases.errors import broken_foreign_key, lock_timeout, not_serializable
 from quorate.sql.dbapi.parameters import kept
-from quorate.sqlcore import Head, broken_reference, messages
+from quorate.sqlcore import Head, broken_reference, has_orphan, messages, removed_parents
 
 _WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
+_RELEASING_RUN_COUNT: Final = 3
 _ABOUT_OTHER_ROWS: Final = (
     apsw.SQLITE_CONSTRAINT_UNIQUE,
     apsw.SQLITE_CONSTRAINT_PRIMARYKEY,
@@ -44,6 +45,7 @@ class LockingStatement:
         self._may_move = transaction.level == READ_COMMITTED
         self._items = items if self._may_move else list(map(kept, items))
         self._run: StatementRun | None = None
+        self._trail_count, self._run_count = len(self._locks.trail), 0
         # Whether the shown version has all commits that this statement must see.
         self._is_fresh = False
         # Keys that stay locked although the last run may not need them.
@@ -56,7 +58,7 @@ class LockingStatement:
 
     def execute(self) -> StatementRun:
         """Return the run that counts. After an error, the statement has changed and locked nothing."""
-        trail_count = len(self._locks.trail)
+        trail_count = self._trail_count
         self._space.finish_queries()
         self._is_fresh = self._tx.show_recent()
         try:
@@ -121,11 +123,14 @@ class LockingStatement:
         wanted = {patience: dict(keys) for patience, keys in sorted(run.guards.items(), reverse=True)}
         merge(wanted.setdefault(_WAIT, {}), written)
         merge(wanted[_WAIT], obstacles or {})
+        self._release_unwanted(wanted)
         if not self._maybe_lock(run, wanted):
             return None
         if self._doubts:
             self._check_on_current(run)
-        if not self._may_move and not run.is_decided_by_keys:
+        # ROLLBACK TO gives up the locks that protect a result, but the application still knows it.
+        may_lose_locks = self._tx.level == SERIALIZABLE and self._tx.savepoints and not run.plan.is_blind
+        if not self._may_move and (may_lose_locks or not run.is_decided_by_keys):
             self._tx.note_result(run.plan.tables, partial(_is_repeated, run, _outcome(run)), run)
         if run.error is not None:
             self.has_rolled_back = has_rolled_back
@@ -141,6 +146,12 @@ class LockingStatement:
         return run
 
     # -- locks --------
+
+    def _release_unwanted(self, wanted: dict[messages.Patience, messages.Keys]) -> None:
+        """Do not wait with the keys of earlier runs. A statement that runs often keeps them, and so comes to an end."""
+        self._run_count += 1
+        if 1 < self._run_count <= _RELEASING_RUN_COUNT and len(self._locks.trail) > self._trail_count:
+            self._locks.release(self._trail_count, self._kept | {key: 0 for keys in wanted.values() for key in keys})
 
     def _missing(self, keys: messages.Keys) -> messages.Keys:
         """Return the keys that need a request, after their groups. Those tell of commits that locked whole tables."""
@@ -243,13 +254,13 @@ class LockingStatement:
 
     def _stays_valid(self, run: StatementRun, answer: messages.LockAnswer) -> bool:
         if answer.head is not None and self._may_move:
-            if answer.has_waited:  # as in PostgreSQL, a row stays locked even if it no longer matches
-                self._kept |= {key: 0 for row in answer.changed or () for key in (row, messages.group_of(row))}
             run.undo()
             self._space.move(self._tx.head_in(answer))
+            if answer.has_waited:  # as in PostgreSQL, a row stays locked even if it no longer matches
+                self._kept |= run.remaining_rows(answer.changed or {})
             self._is_fresh, self._obstacles = True, None
             return False
-        if answer.head is not None and not answer.busy:
+        if answer.head is not None and (answer.has_waited or not answer.busy):
             self._check_rows(run, answer.changed or {})
             self._doubts.append(answer)
         return not answer.busy
@@ -260,6 +271,7 @@ class LockingStatement:
         """Fail if another transaction has written a row that this run has found, even with the same values."""
         engine, schema = self._space.engine, self._space.planner.schema
         found = {key_of_row(schema.table(engine, one.table), one.old_rowid, one.old) for one in run.changes if one.old}
+        found |= run.refused_rows.keys()
         for key, mode in changed.items():
             is_found = key in found or messages.REFERENCES + "\0" in key or (key in self._passed and run.error is None)
             if mode == messages.WRITE and is_found:
@@ -278,9 +290,8 @@ class LockingStatement:
             space.show(head)
             if run.error is not None and not _is_repeated(run, _outcome(run)):
                 raise not_serializable("another transaction has changed the rows for which the statement failed")
-            is_checked = run.error is None and space.has_foreign_keys and not space.defers_all
-            if is_checked and broken_reference(space.engine, space.planner.schema, run.changes, with_deferred=False):
-                raise broken_foreign_key()
+            if run.error is None and space.has_foreign_keys:
+                self._check_references(run)
             space.show(snapshot)
         except BaseException as cause:
             space.reset()
@@ -292,6 +303,17 @@ class LockingStatement:
             raise
         finally:
             del space.log[length:]
+
+    def _check_references(self, run: StatementRun) -> None:
+        space, schema = self._space, self._space.planner.schema
+        for change in run.changes:
+            table = schema.table(space.engine, change.table)
+            for key, values in () if change.is_lock else removed_parents(table, change):
+                has_action = key.acts_on_delete if change.new is None else key.acts_on_update
+                if has_action and has_orphan(space.engine, table, key, values):
+                    raise not_serializable(f"another transaction has added a dependent row to {key.child}")
+        if not space.defers_all and broken_reference(space.engine, schema, run.changes, with_deferred=False):
+            raise broken_foreign_key()
 
 
 def _outcome(run: StatementRun) -> object:
