@@ -45,6 +45,7 @@ class LockingStatement:
         self._may_move = transaction.level == READ_COMMITTED
         self._items = items if self._may_move else list(map(kept, items))
         self._run: StatementRun | None = None
+        self._schema = b""
         self._trail_count, self._run_count = len(self._locks.trail), 0
         # Whether the shown version has all commits that this statement must see.
         self._is_fresh = False
@@ -99,8 +100,9 @@ class LockingStatement:
         plan = space.planner.plan(space.engine, self._text, self._items[0], has_foreign_keys=space.has_foreign_keys)
         if not plan.is_loggable:
             raise UnloggableError
-        if self._run is None or self._run.plan is not plan:
-            self._run = StatementRun(space, plan, self._items)
+        # A visit to a version with another schema replaces the plans. The run has to stay, because it has the ids.
+        if self._run is None or self._schema != space.head.schema:
+            self._run, self._schema = StatementRun(space, plan, self._items), space.head.schema
         if plan.is_lenient and self._obstacles is None:
             self._obstacles = self._run.obstacles()
         self._run.start(guesses_ids=all(held.get(table.name) != messages.WRITE for table in self._run.ids))
