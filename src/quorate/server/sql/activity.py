@@ -43,6 +43,8 @@ class OpenTransaction(Locker):
     number: int = 0
     request: messages.LockRequest | None = None
     needed: Iterator[tuple[str, int]] | None = None
+    # The keys of the last row that the request has come to, and of its referenced values: wanted and earlier modes.
+    row: dict[str, tuple[int, int]] = field(default_factory=dict)
     reply: Callable[[Reply], None] | None = field(default=None, repr=False)
     has_waited: bool = False
     returned_number: int = -1

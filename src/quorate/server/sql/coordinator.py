@@ -194,14 +194,22 @@ class Coordinator:
         if one.needed is None:
             if not self._maybe_take(one, messages.DATABASE, messages.SHARE):
                 return
-            one.needed = iter(request.keys.items())
+            one.needed, one.row = iter(request.keys.items()), {}
             if request.patience and not one.has_waited and (busy := self._busy(one, request)):
                 self._heads.confirm(partial(self._answer, one, request, busy))
                 return
         # What a statement has waited for may have changed, so it may no longer need its next row. To wait for that one
         # could be a needless deadlock. A large statement goes on, because each new run of it is expensive.
         is_doubtful = one.has_waited and request.snapshot and not request.written and len(request.keys) <= _FEW_COUNT
+        if not self._maybe_take_row(one):
+            return
         for key, mode in one.needed:
+            if mode >= messages.LOCK and "\0\0" in key:
+                one.row = {key: (mode, one.held.get(key, 0))}
+            elif mode >= messages.LOCK and messages.REFERENCES + "\0" in key and len(one.row) < _FEW_COUNT:
+                one.row[key] = (mode, one.held.get(key, 0))
+                if not self._maybe_take_row(one):
+                    return
             if is_doubtful and "\0" in key and self.locks.is_blocked(one, key, mode):
                 self._heads.confirm(partial(self._answer, one, request, {key: mode}))
                 return
@@ -214,6 +222,19 @@ class Coordinator:
             self._batches.add(one)
         else:
             self._heads.confirm(partial(self._answer, one, request, {}))
+
+    def _maybe_take_row(self, one: OpenTransaction) -> bool:
+        """Take the keys of a row and of its referenced values. To wait for one of them, give back the others.
+
+        In PostgreSQL they are one lock. A transaction that inserts a child and updates its parent needs one after the
+        other, and would be in a deadlock with a waiter that has a part of the parent.
+        """
+        for key, (mode, _) in one.row.items():
+            if not self.locks.maybe_take(one, key, mode):
+                one.has_waited = True
+                self.locks.release(one, {other: before for other, (_, before) in one.row.items()})
+                return self._maybe_take(one, key, mode) and self._maybe_take_row(one)
+        return True
 
     def _maybe_take(self, one: OpenTransaction, key: str, mode: int) -> bool:
         if self.locks.maybe_take(one, key, mode):

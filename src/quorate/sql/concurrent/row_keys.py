@@ -98,6 +98,8 @@ class RowKeys:
                 new is None or identity_of(table, change.old_rowid, old) != identity_of(table, change.new_rowid, new)
             ):
                 now[table.name + messages.REMOVALS] = messages.SHARE
+            if table.referrers:
+                add_referenced(now, removed_parents(table, change), messages.WRITE)
             if new is not None and (old is None or table.primary_key or change.new_rowid != change.old_rowid):
                 now[key_of_row(table, change.new_rowid, new)] = messages.WRITE
             for index in self.unique_indexes(engine, table):
@@ -106,8 +108,6 @@ class RowKeys:
                         now[key] = messages.WRITE
                     if old is not None:
                         now[table.name + messages.REMOVALS] = messages.SHARE
-            if table.referrers:
-                add_referenced(now, removed_parents(table, change), messages.WRITE)
             for pair in added_references(table, change) if with_references and table.references else ():
                 add_referenced(later if defers_all or pair[0].is_deferred else now, [pair], messages.SHARE)
         return now, later
