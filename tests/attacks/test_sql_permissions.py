@@ -6,9 +6,8 @@ import contextlib
 import pytest
 
 from quorate.kernel.errors import Denied, Refused
-from quorate.services import ListedDatabase, end_sql_transaction, sql_activity_of
 from quorate.sql.databases.store import store_of
-from quorate.sqlcore import Changes, Layout, messages
+from quorate.sqlcore import Changes, Layout, ListedDatabase, end_sql_transaction, messages, sql_activity_of
 from tests.attacks.test_console import ask
 
 

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 import msgspec
 from rich.filesize import decimal
 
-from quorate import api, services
+from quorate import api, sqlcore
 from quorate.cli.access import Access, listing
 from quorate.cli.output import echo
 from quorate.client import Database
@@ -25,12 +25,12 @@ async def show_or_end(access: Access, name: str, keyspace: str | None, ended: st
     keyspace = "" if keyspace == "default" else keyspace
     async with api.connect(cluster, **login) as db:
         if ended is not None:
-            echo(await services.end_sql_transaction(db, services.ListedDatabase(keyspace or "", name), ended))
+            echo(await sqlcore.end_sql_transaction(db, sqlcore.ListedDatabase(keyspace or "", name), ended))
             return
         with listing("database", name):
             databases = [one async for one in _chosen(db, keyspace, name)]
         for database in databases:
-            activity = await services.sql_activity_of(db, database)
+            activity = await sqlcore.sql_activity_of(db, database)
             if is_json:
                 echo(msgspec.json.encode(database._asdict() | msgspec.structs.asdict(activity)).decode())
             else:
@@ -39,13 +39,13 @@ async def show_or_end(access: Access, name: str, keyspace: str | None, ended: st
             echo("there are no databases", err=True)
 
 
-async def _chosen(db: Database, keyspace: str | None, name: str) -> AsyncIterator[services.ListedDatabase]:
+async def _chosen(db: Database, keyspace: str | None, name: str) -> AsyncIterator[sqlcore.ListedDatabase]:
     if name:
-        yield await services.database_named(db, keyspace or "", name)
+        yield await sqlcore.database_named(db, keyspace or "", name)
         return
-    for one in await services.keyspaces_with_sql(db) if keyspace is None else [keyspace]:
+    for one in await sqlcore.keyspaces_with_sql(db) if keyspace is None else [keyspace]:
         try:
-            async for database in services.databases_in(db, one):
+            async for database in sqlcore.databases_in(db, one):
                 yield database
         except Denied:
             if keyspace or not one:
@@ -53,7 +53,7 @@ async def _chosen(db: Database, keyspace: str | None, name: str) -> AsyncIterato
             echo(f"note: this user may not list the databases of the keyspace {one}", err=True)
 
 
-def _print(database: services.ListedDatabase, activity: messages.Activity) -> None:
+def _print(database: sqlcore.ListedDatabase, activity: messages.Activity) -> None:
     place = f" in {database.keyspace}" if database.keyspace else ""
     size = decimal(database.size_bytes) if database.size_bytes else "does not exist yet"
     echo(f"{database.name}{place}: {size}, {activity.open_count} open, {activity.waiting_count} waiting")

@@ -23,7 +23,7 @@ from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransa
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, operation_name, program_span, to_span_context
-from quorate.client.transaction import Transaction
+from quorate.client.transaction import Transaction, current_work
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader
@@ -75,6 +75,7 @@ __all__ = [
     "add_command",
     "back_off",
     "cluster_id_in",
+    "current_work",
     "direct_call",
     "enclosing_blocks",
     "enclosing_names",

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
@@ -30,6 +31,9 @@ if TYPE_CHECKING:
 TRANSACTION_BYTES_MAX = 22_000_000
 """Maximum size of a transaction. It is sent as one argument, which nodes accept up to 21 MiB."""
 _READS_AT_ONCE_COUNT = 256
+
+current_work = ContextVar("quorate_work", default="")
+"""The queue, stream or workflow whose handler the calling code belongs to. Its SQL transactions report that."""
 
 
 def to_command(args: tuple[Key | int, ...]) -> list[bytes]:

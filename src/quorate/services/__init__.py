@@ -34,16 +34,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.registry.sigterm import leaving_on_sigterm
     from quorate.services.registry.traffic import ReleaseState
     from quorate.services.rpc import RemoteError
-    from quorate.services.running import OUTAGES, RETRY_S, current_work, is_final, run_function
-    from quorate.services.sql_activity import (
-        ListedDatabase,
-        database_named,
-        databases_in,
-        end_sql_transaction,
-        explained_sql_refusal,
-        keyspaces_with_sql,
-        sql_activity_of,
-    )
+    from quorate.services.running import OUTAGES, RETRY_S, is_final, run_function
     from quorate.services.stopping import stop_on_sigterm
     from quorate.services.streams.consumer import Consumer
     from quorate.services.streams.events import Event, StoredEvent
@@ -100,7 +91,6 @@ __all__ = [
     "JobPage",
     "KeyReused",
     "Limit",
-    "ListedDatabase",
     "Paused",
     "Plan",
     "Queue",
@@ -123,18 +113,12 @@ __all__ = [
     "check_handler",
     "check_label",
     "count_runs",
-    "current_work",
-    "database_named",
-    "databases_in",
     "decode",
     "decode_for_display",
     "encode",
-    "end_sql_transaction",
-    "explained_sql_refusal",
     "fence_sql",
     "health_check",
     "is_final",
-    "keyspaces_with_sql",
     "leaving_on_sigterm",
     "objects",
     "payload_type",
@@ -144,7 +128,6 @@ __all__ = [
     "run_function",
     "running_job",
     "running_loop",
-    "sql_activity_of",
     "step",
     "stop_on_sigterm",
     "stored_job",

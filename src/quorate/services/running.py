@@ -52,8 +52,6 @@ log = logging.getLogger("quorate.services")
 # deadlock, and long ones would block name lookups. A thread starts only if no other is idle.
 _THREAD_COUNT_MAX: Final = 10_000
 
-current_work: Final = contextvars.ContextVar("quorate_work", default="")
-"""The queue, stream or workflow whose handler the calling code belongs to, as messages name it."""
 _waiting_loop: Final[contextvars.ContextVar[asyncio.AbstractEventLoop | None]] = contextvars.ContextVar(
     "quorate_waiting_loop", default=None
 )

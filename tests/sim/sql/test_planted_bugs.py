@@ -20,6 +20,7 @@ from quorate.sql.databases import (
     shared_transaction,
     writers,
 )
+from tests.sim.sql import test_activity as activity
 from tests.sim.sql import test_databases as directed
 from tests.sim.sql import test_waits as waits
 from tests.sim.sql.campaign import REFUSING_SEED, run_campaign
@@ -144,6 +145,14 @@ BUGS = {
         "if loan_s and",
         "if False and",
         lambda: waits.test_a_repeated_transaction_wins_against_a_busy_writer(pause_s=0.5, attempt_count_max=3),
+    ),
+    "an ended transaction still commits": (
+        writers.Writers.revoke,
+        "ticket.refusal = why",
+        "pass",
+        lambda: activity.test_an_operator_sees_waits_and_ends_both_sides_through_a_node_that_is_not_the_leader(
+            first="turn"
+        ),
     ),
     "a handler commits without its jobs": (
         joined.JoinedSession.commit,

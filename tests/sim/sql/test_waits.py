@@ -8,6 +8,7 @@ import pytest
 
 import quorate.sql
 from quorate.api.blocking.database import BorrowedDatabase
+from quorate.kernel import marks
 from quorate.kernel.errors import Conflict
 from tests.sim.sql.test_databases import around_writes, simulated
 
@@ -188,7 +189,8 @@ async def test_a_slow_query_is_not_repeated_while_others_wait(bed, db, is_joined
 
     await bed.query(db, "CREATE TABLE sales AS SELECT 5 AS n")
     async with busy_writer(bed, pause_s=0.1) as times:
-        await bed.in_thread(db, report)
+        with marks.expect("sql: slow queries were repeated without the turn"):
+            await bed.in_thread(db, report)
     assert max(times) < 0.2
     assert await bed.query(db, "SELECT sum(n) FROM sales") == [(10,)]
 

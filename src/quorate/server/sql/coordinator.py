@@ -103,6 +103,8 @@ class Coordinator:
             key = (user, report.transaction)
             if (one := self.transactions.get(key) if is_crowded else self._registered(*key)) is None:
                 continue
+            if report.wait_ms and not one.wants_turn:  # `Waits.look` has not seen the beginning of this wait
+                self.site.statistics.wait_ns += min(report.wait_ms, 2_000) * 1_000_000
             one.update(report, heartbeat.client, now)
             is_blocking = (self.turn.is_wanted or messages.DATABASE in queues) and (one.has_turn or one.held)
             answer.blocking += [one.id] * bool(is_blocking or any(key in one.held for key in queues))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeV
 
 import msgspec
 
-from quorate.client import Contender, Held, RangeKeyspace, RangeTransaction, Transaction
+from quorate.client import Contender, Held, RangeKeyspace, RangeTransaction, Transaction, current_work
 from quorate.env import restarted
 from quorate.kernel import SECOND
 from quorate.kernel.errors import (
@@ -25,7 +25,7 @@ from quorate.kernel.errors import (
 from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.objects.payloads import encode_large
 from quorate.services.queues.lookup import NOT_RETURNED
-from quorate.services.running import OUTAGES, RETRY_S, current_work, is_final, work_transaction
+from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import is_recorded, observe
 from quorate.services.values import PAYLOAD_BYTES_MAX, check_type, decode

@@ -12,12 +12,12 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from quorate.client import Contender, Held, Transaction
+from quorate.client import Contender, Held, Transaction, current_work
 from quorate.env import restarted
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
 from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.queues.worker import Drop, check_handler, payload_type
-from quorate.services.running import OUTAGES, RETRY_S, current_work, is_final, work_transaction
+from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import Stoppable, worker_threads
 from quorate.services.streams.events import Event, Record, read_page
 from quorate.services.telemetry import observe

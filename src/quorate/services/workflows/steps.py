@@ -6,10 +6,10 @@ import inspect
 from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar, cast
 
-from quorate.client import Database, Transaction
+from quorate.client import Database, Transaction, current_work
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
 from quorate.services.executor_calls import ExecutorCalls
-from quorate.services.running import current_work, is_final, run_function
+from quorate.services.running import is_final, run_function
 from quorate.services.telemetry import observe
 from quorate.services.values import decode
 from quorate.services.workflows.arguments import copied

@@ -7,10 +7,9 @@ from functools import lru_cache
 from itertools import islice, takewhile
 from typing import Final
 
-from quorate.client import fork_count
+from quorate.client import current_work, fork_count
 from quorate.kernel import SECOND, marks, milliseconds, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, TimedOut, Unreachable
-from quorate.services import current_work, explained_sql_refusal
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.lines import Line
 from quorate.sql.concurrent.presence import BEAT_S, ENDED_BY_OPERATOR, Attendee
@@ -19,7 +18,7 @@ from quorate.sql.databases.errors import deadlock, ended, lock_timeout, not_seri
 from quorate.sql.databases.keys import PASSING, RETRY_S
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.sessions import Session
-from quorate.sqlcore import TAG_BYTES, messages, without_literals
+from quorate.sqlcore import TAG_BYTES, explained_sql_refusal, messages, without_literals
 
 _RETRY_FOR: Final = seconds(30)
 # A coordinator that has just begun makes requests wait briefly, which must not fail one that has no patience.

@@ -25,7 +25,7 @@ BEAT_S: Final = 0.25
 BLOCKING_IDLE_S: Final = 60.0
 """By default, a transaction may be idle for this long while others wait for it."""
 _TIMEOUT_S: Final = 1.0
-# A transaction without locks is reported only in every so many beats. The task ends after as many without any.
+# A transaction without locks is reported once in this many beats, as are slow statements.
 _RARE_COUNT: Final = 8
 # After a refusal, as by a cluster of format 3, only transactions with row locks are reported for this long.
 _QUIET_FOR: Final = seconds(60)
@@ -60,7 +60,8 @@ class Attendee:
 
     def needs_beat(self, now_ns: int) -> bool:
         """Return whether it has to be in every heartbeat."""
-        return bool(self.end_turn or self.wait or (self.number and now_ns >= self.heard_until_ns))
+        is_delayed = self.wait and now_ns - self.wait_began_ns > SECOND  # busy writers wait for less in every round
+        return bool(self.end_turn or is_delayed or (self.number and now_ns >= self.heard_until_ns))
 
     def refuse(self, why: str) -> None:
         """End its turn or its wait for that, and fail its further statements. It runs on the event loop."""
@@ -97,7 +98,7 @@ class Presence:
             call_soon(self._start)
 
     def note_slow(self, statement: str, took_ns: int, call_soon: Callable[[Callable[[], object]], None]) -> None:
-        """Report a slow statement with the next heartbeat. Any thread may call this."""
+        """Report a slow statement within a few seconds. Any thread may call this."""
         self._slow.append((_shown(statement), took_ns // 1_000_000))
         if not self._is_running:
             call_soon(self._start)
@@ -190,7 +191,7 @@ class Presence:
                 )
             elif now - one.began_ns > BEAT_S * SECOND and (with_readers or one.needs_beat(now)):
                 reported[one.id] = one
-        if not (reported or self._slow or any(one not in self.attendees for one in self._reported)):
+        if not (reported or (self._slow and with_readers) or any(one not in self.attendees for one in self._reported)):
             return
         answer = await self._send(list(reported.values()))
         for one in map(reported.__getitem__, answer.ended):

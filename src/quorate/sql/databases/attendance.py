@@ -4,8 +4,8 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from quorate.client import current_work
 from quorate.kernel import milliseconds
-from quorate.services import current_work
 from quorate.sql.concurrent.presence import Attendee, Presence
 from quorate.sql.dbapi.statements import StatementWatch
 

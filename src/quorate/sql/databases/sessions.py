@@ -152,7 +152,7 @@ class Session:
                 attendee.wait_began_ns = self._now()
                 async with asyncio.timeout(None) as attendee.wait:
                     ticket = await self.store.writers.begin(wait_s, is_alone=is_alone)
-                if not attendee.refusal:
+                if not self.attendance.refusal:
                     return ticket
                 self.store.writers.end(ticket)
         except TimeoutError:

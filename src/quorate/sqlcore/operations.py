@@ -9,7 +9,9 @@ import msgspec
 
 from quorate.client import Database
 from quorate.kernel.errors import Denied, Refused, UsageError
-from quorate.sqlcore import Head, Layout, database_sizes, decode, messages
+from quorate.sqlcore import messages
+from quorate.sqlcore.layout import Head, Layout, decode
+from quorate.sqlcore.listing import database_sizes
 from quorate.store import needs_format
 
 
