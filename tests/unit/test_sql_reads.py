@@ -9,7 +9,7 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.sql.databases.page_cache import CachedPages, PageCache
+from quorate.sql.databases.page_cache import CachedPages, PageCache, Renewals
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.read_ahead import ReadAhead
 from quorate.sql.databases.sessions import Session
@@ -145,6 +145,16 @@ def test_a_repeated_join_beside_a_writer_needs_at_most_6_round_trips(db, changed
         assert cost.fetched_count <= changed_count + 20
 
 
+def test_pages_that_change_far_more_often_than_they_are_read_are_not_fetched_ahead(db):
+    writer, reader = fill(quorate.sql.open(db, "churn", isolation_level=None), table(800, 1000)), Reader(db, "churn")
+    reader.cost(ROWS, writer)
+    counts, rng = [], random.Random(1)
+    for _ in range(80):
+        writer.execute(f"UPDATE t SET body = printf('%01000d', body + 1) WHERE id IN {(*rng.sample(range(800), 63),)}")
+        counts.append(reader.cost(f"{ROWS} WHERE id = {rng.randrange(800)}", writer).fetched_count)
+    assert sum(counts[40:]) <= 40 * 8
+
+
 def test_versions_of_a_busy_page_do_not_push_other_pages_out_of_the_cache(db):
     script = table(600, 1000) + "CREATE TABLE busy AS SELECT 0 AS n"
     writer, reader = fill(quorate.sql.open(db, "busy", isolation_level=None), script), Reader(db, "busy", 1 << 20)
@@ -168,7 +178,7 @@ def test_the_cache_keeps_its_size_and_separates_databases():
 def test_blocks_that_only_look_like_trees_are_returned_as_they_are():
     class Stored(Pages):
         def __init__(self):
-            self.cache, self.fetched = CachedPages(PageCache(), b""), {}
+            self.cache, self.renewals, self.fetched = CachedPages(PageCache(), b""), Renewals(), {}
 
         def cached(self, _head, number):
             return self.fetched.get(number)

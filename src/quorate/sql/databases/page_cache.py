@@ -13,6 +13,9 @@ from quorate.sqlcore import BLOCK_BYTES, FANOUT, NO_TAG, TAG_BYTES, page_name
 CACHE_BYTES: Final = 64 << 20
 _REPLACED_SHARE: Final = 16
 _CHANGED_COUNT_MAX: Final = 4_096
+# A request takes about as much processor time as this many pages in it.
+_PAGES_PER_REQUEST: Final = 20
+_GAIN_MAX: Final = 256
 
 
 class PageCache:
@@ -79,3 +82,28 @@ class CachedPages:
         with contextlib.suppress(KeyError):
             while True:
                 yield self._changed[level].popitem()[0]
+
+
+class Renewals:
+    """Finds out whether it pays to fetch the new versions of cached blocks before they are needed.
+
+    With many writers it does not, because most of these blocks change again before this client reads them.
+    """
+
+    def __init__(self) -> None:
+        self.unread: set[int] = set()
+        # The time that it has saved lately, counted in pages.
+        self.gain = 0
+
+    def note_fetched(self, number: int) -> None:
+        """Note that a block is renewed."""
+        if number in self.unread or len(self.unread) >= _CHANGED_COUNT_MAX:
+            self.gain = max(self.gain - 1, -_GAIN_MAX)
+        if len(self.unread) >= _CHANGED_COUNT_MAX:
+            self.unread.pop()
+        self.unread.add(number)
+
+    def note_read(self, number: int, *, was_cached: bool) -> None:
+        """Note that a block of `unread` is needed."""
+        self.unread.discard(number)
+        self.gain = min(self.gain + _PAGES_PER_REQUEST, _GAIN_MAX) if was_cached else max(self.gain - 1, -_GAIN_MAX)

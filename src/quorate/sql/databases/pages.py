@@ -8,7 +8,7 @@ from typing import Final
 from quorate.client import Database
 from quorate.kernel.errors import HistoryCollected
 from quorate.sql.databases.keys import Keys, repeated
-from quorate.sql.databases.page_cache import CachedPages, PageCache
+from quorate.sql.databases.page_cache import CachedPages, PageCache, Renewals
 from quorate.sqlcore import (
     EMPTY_NODE,
     FANOUT,
@@ -36,6 +36,7 @@ class Pages(BlockIndex):
         self.keys = keys
         self.layout = Layout(name)
         self.cache = CachedPages(cache, f"{keys.name}/{name}".encode())
+        self.renewals = Renewals()
         self.owner: object = None
         self._last = _NO_HEAD
 
@@ -70,14 +71,14 @@ class Pages(BlockIndex):
         """Return blocks, with at most one request for each level. Raise HistoryCollected.
 
         A client that finds one of its pages replaced usually needs other replaced ones soon. So the request for such a
-        page also renews up to `renewed_count` others. A page of the index comes with `reach_count` on each side.
+        page also renews about `renewed_count` others. A page of the index comes with `reach_count` on each side.
         """
         for level in (2, 1, 0):
             wanted = (number // FANOUT**level for number in numbers if not level or number not in head.recent)
             tags = await self.tags(head, level, dict.fromkeys(wanted))
             others: Iterable[bytes] = ()
             if renewed_count and any(self.cache.is_outdated(level, *pair) for pair in tags.items()):
-                others = islice(self._outdated(head, level, min(numbers)), renewed_count)
+                others = islice(self._outdated(head, level, min(numbers)), renewed_count + level * _REACH_COUNT_MAX)
             elif level == 1 and tags and (reach := min(reach_count, _REACH_COUNT_MAX)):
                 around = self._known_tags(head, 1, range(max(0, min(tags) - reach), min(tags) + reach))
                 others = (name for pair in around if self.cache.get(name := page_name(1, *pair)) is None)
@@ -95,9 +96,14 @@ class Pages(BlockIndex):
             level, run, tag = 1, block // FANOUT, head.roots[block // FANOUT**2]
             pairs = ((run ^ distance, tag) for distance in range(16))
         else:
-            changed = self._known_tags(head, level, self.cache.take_changed(level))
+            numbers = (number for number in self.cache.take_changed(level) if level or number not in head.recent)
+            changed = self._known_tags(head, level, numbers)
             pairs = changed if level else chain(head.recent.items(), changed)
-        yield from (page_name(level, *pair) for pair in pairs if self.cache.is_outdated(level, *pair))
+        for number, tag in pairs:
+            if (level or number != block) and self.cache.is_outdated(level, number, tag):
+                if not level:
+                    self.renewals.note_fetched(number)
+                yield page_name(level, number, tag)
 
     async def load(self, level: int, tags: dict[int, bytes], others: Iterable[bytes] = ()) -> dict[int, bytes]:
         """Return pages of one level by their number, with at most one request. Raise HistoryCollected.

@@ -25,7 +25,7 @@ from quorate.sqlcore import BLOCK_BYTES, HEADER_BYTES, Head, block_count, page_b
 _FETCHED_COUNT_MAX: Final = 480
 # Most transactions miss fewer blocks than this, and spend no time on guesses.
 _QUIET_MISS_COUNT: Final = 3
-# How many outdated pages come with the first miss of a transaction.
+# How many outdated pages come with the first miss of a transaction, while that pays. Each further miss triples it.
 _RENEWED_COUNT: Final = 24
 # A query may skip this many blocks of a guess that has been right.
 _SKIPPED_COUNT: Final = 6
@@ -80,7 +80,10 @@ class ReadAhead:
         if number in self._guesses:
             with contextlib.suppress(HistoryCollected, *btrees.MALFORMED):
                 self._follow(self._guesses.pop(number))
-        if (block := self.pages.cached(head, number)) is None:
+        block = self.pages.cached(head, number)
+        if number in self.pages.renewals.unread:
+            self.pages.renewals.note_read(number, was_cached=block is not None)
+        if block is None:
             block = self._miss(number)
         if self._unread:
             self._unread.pop(number, None)
@@ -110,7 +113,8 @@ class ReadAhead:
     def _miss(self, number: int) -> bytes:
         width = block_count(page_bytes_of(self._head.header))
         page = range(number, number + width - number % width)
-        renewed_count = self._limited(_RENEWED_COUNT << 2 * min(self._miss_count, 3))
+        first_count = _RENEWED_COUNT if self.pages.renewals.gain >= 0 else 1
+        renewed_count = self._limited(first_count * 3 ** min(self._miss_count, 6))
         block: bytes = self._run(self.pages.blocks(self._head, page, renewed_count, self._miss_count // 16))[number]
         self._miss_count += 1
         # When guesses keep failing, few misses are worth the time.
