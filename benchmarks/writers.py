@@ -161,7 +161,7 @@ def _line(case: Case, rounds: list[list[_Round]]) -> str:
 
 
 def _use(target: Target, method: Callable[..., None], *arguments: int) -> None:
-    with contextlib.closing(Bank(target)) as bank:
+    with contextlib.closing(Bank(target._replace(is_exclusive=True))) as bank:
         method(bank, *arguments)
 
 
