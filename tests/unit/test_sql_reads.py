@@ -15,6 +15,7 @@ from quorate.sql.databases.read_ahead import ReadAhead
 from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.store import Store
 from quorate.sqlcore import BLOCK_BYTES, Head, page_name
+from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -35,10 +36,10 @@ SHAPES = {
     "plain": table(10_000, 1000),
     "ranges": table(10_000, 1000),
     "fragmented": table(10_000, 900, key=SCATTERED),
+    "overflow": table(1_200, 9000, key=SCATTERED),
     "interleaved": table(5_000, 1000, before=TWIN),
     "narrow": table(100_000, 80),
     "clustered": table(10_000, 500, key=SCATTERED, options="WITHOUT ROWID"),
-    "overflow": table(1_200, 9000, key=SCATTERED),
     "reused": table(3_000, 1) + HOLES + table(1_000, 9000),
     "blobs": table(5, 2_000_000),
     "small-pages": "PRAGMA page_size = 1024;" + table(10_000, 450),
@@ -100,7 +101,7 @@ def filled(db, shape):
     quorate.sql.drop(source, shape)
 
 
-@pytest.mark.parametrize("shape", [shape for shape in SHAPES if shape != "large"])
+@pytest.mark.parametrize("shape", search([shape for shape in SHAPES if shape != "large"], quick_count=4))
 def test_a_cold_query_of_ten_megabytes_needs_at_most_100_round_trips(db, shape):
     with filled(db, shape) as model:
         for order in ("ASC", "DESC"):
@@ -130,7 +131,7 @@ def test_a_table_that_exceeds_the_cache_is_read_in_few_round_trips_and_only_wher
             assert reader.cost("SELECT sum(length(body)) FROM t", model).trip_count <= 120
 
 
-@pytest.mark.parametrize("changed_count", [40, 100])
+@pytest.mark.parametrize("changed_count", search([100, 40], quick_count=1))
 def test_a_repeated_join_beside_a_writer_needs_at_most_6_round_trips(db, changed_count):
     name, rng = f"join{changed_count}", random.Random(1)
     script = table(20_000, 200) + "CREATE TABLE c AS SELECT k FROM t WHERE k % 5 = 0"
