@@ -142,3 +142,14 @@ def test_the_console_applies_the_same_permissions(secured, monkeypatch):
                 reply = await ask(site, "transaction/end", f"{user}:hunter2", body={"name": "app", "id": ID.hex()})
                 assert ID.hex() in reply if user in ("eve", "operator") else reply == 403, user
             assert "transaction/end" in trail_of(site)
+
+
+def test_commands_that_commit_with_rows_need_the_rights_of_the_user(secured):
+    @secured()
+    async def _(site):
+        async with locked(site, ListedDatabase("", "app")) as dbs:
+            (tx := dbs["colleague"].transaction()).put("secret", "x")
+            request = messages.LockRequest(b"87654321", 1, written=messages.Written({}, {}, rows=b"\x90"))
+            args = [b"SQL", Layout("app").turn(""), messages.encode(request), b"", tx._as_command([])[0].args[1]]
+            with pytest.raises(Denied, match="'secret' key"):
+                await dbs["colleague"].executor.admin(args)

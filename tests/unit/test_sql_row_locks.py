@@ -4,6 +4,7 @@ import contextlib
 import gc
 import itertools
 import sqlite3
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,8 +12,10 @@ import pytest
 
 import quorate.sql
 import quorate.sync
+from quorate.client import add_command
 from quorate.sql import Deadlock, LockTimeout, SerializationFailure, StatementTimeout
-from quorate.sql.concurrent import lines, presence, workspace
+from quorate.sql.concurrent import commits, lines, presence, workspace
+from quorate.sqlcore import messages
 
 SCHEMA = """
 CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, name TEXT UNIQUE COLLATE NOCASE);
@@ -332,3 +335,52 @@ def test_a_dropped_connection_frees_its_rows_without_a_garbage_collection(site):
         assert site.open(timeout=2).execute("DELETE FROM t").rowcount == 3
     finally:
         gc.enable()
+
+
+def test_the_node_commits_rows_with_jobs_and_acknowledgements(site, monkeypatch):
+    monkeypatch.setattr(commits, "_move_to_current", lambda *_: pytest.fail("a client has made other commits wait"))
+    queue, together = site.db.queue(site.name, attempts=1), threading.Barrier(6, timeout=20)
+    for number in range(6):
+        with site.open() as sql:
+            queue.put_in(sql, sql.execute("INSERT INTO child (t) VALUES (1)").lastrowid if number else 0)
+
+    def handle(job):
+        quorate.sql.open(job.tx, site.name, isolation="read committed").execute("INSERT INTO late (t) VALUES (2)")
+        job.tx.execute("INCRBY", site.name, job.payload)
+        together.wait()
+
+    worker = queue.worker(concurrency=6)(handle)
+    while (counts := queue.counts()).done + counts.failed < 6:
+        time.sleep(0.01)
+    worker.stop()
+    assert (site.column("SELECT count(*) FROM late"), site.db.get(site.name)) == ([6], b"15")
+
+
+def test_a_refused_job_fails_only_its_own_transaction_of_a_batch(site):
+    site.db.put(site.name, "not a number")
+    writers = [site.begin() for _ in range(2)]
+    for number, (sql, key) in enumerate(zip(writers, [site.name, site.name + "!"], strict=True), 1):
+        sql.execute("UPDATE t SET n = 0 WHERE id = ?", [number])
+        add_command(sql, "INCR", key)
+    (gate := site.begin())._driver.tx.locks.ask(messages.LockRequest(keys={messages.COMMIT: messages.WRITE}))
+    futures = [site.pool.submit(sql.commit) for sql in writers]
+    while len(site.coordinator.locks.queues.get(messages.COMMIT, ())) < 2:
+        time.sleep(0.002)
+    gate.rollback()
+    assert ("not an integer" in str(futures[0].exception()), futures[1].exception()) == (True, None)
+    assert (site.column("SELECT n FROM t"), site.db.get(site.name + "!")) == ([10, 0, 30], b"1")
+
+
+def test_a_migration_that_has_lost_a_deadlock_succeeds_when_it_is_repeated(site):
+    migration, writer = site.begin(), site.begin()
+    migration.execute("ALTER TABLE child ADD x")
+    writer.execute("INSERT INTO late (t) VALUES (NULL)")
+    second = site.waiting(writer, "INSERT INTO child (t) VALUES (NULL)")
+    with pytest.raises(Deadlock):
+        migration.execute("ALTER TABLE late ADD x")
+    migration.rollback()
+    second.result().connection.commit()
+    migration.executescript("BEGIN; ALTER TABLE child ADD x")
+    first = site.waiting(writer, "INSERT INTO late (t) VALUES (NULL)")
+    migration.execute("ALTER TABLE late ADD x").connection.commit()
+    assert first.result().rowcount == 1

@@ -11,7 +11,7 @@ from quorate.client.executor import Consistency, Executor, KeyChange
 from quorate.client.identity import cluster_id_in
 from quorate.client.items import Item, Siblings, Versioned
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level
-from quorate.client.local import LocalExecutor
+from quorate.client.local import LocalExecutor, plain
 from quorate.client.lock_cycles import enclosing_blocks, enclosing_names, set_enclosing_blocks
 from quorate.client.locks import Held, Lock
 from quorate.client.moves import MoveStatus, move_keys
@@ -89,6 +89,7 @@ __all__ = [
     "move_keys",
     "new_reader",
     "operation_name",
+    "plain",
     "program_span",
     "set_enclosing_blocks",
     "signatures",

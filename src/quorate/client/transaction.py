@@ -1,7 +1,7 @@
 """The optimistic transaction of `Database`, which jobs, steps and consumers use too."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from types import TracebackType
@@ -85,6 +85,9 @@ class Transaction:
         self._holds = [while_held.hold] if while_held is not None else []
         # If it belongs to a handler, which a conflict would repeat: the lock under which that runs.
         self._handler_lock: bytes | None = None
+        # Whether its owner can cope with a commit whose replies are lost. Then a part may send it, with this function.
+        self._may_be_carried = False
+        self._carrier: Callable[[list[bytes]], Awaitable[Any]] | None = None
         self._has_ended = self._is_applied = self._is_left = False
         # The end of the block does not repeat a commit that has failed: it may have happened.
         self._has_tried = False
@@ -279,27 +282,32 @@ class Transaction:
             parts += [*await part._prepare(), part]
         return parts
 
-    async def _commit(self, parts: list["Transaction"]) -> list[Any]:
+    def _as_command(self, parts: list["Transaction"]) -> tuple[Command, int]:
+        """Return its QUORATE.EXEC, and the number of checks with which that begins."""
         watches = [(0, key, version) for one in (*parts, self) for key, version in one._watches.items()]
         checks = [
             phantoms.check(scan.first, scan.reached, scan.keys) for scan in self._scans if scan.reached is not None
         ]
         added = [command for part in parts for command in part._commands]
-        command = transaction(0, watches, [*checks, *added, *self._commands], self._holds, is_atomic=True)
+        return transaction(0, watches, [*checks, *added, *self._commands], self._holds, is_atomic=True), len(checks)
+
+    async def _commit(self, parts: list["Transaction"]) -> list[Any]:
+        command, check_count = self._as_command(parts)
+        send = next((part._carrier for part in parts if part._carrier), self._executor.write)
         if len(command.args[1]) > TRANSACTION_BYTES_MAX:
             raise TooLarge(
                 f"a transaction may have at most {TRANSACTION_BYTES_MAX:,} bytes, got {len(command.args[1]):,}; "
                 "nothing was applied"
             )
         try:
-            replies = await self._executor.write(command.args)
+            replies = await send(command.args)
         except Conflict as cause:
             self.has_conflict = self.has_conflict or phantoms.FOUND in str(cause)
             raise
         if replies is None or isinstance(replies, NilArray):
             self.has_conflict = True
             raise Conflict("a key that was read has changed; nothing was applied")
-        replies, self._is_applied = replies[len(checks) :], True
+        replies, self._is_applied = replies[check_count:], True
         for part in parts:
             part.replies, replies = replies[: len(part._commands)], replies[len(part._commands) :]
             part._is_applied = True

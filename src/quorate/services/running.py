@@ -108,7 +108,7 @@ def work_transaction(db: Database, held: Held) -> Transaction:
     """Return the transaction of a job, step or event. An outage is no failure of the work, so its reads wait."""
     tx = db.transaction(while_held=held)
     tx._executor = cast("Executor", _PatientExecutor(db, held))
-    tx._handler_lock = held.name
+    tx._handler_lock, tx._may_be_carried = held.name, True
     return tx
 
 

@@ -5,7 +5,7 @@ is a key too: every transaction shares it while it has a key of that group, so o
 """
 
 from enum import IntEnum
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
@@ -161,6 +161,10 @@ class LockAnswer(msgspec.Struct, array_like=True, gc=False):
     holder: str = ""
     # Whether the commit that this answer allows must store its row log.
     keeps_logs: bool = False
+    # With the lock BRANCH: the last branch has lost a deadlock. This one may repeat it, and is to take the turn.
+    advises_turn: bool = False
+    # After a commit with attached commands: their replies, unless they were lost.
+    replies: list[Any] | None = None
 
 
 class End(msgspec.Struct, array_like=True, tag=2, gc=False):

@@ -48,6 +48,11 @@ class OpenTransaction(Locker):
     reply: Callable[[Reply], None] | None = field(default=None, repr=False)
     has_waited: bool = False
     returned_number: int = -1
+    # The body of a QUORATE.EXEC that commits with its rows, and then the replies.
+    attached: bytes = b""
+    replies: list[Reply] | None = None
+    # Whether it has been in a batch that failed, perhaps for the commands of another transaction.
+    commits_alone: bool = False
     # From when its rows are queued for a commit, nothing else ends it.
     is_committing: bool = False
 

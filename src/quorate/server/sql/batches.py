@@ -1,19 +1,21 @@
 """Commits row logs. All transactions that end while one write is in progress share the next one."""
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 from quorate.kernel import marks
-from quorate.kernel.errors import DefiniteError, Fenced, QuorateError, StorageError
+from quorate.kernel.errors import DefiniteError, Fenced, QuorateError, StorageError, UsageError
 from quorate.server.sql.activity import OpenTransaction
+from quorate.server.sql.attachments import Attachments
 from quorate.server.sql.heads import Heads
 from quorate.server.sql.replayer import Replayer
 from quorate.server.sql.shared_turn import SharedTurn
 from quorate.server.sql.site import Site
 from quorate.sqlcore import TAG_BYTES, NewVersion, messages
-from quorate.store import Answer, Command, transaction
+from quorate.store import Answer
 
 _BYTES_MAX: Final = 1 << 20
 
@@ -85,7 +87,7 @@ class Batches:
         taken.append(self._waiting.popleft())
         try:
             self.replayer.begin(base)
-            added = self._replay(taken)
+            added = self._replay(taken, attachments := Attachments())
             version = NewVersion(self._heads.pages, base, self.replayer.finish(tag))
             version.transactions = b"".join(one.id for one in added)
             version.logs = [one.rows for one in added.values()] if self._turn.may_have_branch else None
@@ -104,31 +106,41 @@ class Batches:
         if self._site.replica.group.write_refusal and version.is_cleanup:
             calls.append([b"DEL", layout.cleanup])
         assert self._turn.hold is not None, "locks are granted only by the current coordinator"
-        command = transaction(0, [], [Command(0, one) for one in calls], [self._turn.hold], is_atomic=True)
         recent.announce(tag, list(added.values()))
-        self._site.replica.group.write(command, answer := Answer())
-        try:
+        write = self._site.node.write if attachments else self._site.replica.group.write
+        write(attachments.command(calls, self._turn.hold), answer := Answer())
+        with contextlib.suppress(DefiniteError, UsageError):
             await answer.result()
-        except Fenced:
-            raise
-        except DefiniteError:
+        if not isinstance(answer.reply, list):
+            if not self._turn.is_current:
+                raise Fenced("another node coordinates the database")
+            while attachments and len(added) > 1 and taken:  # one refused job must not cost the others
+                self._waiting.appendleft(taken.pop())
+                self._waiting[0].commits_alone = True
             return {}
+        attachments.hand_out(answer.reply)
         self._heads.read_local(version.head)
         return added
 
-    def _replay(self, taken: list[OpenTransaction]) -> dict[OpenTransaction, messages.Written]:
+    def _replay(
+        self, taken: list[OpenTransaction], attachments: Attachments
+    ) -> dict[OpenTransaction, messages.Written]:
         added: dict[OpenTransaction, messages.Written] = {}
         size_bytes = 0
         while True:
             request = taken[-1].request
             assert request is not None, "a commit is not withdrawn"
             assert request.written is not None, "a commit has rows"
-            if self._has_valid_reads(request, added) and self.replayer.maybe_add(request.written):
+            is_valid = self._has_valid_reads(request, added) and (len(taken) > 1 or attachments.can_take(taken[0]))
+            if is_valid and self.replayer.maybe_add(request.written):
                 added[taken[-1]] = request.written
-                size_bytes += len(request.written.rows)
+                size_bytes += len(request.written.rows) + len(taken[-1].attached)
+                attachments.add(taken[-1])
             # While the disks are short of space, an INSERT must not pass as a part of a DELETE, or fail it.
             is_full = self.replayer.is_full or size_bytes > _BYTES_MAX or self._site.replica.group.write_refusal
-            if is_full or not self._waiting:
+            if is_full or taken[0].commits_alone or attachments.is_closed:
+                return added
+            if not self._waiting or not attachments.can_take(self._waiting[0]):
                 return added
             marks.hit("sql: row logs shared a commit")
             taken.append(self._waiting.popleft())

@@ -51,9 +51,12 @@ class Coordinator:
         self.turn = SharedTurn(site, self.locks, self.close)
         self._heads = Heads(site)
         self._batches = Batches(site, self._heads, self.turn, self._on_outcome, self.close)
+        self._has_failed_branch = False
         self._idle_count = 0
 
-    def handle(self, body: bytes, user: str, right: bytes, reply: Callable[[Reply], None]) -> None:
+    def handle(
+        self, body: bytes, user: str, right: bytes, reply: Callable[[Reply], None], attached: bytes = b""
+    ) -> None:
         """Answer a request of a user who may "read", "write" or "admin" the database, now or within a second."""
         self._idle_count = 0
         try:
@@ -76,10 +79,10 @@ class Coordinator:
             reply(self._terminate(request.id, None if right == b"admin" else user))
         elif right == b"read":
             reply(ReplyError("NOPERM", "locks are requested with QUORATE.SQL"))
-        elif not _is_within_limits(request):
+        elif not _is_within_limits(request) or len(attached) > messages.ROWS_BYTES_MAX:
             reply(ReplyError("ERR", "the request for locks is invalid or too large"))
         else:
-            self._on_request(request, user, reply)
+            self._on_request(request, user, reply, attached)
 
     # -- transactions --------
 
@@ -137,7 +140,7 @@ class Coordinator:
 
     def release_all(self, one: OpenTransaction, verdict: messages.Verdict) -> None:
         """Take all locks from a transaction, and answer its request."""
-        self._decide(one, messages.LockAnswer(verdict, sequence=self._heads.recent.head.sequence))
+        self._decide(one, messages.LockAnswer(verdict, sequence=self._heads.recent.head.sequence, replies=one.replies))
         self.locks.stop_waiting(one)
         self.locks.release(one, dict.fromkeys(one.held, 0))
         if self.locks.is_closed:
@@ -149,7 +152,9 @@ class Coordinator:
 
     # -- requests --------
 
-    def _on_request(self, request: messages.LockRequest, user: str, reply: Callable[[Reply], None]) -> None:
+    def _on_request(
+        self, request: messages.LockRequest, user: str, reply: Callable[[Reply], None], attached: bytes
+    ) -> None:
         one = self._registered(user, request.transaction)
         if one is None or (len(self.locks.holders) > _LOCK_COUNT_MAX and request.keys and request.written is None):
             reply(_CROWDED)
@@ -166,7 +171,7 @@ class Coordinator:
             self._decide(one, messages.LockAnswer(_Verdict.RETURNED))
         elif not is_repeated:
             one.has_waited &= request.number == one.number
-            one.number, one.request, one.needed = request.number, request, None
+            one.number, one.request, one.needed, one.attached = request.number, request, None, attached
             one.origin, one.statement = request.origin or one.origin, request.statement or one.statement
             self.locks.stop_waiting(one)
             if request.registration not in (0, one.registration):
@@ -245,6 +250,7 @@ class Coordinator:
         if not self.locks.maybe_wait(one, key, mode):
             marks.hit("sql: a deadlock was found")
             self.site.statistics.deadlock_count += 1
+            self._has_failed_branch |= messages.BRANCH in one.held
             self._decide(one, messages.LockAnswer(_Verdict.DEADLOCK, holder=self.waits.holder(one, (key, mode))))
         return False
 
@@ -288,6 +294,8 @@ class Coordinator:
         elif announced is not None:
             recent.announce(announced.tag, [announced])
             answer.keeps_logs = self.turn.may_have_branch
+        elif request.keys.get(messages.BRANCH) == messages.WRITE:
+            answer.advises_turn, self._has_failed_branch = self._has_failed_branch, False
         elif request.wanted_ids and answer.changed is not None:
             answer.ids = {table: self._new_ids(one, table, *wanted) for table, wanted in request.wanted_ids.items()}
         self._decide(one, answer)

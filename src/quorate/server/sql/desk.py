@@ -57,7 +57,7 @@ class Desk:
             replica.state.on_tenure = self._on_tenure
 
     def ask(self, args: list[bytes], caller: Caller) -> None:
-        """Answer a request: the name of a turn and a message. A port adds the user and the checked right."""
+        """Answer a request: a turn and a message; then the user, the checked right, and commands for a commit."""
 
         def send(reply: Reply) -> None:
             caller.complete(reply)
@@ -91,14 +91,14 @@ class Desk:
         return min((one for one in replica.configuration.voters if one == own or is_up(one)), default=None)
 
     def _serve(self, args: list[bytes], send: Send) -> None:
-        turn, body, user, right = args if len(args) == 4 else [*args, b"default", b"admin"]
+        turn, body, user, right, *attached = args if len(args) >= 4 else [*args, b"default", b"admin"]
         found = self._coordinator(turn)
         if isinstance(found, ReplyError):
             send(found)
         elif len(body) > _BODY_BYTES_MAX:
             send(ReplyError("TOOLARGE", f"a request for locks may have {_BODY_BYTES_MAX} bytes, got {len(body)}"))
         else:
-            found.handle(body, user.decode(), right, send)
+            found.handle(body, user.decode(), right, send, *attached)
 
     def _coordinator(self, turn: bytes) -> "Coordinator | ReplyError":
         replica, context = self._replica_of(turn), self._context

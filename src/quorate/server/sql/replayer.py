@@ -202,7 +202,7 @@ class Replayer:
         engine.execute("SAVEPOINT one")
         try:
             rows = ROW_LOGS.decode(written.rows)
-            if written.schema == file.head.schema and not file.spend(len(rows)):
+            if (not rows or written.schema == file.head.schema) and not file.spend(len(rows)):
                 replay(engine, schema, rows)
                 is_added = not written.checks_references or broken_reference(engine, schema, rows) is None
         except StorageError:

@@ -1,7 +1,7 @@
 """Commits a transaction that has row locks.
 
-The node replays a small log itself, together with those of other transactions. Otherwise the client takes the lock
-COMMIT, moves to the current version, and writes the pages: with jobs, in ranges, for a longer log, and whenever the
+The node replays a small log itself, and commits it with its jobs and with other transactions. Otherwise the client
+takes the lock COMMIT, moves to the current version, and writes the pages: in ranges, for a longer log, and whenever the
 node has returned one. Other transactions go on meanwhile, and only their commits wait. See also `branches.py`.
 """
 
@@ -39,19 +39,18 @@ def commit(tx: RowTransaction) -> None:
         return
     if not space.log and not tx.steps and tx.branch is None:
         return
-    if _maybe_commit_on_node(tx):
-        tx.locks.end(is_released=True)
+    if suits_node(tx) and commit_on_node(tx, session.runner.run(_as_attachment(tx)) if tx.steps else b""):
         tx.holder = None
-    else:
-        for left_count in reversed(range(ATTEMPT_COUNT_MAX)):
-            version = build(tx)()
-            try:
-                session.runner.run(_store(version, tx))
-                break
-            except Unexpected:  # after an election, another transaction may get the lock too
-                if not left_count:
-                    raise
-        session.store.latest = (version.head, session.store.presence.now())
+        return
+    for left_count in reversed(range(ATTEMPT_COUNT_MAX)):
+        version = build(tx)()
+        try:
+            session.runner.run(_store(version, tx))
+            break
+        except Unexpected:  # after an election, another transaction may get the lock too
+            if not left_count:
+                raise
+    session.store.latest = (version.head, session.store.presence.now())
     session.store.note_commit(session.runner.call_soon)
 
 
@@ -88,18 +87,41 @@ def _encoded(tx: RowTransaction, count_max: int, bytes_max: int) -> bytes | None
     return rows if len(rows) <= bytes_max else None
 
 
-def _maybe_commit_on_node(tx: RowTransaction) -> bool:
-    space = tx.space
-    if tx.steps or tx.branch or space.session.store.pages.keys.name:
-        return False
-    if (rows := _encoded(tx, messages.ROW_COUNT_MAX, messages.ROWS_BYTES_MAX)) is None:
-        return False
+def suits_node(tx: RowTransaction) -> bool:
+    """Return whether the node may be able to commit a transaction."""
+    is_small = len(tx.space.log) <= messages.ROW_COUNT_MAX
+    return is_small and not tx.writes_pages and not tx.space.session.store.pages.keys.name
+
+
+async def _as_attachment(tx: RowTransaction) -> bytes | None:
+    """Return the commands of the services that have joined a transaction; None if they have parts of their own."""
+    part = tx.space.session.store.pages.db.transaction()
+    try:
+        for step in tx.steps:
+            await step(part)
+        return None if part.participants else part._as_command([])[0].args[1]
+    finally:
+        part.leave()
+
+
+def commit_on_node(tx: RowTransaction, attached: bytes | None) -> messages.LockAnswer | None:
+    """Have the node commit the rows with the body of a QUORATE.EXEC. Return None if it has not, and never will."""
+    space, rows = tx.space, _encoded(tx, messages.ROW_COUNT_MAX, messages.ROWS_BYTES_MAX)
+    if rows is None or attached is None or len(attached) > messages.ROWS_BYTES_MAX:
+        return None
+    tx.locks.attached = attached
+    if not tx.locks.held:  # only a registration keeps a repeated commit from happening twice
+        tx.locks.ask(messages.LockRequest())
     request = _announcement(tx)
     assert request.written is not None, "a commit is announced"
     request.keys[messages.COMMIT] = messages.SHARE
     request.written.rows, request.written.schema = rows, space.head.schema
     request.written.checks_references = space.has_foreign_keys
-    return tx.locks.ask(request).verdict is messages.Verdict.COMMITTED
+    if (answer := tx.locks.ask(request)).verdict is not messages.Verdict.COMMITTED:
+        return None
+    tx.locks.end(is_released=True)
+    space.session.store.note_commit(space.session.runner.call_soon)
+    return answer
 
 
 def build(tx: RowTransaction) -> Callable[[], Commit]:
@@ -128,6 +150,7 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
 def _maybe_build_as_branch(tx: RowTransaction) -> Callable[[], Commit] | None:
     """Commit a large log without making other commits wait for long. Return None if one of them is in the way."""
     tag, branch = tx.space.session.store.pages.new_tag(), tx.new_branch({})
+    assert branch is not None, "only a statement can use the turn instead"
     if tx.needs_full_check and tx.space.has_foreign_keys:
         raise broken_foreign_key()
     request, loss_count = _announcement(tx), tx.locks.loss_count

@@ -45,6 +45,8 @@ class LockHolder(Attendee):
         self.has_guards = False
         # How often it had to take its locks again.
         self.loss_count = 0
+        # The body of a QUORATE.EXEC that goes with its rows.
+        self.attached = b""
         self._session, self._clock, self._fork_count = session, clock, fork_count()
         self._line: Line | None = None
         self._registration = 0
@@ -133,6 +135,8 @@ class LockHolder(Attendee):
         line = self._line = self._line or presence.lines.take()
         last = messages.encode(messages.End(self.id, self.number))
         args = [b"QUORATE.SQL", presence.turn, messages.encode(request), last]
+        if self.attached and request.written and request.written.rows:
+            args.append(self.attached)
         while True:
             if self.refusal and not self._is_in_doubt:
                 raise ended(self.refusal)

@@ -55,7 +55,7 @@ class Line:
         """Make a request on the loop of the client."""
         lines, timeout_s = self._lines, timeout_s or self._lines.timeout_s
         if lines.remote is None:
-            reply: bytes = await lines.db.executor.admin([b"SQL", *args[1:3]])
+            reply: bytes = await lines.db.executor.admin([b"SQL", *args[1:3], b"default", b"admin", *args[4:]])
             return reply
         connection = self._connection if self._connection and self._connection.is_open else None
         address = (connection and connection.address) or lines.address

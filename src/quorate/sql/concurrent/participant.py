@@ -3,27 +3,34 @@
 import sqlite3
 import weakref
 from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
 
 from quorate.client import Transaction
-from quorate.kernel.errors import Conflict, HistoryCollected, Refused
+from quorate.kernel.errors import Conflict, Denied, HistoryCollected, Refused, TimedOut
 from quorate.services import run_function
-from quorate.sql.concurrent.commits import ATTEMPT_COUNT_MAX
+from quorate.sql.concurrent.commits import ATTEMPT_COUNT_MAX, build, commit_on_node, suits_node
 from quorate.sql.concurrent.driver import Driver
+from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.commits import Commit, _has_happened
 from quorate.sql.databases.errors import SerializationFailure
 from quorate.sql.databases.joined import OVER
 from quorate.sql.databases.keys import PASSING
+
+T = TypeVar("T")
 
 
 class RowParticipant:
     """A database in a transaction of the store; see `quorate.client.Transaction.participants`."""
 
     def __init__(
-        self, connection: sqlite3.Connection, driver: Driver, build: Callable[[], Callable[[], Commit]]
+        self, connection: sqlite3.Connection, driver: Driver, finish_rows: Callable[..., Any], outer: Transaction
     ) -> None:
         assert driver.tx is not None, "its transaction is open from the start"
         self.connection = connection
-        self._driver, self._tx, self._build = driver, driver.tx, build
+        self._driver, self._tx, self._finish_rows = driver, driver.tx, finish_rows
+        self._outer = weakref.ref(outer)
+        self._was_returned = self._has_committed = False
         self._store = driver.space.session.store
         # Other commits wait from `prepare` on. So it comes last, and databases come in one order for all.
         self.rank = (self._store.pages.keys.name, self._store.name)
@@ -38,16 +45,11 @@ class RowParticipant:
         if self._part is None:
             pages, tx = self._store.pages, self._tx
             part = pages.db.transaction()
-            if (
-                tx.space.log
-                or tx.writes_pages
-                or tx.read_tables
-                or tx.failure
-                or tx.refusal
-                or self.connection.in_transaction
-                or (tx.holder and tx.holder.refusal)
-            ):
-                self._make = self._make or await self._built()
+            has_failed = tx.failure or tx.refusal or (tx.holder and tx.holder.refusal)
+            if self._may_carry():
+                part._carrier = self._carry
+            elif tx.space.log or tx.writes_pages or tx.read_tables or has_failed or self.connection.in_transaction:
+                self._make = self._make or await self._in_thread(build)
                 self._version = self._make()
                 await self._version.prepare()
                 await pages.keys.add(self._version.write, part)
@@ -56,11 +58,29 @@ class RowParticipant:
             self._part = part
         return self._part
 
-    async def _built(self) -> Callable[[], Commit]:
+    def _may_carry(self) -> bool:
+        outer = self._outer()
+        if outer is None or not outer._may_be_carried or self._was_returned or not self._tx.space.log:
+            return False
+        return suits_node(self._tx) and sum(isinstance(one, RowParticipant) for one in outer.participants.values()) == 1
+
+    async def _carry(self, args: list[bytes]) -> Any:
+        """Send the whole transaction of the store to the coordinator, with the rows."""
+        if self._has_committed:
+            raise Conflict("an earlier request has committed this transaction")
+        if (answer := await self._in_thread(partial(commit_on_node, attached=args[1]))) is None:
+            self._was_returned = True
+            raise Conflict("the node has not committed the rows; nothing was applied")
+        self._has_committed = True
+        if answer.replies is None:
+            raise TimedOut("the transaction has committed, but its replies were lost")
+        return answer.replies
+
+    async def _in_thread(self, how: Callable[[RowTransaction], T]) -> T:
         try:
-            built: Callable[[], Commit] = await run_function(self._build)
+            built: T = await run_function(self._finish_rows, how)
         except sqlite3.Error as cause:
-            if isinstance(cause.__cause__, PASSING):
+            if isinstance(cause.__cause__, (*PASSING, Denied)):
                 raise cause.__cause__ from None
             is_conflict = isinstance(cause, SerializationFailure) or isinstance(cause.__cause__, HistoryCollected)
             text = f"the SQL transaction was not committed: {cause}; nothing was applied"
@@ -68,8 +88,11 @@ class RowParticipant:
         return built
 
     async def maybe_begin_again(self) -> bool:
-        """Return whether another commit has taken the place of this one. Then `prepare` builds on that."""
+        """Return whether the node has returned the rows, or another commit has taken the place of this one."""
         pages, version = self._store.pages, self._version
+        if self._was_returned and self._part is not None and self._part._carrier:
+            self._part = None
+            return True
         self._attempt_count += 1
         if version is None or self._tx.has_turn or self._attempt_count >= ATTEMPT_COUNT_MAX:
             return False
@@ -82,6 +105,7 @@ class RowParticipant:
     def finish(self, *, is_applied: bool) -> None:
         """Release the locks."""
         session, version, self._version = self._driver.space.session, self._version, None
+        self._part = self._make = None
         head = version.head if version is not None and is_applied else None
         if version is not None and (ticket := session.ticket) is not None:
             session.ticket = None

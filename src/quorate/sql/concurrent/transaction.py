@@ -192,7 +192,7 @@ class RowTransaction:
             else dict.fromkeys(map(messages.group_of, keys), messages.WRITE)
         )
 
-    def new_branch(self, keys: messages.Keys) -> Branch:
+    def new_branch(self, keys: messages.Keys, *, may_decline: bool = False) -> Branch | None:
         """Lock some tables, and begin a branch on the current version."""
         space, locks, trail_count = self.space, self.locks, len(self.locks.trail)
         try:
@@ -203,7 +203,10 @@ class RowTransaction:
                 request = messages.LockRequest(
                     keys={messages.BRANCH: messages.WRITE}, patience=messages.Patience.NOWAIT
                 )
-                if not locks.ask(request).busy:
+                if (answer := locks.ask(request)).advises_turn and may_decline:
+                    locks.release(trail_count)
+                    return None
+                if not answer.busy:
                     break
                 locks.release(trail_count)
                 locks.ask(messages.LockRequest(keys={messages.BRANCH: messages.PASS}))
@@ -237,7 +240,9 @@ class RowTransaction:
             if not space.head.size_bytes:
                 return False
             keys = table_keys(space.engine, space.planner.schema, text, parameters, with_reads=with_reads)
-            self.branch = self.new_branch(keys)
+            self.branch = self.new_branch(keys, may_decline=True)
+            if self.branch is None:
+                return False
         space.finish_queries()
         self.branch.lock(table_keys(space.engine, self.branch.schema, text, parameters, with_reads=with_reads))
         return True

@@ -12,10 +12,9 @@ import apsw
 from quorate.api import parse_isolation
 from quorate.kernel.errors import QuorateError
 from quorate.sql import dbapi
-from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, without_clauses
 from quorate.sql.concurrent.options import LEVELS
-from quorate.sql.databases.commits import Commit
+from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.connection import Database
 from quorate.sql.databases.errors import to_sqlite
 from quorate.sql.databases.outbox import Outbox
@@ -47,13 +46,13 @@ class EngineOwner(Database):
         """Whether `end` has something to commit or to refuse."""
         return super().in_transaction or self.shared.has_failed
 
-    def build(self) -> Callable[[], Commit]:
-        """Like `end`, for a transaction with row locks; see `commits.build`."""
+    def finish_rows(self, how: Callable[[RowTransaction], Any]) -> Any:
+        """Like `end`, for a transaction with row locks: call a function of `concurrent.commits`."""
         with self._using():
             self.check()
             assert self._driver is not None, "it has a level"
             assert self._driver.tx is not None, "its transaction never ends"
-            return self._driver.guarded("", partial(commits.build, self._driver.tx))
+            return self._driver.guarded("", partial(how, self._driver.tx))
 
     def end(self) -> None:
         """Commit what is still open."""

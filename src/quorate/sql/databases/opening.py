@@ -169,7 +169,7 @@ def _owner(
     elif store not in tx.participants and driven is not None:
         owner = EngineOwner(PinnedSession(place.runner, store, timeout_s, driven), cached_count)
         assert owner._driver is not None, "it has a level"
-        tx.enlist(store, RowParticipant(owner, owner._driver, owner.build))
+        tx.enlist(store, RowParticipant(owner, owner._driver, owner.finish_rows, tx))
     joined = tx.participants[store]  # another thread of the handler may have been first
     assert isinstance(joined, Participant | RowParticipant), "only this function uses the store as a name"
     assert isinstance(joined.connection, EngineOwner), "it was opened here"

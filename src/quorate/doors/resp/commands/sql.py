@@ -2,10 +2,11 @@
 
 from typing import Any
 
+from quorate.doors.resp import access
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.table import NO_REPLY, NOT_YET, InMulti, NoReply, door_command
 from quorate.doors.resp.wire import DoorReply
-from quorate.store import ReplyError
+from quorate.store import COMMANDS, CommandError, ReplyError
 
 
 class _Asker:
@@ -30,6 +31,17 @@ class _Asker:
             self._connection.output.write()
 
 
+def _permitted(connection: Connection, body: bytes) -> bytes | ReplyError:
+    """Treat the commands that commit with rows as if the user had sent them in QUORATE.EXEC."""
+    request, spec = [b"QUORATE.EXEC", body], COMMANDS[b"QUORATE.EXEC"]
+    if (refusal := access.denial(connection, request, spec)) is not None:
+        return refusal
+    try:
+        return access.confine(connection, request, spec)[1] if connection.account.confines_scripts else body
+    except CommandError as cause:
+        return cause.reply
+
+
 @door_command(
     "QUORATE.SQLINFO",
     3,
@@ -43,7 +55,7 @@ class _Asker:
 @door_command(
     "QUORATE.SQL",
     -3,
-    "Locks or commits rows of a database: QUORATE.SQL turn message [message for the end of this connection].",
+    "Locks or commits rows: QUORATE.SQL turn message [message for a lost connection [body of EXEC]].",
     "write",
     keys=(1, 1, 1),
     barrier=True,
@@ -51,14 +63,17 @@ class _Asker:
     right=b"write",
 )
 def _sql(connection: Connection, args: list[bytes], *, right: bytes) -> DoorReply | NoReply:
-    if connection.db or len(args) > 4 or len(b"".join(args[3:])) > 100:
+    if connection.db or len(args) > 5 or len(b"".join(args[3:4])) > 100:
         return ReplyError("ERR", "SQL databases are in database 0, and take one message and a short last one")
     if connection.server.is_paused(is_write=right == b"write"):
         return NOT_YET
     server, user = connection.server, connection.account.user.name.encode()
-    if len(args) == 4:
+    attached = _permitted(connection, args[4]) if len(args) == 5 else b""
+    if isinstance(attached, ReplyError):
+        return attached
+    if len(args) >= 4:
         server.last_messages[connection.id] = [args[1], args[3], user, right]
-    server.backend.admin(b"SQL", [args[1], args[2], user, right], _Asker(connection))
+    server.backend.admin(b"SQL", [args[1], args[2], user, right, attached], _Asker(connection))
     return NO_REPLY
 
 
