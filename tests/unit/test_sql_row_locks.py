@@ -6,7 +6,7 @@ import itertools
 import sqlite3
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
@@ -384,3 +384,17 @@ def test_a_migration_that_has_lost_a_deadlock_succeeds_when_it_is_repeated(site)
     first = site.waiting(writer, "INSERT INTO late (t) VALUES (NULL)")
     migration.execute("ALTER TABLE late ADD x").connection.commit()
     assert first.result().rowcount == 1
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_request_never_gets_the_answer_to_a_heartbeat_that_takes_locks_again(site, step):
+    own = messages.LockRequest(b"12345678", 2, registration=1, keys={"t": messages.SHARE})
+    other = messages.LockRequest(b"12345678", 2, patience=messages.Patience.NOWAIT, held_at=0)
+    answer = Future()
+
+    def send():
+        for request, reply in [(own, answer.set_result), (other, bool)][::step]:
+            site.coordinator.handle(messages.encode(request), "default", b"write", reply)
+
+    site.db._loop.call_soon(send)
+    assert messages.LOCK_ANSWERS.decode(answer.result(20)).verdict is messages.Verdict.LOST

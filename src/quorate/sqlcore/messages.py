@@ -140,6 +140,11 @@ class LockRequest(msgspec.Struct, array_like=True, tag=1, gc=False):
     # If it asks again for locks that were lost: the last sequence at which it is known to have had them.
     held_at: int | None = None
 
+    @property
+    def is_from_heartbeat(self) -> bool:
+        """Whether it takes locks again in the background, while the transaction may make a request of its own."""
+        return self.held_at is not None and self.patience is Patience.NOWAIT
+
 
 class LockAnswer(msgspec.Struct, array_like=True, gc=False):
     """The answer to `LockRequest`."""

@@ -159,8 +159,11 @@ class Coordinator:
         if one is None or (len(self.locks.holders) > _LOCK_COUNT_MAX and request.keys and request.written is None):
             reply(_CROWDED)
             return
-        is_repeated = one.request is not None and request.number == one.number
-        if request.number < one.number or (one.is_committing and not is_repeated):
+        # A heartbeat borrows the number of the transaction's own request. Neither may get the answer to the other.
+        pending = one.request
+        is_repeated = pending is not None and request.number == one.number and not pending.is_from_heartbeat
+        is_in_the_way = pending is not None and request.is_from_heartbeat
+        if request.number < one.number or is_in_the_way or (one.is_committing and not is_repeated):
             reply(_REPLACED)
             return
         _send(one, _REPLACED)

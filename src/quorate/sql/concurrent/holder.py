@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice, takewhile
 from typing import Final
@@ -220,11 +219,12 @@ class LockHolder(Attendee):
                 self.end(is_released=True)
 
 
-def in_parts(keys: messages.Keys) -> Iterator[messages.Keys]:
-    """Yield keys in parts that fit into a request; at least one part."""
-    pairs, count = iter(keys.items()), messages.KEY_COUNT_MAX * 3 // 4  # the caller may add a few
-    for _ in range(0, len(keys) or 1, count):
-        yield dict(islice(pairs, count))
+def in_parts(keys: messages.Keys) -> list[messages.Keys]:
+    """Return keys in parts that fit into a request, with room for a few more; at least one part."""
+    if len(keys) <= (count := messages.KEY_COUNT_MAX * 3 // 4):
+        return [keys.copy()]
+    pairs = iter(keys.items())
+    return [dict(islice(pairs, count)) for _ in range(0, len(keys), count)]
 
 
 def describe_wait(answer: messages.LockAnswer) -> str:

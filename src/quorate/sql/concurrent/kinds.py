@@ -16,16 +16,17 @@ from quorate.sqlcore import Tokens, with_code
 
 _STORED_PRAGMAS: Final = ("user_version", "application_id", "schema_version", "auto_vacuum", "default_cache_size")
 _WRITING_PRAGMAS: Final = ("optimize", "incremental_vacuum")
-_LEVEL: Final = "isolation level (?P<level>read (?:un)?committed|repeatable read|serializable)"
-_FORMS: Final = {
-    "begin": f"(begin( deferred| (?P<turn>immediate|exclusive))?( transaction| work)?|start transaction)( {_LEVEL})?",
-    "commit": "(commit|end)( transaction| work)?",
-    "rollback": "rollback( transaction| work)?",
-    "rollback to": "rollback( transaction| work)? to( savepoint)? (?P<name>.+)",
-    "savepoint": "savepoint (?P<name>.+)",
-    "release": "release( savepoint)? (?P<name>.+)",
-    "set the level": f"set transaction {_LEVEL}",
-}
+_LEVEL: Final = "isolation level (?:read (?:un)?committed|repeatable read|serializable)"
+_CONTROL: Final = re.compile(
+    "(?P<begin>(?:begin(?: deferred| immediate| exclusive)?(?: transaction| work)?|start transaction)"
+    f"(?: {_LEVEL})?)"
+    "|(?P<commit>(?:commit|end)(?: transaction| work)?)"
+    "|(?P<rollback>rollback(?: transaction| work)?)"
+    "|(?P<rollback_to>rollback(?: transaction| work)? to(?: savepoint)? [^ ]+)"
+    "|(?P<savepoint>savepoint [^ ]+)"
+    "|(?P<release>release(?: savepoint)? [^ ]+)"
+    f"|(?P<set_the_level>set transaction {_LEVEL})"
+)
 
 
 class StatementKind(Enum):
@@ -89,11 +90,10 @@ def _classified(statement: Statement) -> StatementKind:
 def control_of(text: str) -> Control:
     """Return what a statement of the kind CONTROL says."""
     tokens = Tokens(text)
-    for verb, form in _FORMS.items():
-        if (found := re.fullmatch(form, " ".join(tokens.words), re.DOTALL)) is not None:
-            parts, last = found.groupdict(""), len(tokens) - 1
-            if parts.get("name", tokens[last]) == tokens[last]:
-                level = parts.get("level", "").replace("read uncommitted", READ_COMMITTED)
-                return Control(verb, tokens.name(last), level, bool(parts.get("turn")))
+    plain = " ".join(word.replace(" ", "_") for word in tokens.words)
+    if (found := _CONTROL.fullmatch(plain)) is not None:
+        verb = str(found.lastgroup).replace("_", " ")
+        level = plain.partition("isolation level ")[2].replace("read uncommitted", READ_COMMITTED)
+        return Control(verb, tokens.name(len(tokens) - 1), level, tokens[1] in ("immediate", "exclusive"))
     hint = "; timeouts are options of the connection" if tokens[0] == "set" else ""
     raise with_code(sqlite3.OperationalError(f"syntax error in {text.strip()!r}{hint}"), apsw.SQLITE_ERROR)

@@ -19,7 +19,7 @@ _KEPT_LENGTH_MAX: Final = 2 << 20
 # With one of these words, a search by key may stand for several.
 _WIDENING: Final = frozenset(["in", "or", "is", "isnull", "join", "with"])
 _SEARCH: Final = re.compile(
-    r"SEARCH .+ USING (?:(?:INTEGER )?PRIMARY KEY|(?:COVERING )?INDEX (.+)) \(((?:\w+=\?(?: AND )?)+)\)"
+    r"SEARCH \S++ USING (?:(?:INTEGER )?PRIMARY KEY|(?:COVERING )?INDEX (\S++)) \(((?:\w++=\?(?: AND )?)++)\)"
 )
 _LENIENT: Final = re.compile(r"\bconflict\b", re.IGNORECASE)
 

@@ -124,7 +124,8 @@ class LockingStatement:
         )
         wanted = {patience: dict(keys) for patience, keys in sorted(run.guards.items(), reverse=True)}
         merge(wanted.setdefault(_WAIT, {}), written)
-        merge(wanted[_WAIT], obstacles or {})
+        if obstacles:
+            merge(wanted[_WAIT], obstacles)
         self._release_unwanted(wanted)
         if not self._maybe_lock(run, wanted):
             return None
@@ -159,8 +160,9 @@ class LockingStatement:
         """Return the keys that need a request, after their groups. Those tell of commits that locked whole tables."""
         held, missing = self._locks.held, {}
         for key, mode in keys.items():
-            own, group = held.get(key, 0), messages.group_of(key)
-            if own >= mode or held.get(group) == messages.WRITE or self._passed.get(key) == mode:
+            if (own := held.get(key, 0)) >= mode:
+                continue
+            if held.get(group := messages.group_of(key)) == messages.WRITE or self._passed.get(key) == mode:
                 continue
             if own == messages.LOCK and "\0\0" in key:
                 self._locks.note_written(key)
@@ -189,7 +191,9 @@ class LockingStatement:
         for patience, keys in wanted.items():
             missing = self._missing(keys)
             *parts, last = in_parts(missing)
-            if not all(self._maybe_get(run, messages.LockRequest(keys=part, patience=patience)) for part in parts):
+            if parts and not all(
+                self._maybe_get(run, messages.LockRequest(keys=part, patience=patience)) for part in parts
+            ):
                 return False
             if patience is _WAIT and guessing:
                 return self._maybe_get_ids(run, last)

@@ -4,13 +4,14 @@
 # ruff: noqa: N802
 
 import contextlib
+import io
 import itertools
 import os
 import re
 import sqlite3
 import tempfile
 import weakref
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import apsw
 
@@ -31,7 +32,8 @@ class _Journal(Plain):
 
     def __init__(self, main: DatabaseFile) -> None:
         self._main = main
-        self._file = tempfile.SpooledTemporaryFile(_JOURNAL_MEMORY_BYTES, prefix="quorate-sql-")  # noqa: SIM115
+        # Not a SpooledTemporaryFile, which makes each of the many small calls several times as expensive.
+        self._file: BinaryIO = io.BytesIO()
 
     def xRead(self, amount: int, offset: int) -> bytes:
         self._file.seek(offset)
@@ -39,6 +41,12 @@ class _Journal(Plain):
 
     def xWrite(self, data: bytes, offset: int) -> None:
         try:
+            if offset > _JOURNAL_MEMORY_BYTES and isinstance(self._file, io.BytesIO):
+                with contextlib.ExitStack() as failed:
+                    spilled = failed.enter_context(tempfile.TemporaryFile(prefix="quorate-sql-"))
+                    spilled.write(self._file.getvalue())
+                    spilled.flush()
+                    self._file, _ = spilled, failed.pop_all()
             self._file.seek(offset)
             self._file.write(data)
             self._file.flush()
