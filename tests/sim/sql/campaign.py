@@ -46,9 +46,9 @@ QUESTIONS = {
 class Bed:
     """A cluster, with the keyspace `shop` if it is asked for. Its ranges separate the head, pages and records."""
 
-    def __init__(self, world, *, keyspace="", group_count=1, node_count=3, design="raft"):
+    def __init__(self, world, *, keyspace="", group_count=1, node_count=3, design="raft", keyspaces=None):
         splits = (LAYOUT.pages.decode(), LAYOUT.records.decode())
-        keyspaces = {keyspace: Keyspace(Placement("range", split_at=splits))} if keyspace else {}
+        keyspaces = {keyspace: Keyspace(Placement("range", split_at=splits))} if keyspace else keyspaces or {}
         storage = Storage(checkpoint_entry_count=2_000, reserve_bytes=0, segment_bytes_max=1 << 20, free_bytes_min=1)
         self.world, self.keyspace, self.env = world, keyspace, make_env(world.lab)
         self.cluster = SimCluster(

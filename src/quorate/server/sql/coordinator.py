@@ -170,7 +170,12 @@ class Coordinator:
         one.reply, one.silent_count, one.idle_ms = reply, 0, 0
         if one.is_ended and not one.is_committing:
             self._decide(one, messages.LockAnswer(_Verdict.ENDED))
-        elif request.number == one.returned_number:  # its client may already be writing the pages itself
+        elif request.number == one.returned_number or (
+            request.written
+            and request.written.rows
+            and not self._heads.is_local
+            and request.registration == one.registration
+        ):  # its client may already be writing the pages itself
             self._decide(one, messages.LockAnswer(_Verdict.RETURNED))
         elif not is_repeated:
             one.has_waited &= request.number == one.number
@@ -228,7 +233,7 @@ class Coordinator:
                 return
         if one.reply is None:  # its client was told that it waits, and either sends it again or gives up
             one.request = None
-        elif request.written is not None and request.written.rows and not self.site.keyspace:
+        elif request.written is not None and request.written.rows and self._heads.is_local:
             self._batches.add(one)
         else:
             self._heads.confirm(partial(self._answer, one, request, {}))

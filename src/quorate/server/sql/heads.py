@@ -32,7 +32,8 @@ class Heads:
         self._barrier = Command(0, [b"GET", self.pages.layout.head])
         self._waiting: list[Confirmed] = []
         self._replies: list[Any] = []
-        self._ranges = Database(LocalExecutor(site.node, site.env)).ranges(site.keyspace) if site.keyspace else None
+        self.is_local = site.is_local
+        self._db = Database(LocalExecutor(site.node, site.env))
         self._task: asyncio.Task[None] | None = None
 
     def read_local(self, likely: Head | None = None) -> None:
@@ -49,7 +50,7 @@ class Heads:
     def confirm(self, then: Confirmed) -> None:
         """Call a function when a version was observed that has all commits which have ended by now."""
         self._waiting.append(then)
-        if self._ranges is None:
+        if self.is_local:
             self._site.replica.group.read(self._barrier, self)
         elif self._task is None:
             self._task = self._site.env.background.spawn(self._read_ranges(), "read the head of a database")
@@ -73,12 +74,12 @@ class Heads:
 
     async def _read_ranges(self) -> None:
         """Read one at a time, so that versions are observed in their order."""
-        assert self._ranges is not None, "the database is in ranges"
+        keys = self._db.ranges(self._site.keyspace) if self._site.keyspace else self._db
         try:
             while self._waiting:
                 waiting, self._waiting, failure = self._waiting, [], None
                 try:
-                    self._observe(await self._ranges.get(self.pages.layout.head), self.recent.head)
+                    self._observe(await keys.get(self.pages.layout.head), self.recent.head)
                 except QuorateError as cause:
                     failure = cause
                 for then in waiting:
@@ -89,7 +90,7 @@ class Heads:
     def latest_pages(self, snapshot: bytes) -> dict[bytes, bytes]:
         """Return some of the pages that were written last. A statement that runs again probably needs them."""
         sequence_of = self.recent.sequence_of
-        if self._ranges is not None or (since := sequence_of(snapshot)) is None:
+        if not self.is_local or (since := sequence_of(snapshot)) is None:
             return {}
         blocks = [(sequence_of(tag) or 0, number, tag) for number, tag in self.recent.head.recent.items()]
         names = [page_name(0, *block) for at, *block in heapq.nlargest(_PAGE_COUNT_MAX, blocks) if at > since]

@@ -30,6 +30,12 @@ class Site:
     statistics: SqlStatistics
     is_closed: bool = False
 
+    @property
+    def is_local(self) -> bool:
+        """Whether the pages are in the group of the turn. A keyspace may also have taken them over by their prefix."""
+        prefixes = (one.prefix.encode() for one in self.replica.context.config.keyspaces.values() if one.prefix)
+        return not self.keyspace and not self.turn.startswith(tuple(prefixes))
+
     def tenure(self, name: bytes) -> tuple[dict[bytes, int], list[bytes]]:
         """Return the holders of a tenure with their epochs, and the clients that wait for it."""
         return commands.tenure_state(self.replica.state.system_space, name)
