@@ -79,7 +79,7 @@ def known_failures(path: Path) -> dict[str, str]:
     return known
 
 
-def check_results(results: Mapping[str, bool], known: Path, *, passed_count_min: int) -> None:
+def check_results(results: Mapping[str, bool], *known: Path, passed_count_min: int) -> None:
     """Fail on an unknown failure, on a known failure that passes, and if too few tests passed.
 
     Args:
@@ -88,15 +88,15 @@ def check_results(results: Mapping[str, bool], known: Path, *, passed_count_min:
         passed_count_min: notices tests that no longer run.
     """
     problems, explained = [], set()
-    for line in known_failures(known):
+    for path, line in [(one, name) for one in known for name in known_failures(one)]:
         pattern = re.compile(".*".join(map(re.escape, line.split("*"))))
         names = list(filter(pattern.fullmatch, results))
         explained.update(names)
         if names and all(results[name] for name in names):
-            problems.append(f"passes now, remove it from {known.name}: {line}")
+            problems.append(f"passes now, remove it from {path.name}: {line}")
     problems += [f"failed: {name}" for name, passed in results.items() if not passed and name not in explained]
     passed_count = sum(results.values())
-    print(f"{known.stem}: {passed_count} passed, {len(results) - passed_count} failed")
+    print(f"{known[0].stem}: {passed_count} passed, {len(results) - passed_count} failed")
     if passed_count < passed_count_min:
         problems.append(f"{passed_count} tests passed, expected at least {passed_count_min}")
     assert not problems, "\n".join(problems)

@@ -6,7 +6,7 @@ DIRECTORY = os.environ["SUITE_DIRECTORY"]
 
 
 def database(name):
-    return {"ENGINE": "quorate.django.db", "NAME": f"quorate:///{name}?directory={DIRECTORY}/data"}
+    return {"ENGINE": os.environ["SUITE_ENGINE"], "NAME": f"quorate:///{name}?directory={DIRECTORY}/data"}
 
 
 DATABASES = {"default": database("first"), "other": database("second")}

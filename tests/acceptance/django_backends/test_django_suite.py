@@ -31,15 +31,26 @@ PARTS = {
         192,
     ),
 }
+RUNS = [(engine, part) for engine in ("quorate.django", "quorate.django.db") for part in PARTS]
+# Django skips the tests of row locks for the other engine.
+PARTS["locks"] = ("select_for_update get_or_create", 82)
+PARTS["relations"] = (
+    """many_to_many many_to_one one_to_one m2m_through model_inheritance generic_relations composite_pk custom_pk
+    delete_regress force_insert_update field_defaults fixtures fixtures_regress async
+    serializers.test_data serializers.test_natural test_runner.tests.AutoIncrementResetTest""",
+    763,
+)
+RUNS += [("quorate.django", "locks"), ("quorate.django", "relations")]
 
 
-@pytest.mark.parametrize("part", PARTS)
-def test_only_known_tests_of_django_fail(part, tmp_path):
+@pytest.mark.parametrize(("engine", "part"), RUNS)
+def test_only_known_tests_of_django_fail(engine, part, tmp_path):
     source, (labels, passed_count) = from_index(*SDIST, sdist=True, is_isolated=True), PARTS[part]
     environment = {
         **os.environ,
         "PYTHONPATH": os.pathsep.join([str(HERE), str(source)]),
         "SUITE_DIRECTORY": str(tmp_path),
+        "SUITE_ENGINE": engine,
         "TMPDIR": str(tmp_path),
     }
     command = [sys.executable, "runtests.py", "--settings=suite_settings", "--parallel=1", "--noinput", *labels.split()]
@@ -47,4 +58,4 @@ def test_only_known_tests_of_django_fail(part, tmp_path):
     subprocess.run(command, cwd=source / "tests", env=environment, timeout=3_000, check=False)
 
     results = json.loads((tmp_path / "results.json").read_text())
-    check_results(results, HERE / "django.txt", passed_count_min=passed_count)
+    check_results(results, HERE / "django.txt", HERE / f"{engine}.txt", passed_count_min=passed_count)

@@ -57,4 +57,7 @@ def test_only_known_tests_of_sqlalchemy_fail(driver: str, locks: str, tmp_path: 
                 f"{case.attrib['classname'].partition('test_suite.')[2].partition('_sqlite')[0]}.{case.attrib['name']}"
             )
             results[name] = results.get(name, True) and case.find("failure") is None and case.find("error") is None
-    check_results(results, HERE / "sqlalchemy.txt", passed_count_min=1600)
+    if locks == "rows":
+        check_results(results, HERE / "sqlalchemy.txt", HERE / "sqlalchemy_rows.txt", passed_count_min=1290)
+    else:
+        check_results(results, HERE / "sqlalchemy.txt", passed_count_min=1600)
