@@ -13,7 +13,7 @@ from quorate.django.db import base as serial
 from quorate.django.features import DatabaseFeatures
 from quorate.django.schema import DatabaseSchemaEditor
 from quorate.kernel.errors import UsageError
-from quorate.sql.databases import needs_transaction
+from quorate.sql import _frameworks
 
 _OPTIONS: Final = sorted({*CONNECTION_OPTIONS, "factory", "init_command", "transaction_mode"} - {"autocommit"})
 # Its 4 is left out, because that is the weakest level there and the strongest in psycopg 3.
@@ -29,8 +29,12 @@ class _Cursor(serial.Cursor):
     """Without autocommit, begins a transaction before queries and savepoints too, where `sqlite3` begins none."""
 
     def execute(self, query: str, params: Any = None) -> Any:
-        connection = self.connection
-        if connection.isolation_level is not None and not connection.in_transaction and needs_transaction(query):
+        connection: Any = self.connection
+        if (
+            connection.isolation_level is not None
+            and not connection.in_transaction
+            and _frameworks.needs_transaction(query)
+        ):
             connection._begin_for_caller("BEGIN")
         return super().execute(query, params)
 

@@ -13,7 +13,7 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.sqlite3 import schema as sqlite
 from django.db.backends.utils import strip_quotes
 
-from quorate.sql.databases import copy_last_id, references, table_dropped_by, without_foreign_keys
+from quorate.sql import _frameworks
 
 
 class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
@@ -37,7 +37,7 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
             for statement in self.deferred_sql:
                 self.execute(statement, None)
             if self._unchecked:
-                pairs = references(self._database)
+                pairs = _frameworks.references(self._database)
                 tables = {child for child, parent in pairs if self._unchecked & {child.lower(), parent.lower()}}
                 self.connection.check_constraints(sorted(tables))
 
@@ -49,14 +49,17 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
     def execute(self, sql: object, params: Any = ()) -> None:
         """Run or collect a statement."""
         with ExitStack() as stack:
-            if not self.collect_sql and (table := table_dropped_by(str(sql))):
+            if not self.collect_sql and (table := _frameworks.table_dropped_by(str(sql))):
                 self._unchecked.add(table)
-                stack.enter_context(without_foreign_keys(self._database))
+                stack.enter_context(_frameworks.without_foreign_keys(self._database))
             super().execute(sql, params)
 
     def _remake_table(self, *args: Any, **options: Any) -> None:
         # Also in a migration that is not atomic: rows that others write after the copy would be lost.
-        with transaction.atomic(self.connection.alias, savepoint=False), without_foreign_keys(self._database):
+        with (
+            transaction.atomic(self.connection.alias, savepoint=False),
+            _frameworks.without_foreign_keys(self._database),
+        ):
             super()._remake_table(*args, **options)
 
     def alter_db_table(self, model: Any, old_db_table: str, new_db_table: str) -> None:
@@ -70,5 +73,5 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
         if not handle_autom2m and not self.collect_sql:
             table = strip_quotes(model._meta.db_table)
             with self.connection.wrap_database_errors:
-                copy_last_id(self._database, source=table, target=f"new__{table}")
+                _frameworks.copy_last_id(self._database, source=table, target=f"new__{table}")
         super().delete_model(model, handle_autom2m)

@@ -11,11 +11,11 @@ from sqlalchemy import URL, exc
 
 from quorate.api import connection_options, parse_isolation
 from quorate.sql import dbapi
+from quorate.sql._frameworks import needs_transaction, table_dropped_by
 from quorate.sql.alchemy import drops
 from quorate.sql.alchemy.asynchronous import AsyncDialect
 from quorate.sql.alchemy.compilers import DECLARED_KEY_TYPE, SchemaCompiler, StatementCompiler
 from quorate.sql.alchemy.dialect import Dialect
-from quorate.sql.databases import needs_transaction, table_dropped_by
 
 _LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT")
 
@@ -91,12 +91,11 @@ class ConcurrentDialect(Dialect):
 
     def get_columns(self, connection: Any, table_name: str, schema: str | None = None, **options: Any) -> Any:
         """Return the columns of a table, and its generated key with the type that it was declared with."""
-        columns = super().get_columns(connection, table_name, schema, **options)
+        columns = super().get_columns(connection, table_name, schema, **options)  # type: ignore[no-untyped-call]
         if sum(bool(column["primary_key"]) for column in columns) != 1:
             return columns
-        if not (
-            found := DECLARED_KEY_TYPE.search(self._get_table_sql(connection, table_name, schema, **options) or "")
-        ):
+        definition = self._get_table_sql(connection, table_name, schema, **options)  # type: ignore[no-untyped-call]
+        if not (found := DECLARED_KEY_TYPE.search(definition or "")):
             return columns
         return [one | {"type": self.ischema_names[found[1]]()} if one["primary_key"] else one for one in columns]
 

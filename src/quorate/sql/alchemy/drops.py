@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 import apsw
 
 from quorate.sql import dbapi
-from quorate.sql.databases import copy_last_id, references, without_foreign_keys
+from quorate.sql._frameworks import copy_last_id, references, without_foreign_keys
 
 _ORPHAN: Final = "SELECT 1 FROM pragma_foreign_key_check(?) WHERE parent = ? COLLATE NOCASE LIMIT 1"
 _TABLES: Final = "SELECT name FROM sqlite_schema WHERE type = 'table'"

@@ -6,7 +6,8 @@ Here it begins before the first statement that can be part of one.
 
 from typing import Final
 
-from quorate.sql.databases import Database, needs_transaction
+from quorate.sql._frameworks import needs_transaction
+from quorate.sql.databases import Database
 from quorate.sql.dbapi.statements import words_of
 
 LEVELS: Final = ("SERIALIZABLE", "IMMEDIATE", "READ COMMITTED", "READ UNCOMMITTED", "AUTOCOMMIT")

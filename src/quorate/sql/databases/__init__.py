@@ -2,29 +2,8 @@
 
 from quorate.api import Location, parse_url, shared_client
 from quorate.sql.databases.connection import Database
-from quorate.sql.databases.frameworks import (
-    copy_last_id,
-    needs_transaction,
-    references,
-    table_dropped_by,
-    without_foreign_keys,
-)
 from quorate.sql.databases.opening import Source, drop, names, open_
 
 open = open_  # noqa: A001
 
-__all__ = [
-    "Database",
-    "Location",
-    "Source",
-    "copy_last_id",
-    "drop",
-    "names",
-    "needs_transaction",
-    "open",
-    "parse_url",
-    "references",
-    "shared_client",
-    "table_dropped_by",
-    "without_foreign_keys",
-]
+__all__ = ["Database", "Location", "Source", "drop", "names", "open", "parse_url", "shared_client"]
