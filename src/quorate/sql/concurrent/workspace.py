@@ -171,15 +171,12 @@ class Workspace:
         """Continue on a version. Raise SerializationFailure if the log does not apply there."""
         if head.tag == self.head.tag and self.engine.in_transaction and not stops:
             return
-        try:
-            self.show(head, stops)
-        except apsw.ConstraintError as cause:
-            raise not_serializable(f"another transaction has written the same key ({cause})") from None
+        self.show(head, stops)
         if self.session.store.collector.reading.get(self.session, (None,))[0] != head.sequence:
             Session.keep(self.session, head)
 
     def show(self, head: Head, stops: Sequence[Stop] = ()) -> None:
-        """Like `move`, but let a ConstraintError pass, and keep the earlier pages. An error changes nothing."""
+        """Like `move`, but keep the earlier pages. An error changes nothing."""
         before, shapes = self.head, None
         if head.schema != before.schema:
             if self.log:
@@ -201,6 +198,8 @@ class Workspace:
         except BaseException as cause:
             self.reset()
             self.head, self._planner = before, None
+            if isinstance(cause, apsw.ConstraintError):
+                raise not_serializable(f"another transaction has written the same key ({cause})") from cause
             if isinstance(cause, RowDiffersError):
                 raise not_serializable(f"another transaction has changed a row of {cause}") from None
             raise

@@ -290,10 +290,10 @@ class LockingStatement:
         for answer in self._doubts:
             self._check_rows(run, answer.changed or {})
         run.keep()
-        length = len(space.log)
+        length, reached = len(space.log), list[int]()
         try:
             space.log += run.changes if run.error is None else ()
-            space.show(head)
+            space.show(head, [(length, partial(reached.append, length))])
             if run.error is not None and not _is_repeated(run, _outcome(run)):
                 raise not_serializable("another transaction has changed the rows for which the statement failed")
             if run.error is None and space.has_foreign_keys:
@@ -304,8 +304,10 @@ class LockingStatement:
             space.head = snapshot
             space.forget_schema()
             is_read = self._tx.read_tables and not set(self._tx.read_tables).isdisjoint(run.plan.tables)
-            if isinstance(cause, apsw.ConstraintError) and (run.plan.is_lenient or is_read):
-                raise not_serializable(f"another transaction has written the same key ({cause})") from None
+            # A duplicate in the rows of earlier statements, whose locks were lost, is not an error of this one.
+            duplicate = cause.__cause__
+            if reached and isinstance(duplicate, apsw.ConstraintError) and not (run.plan.is_lenient or is_read):
+                raise duplicate from None
             raise
         finally:
             del space.log[length:]
