@@ -20,7 +20,7 @@ from quorate.kernel.errors import QuorateError
 from quorate.server.sql.activity import OpenTransaction, Waits
 from quorate.server.sql.batches import Batches
 from quorate.server.sql.heads import Heads
-from quorate.server.sql.locks import LockTable
+from quorate.server.sql.locks import RECLAIMS, LockTable
 from quorate.server.sql.shared_turn import SharedTurn
 from quorate.server.sql.site import Site
 from quorate.sqlcore import TAG_BYTES, messages
@@ -183,7 +183,10 @@ class Coordinator:
             one.origin, one.statement = request.origin or one.origin, request.statement or one.statement
             self.locks.stop_waiting(one)
             if request.registration not in (0, one.registration):
-                self.turn.when_current(partial(self._heads.confirm, partial(self._report_loss, one, request)))
+                if request.written is not None and request.written.rows:
+                    self.turn.when_current(partial(self._heads.confirm, partial(self._report_loss, one, request)))
+                else:  # a read can take longer than the time for taking locks again
+                    self._decide(one, messages.LockAnswer(_Verdict.LOST))
                 return
             if request.released:
                 self.locks.release(one, request.released)
@@ -208,6 +211,10 @@ class Coordinator:
         assert request is not None, "only a request waits"
         if one.needed is None:
             if not self._maybe_take(one, messages.DATABASE, messages.SHARE):
+                return
+            # One that has its own locks again must not take those of a slower one.
+            is_new = request.held_at is None and request.written is None and (request.keys or request.wanted_ids)
+            if self.locks.awaits_reclaims and is_new and not self._maybe_take(one, RECLAIMS, messages.PASS):
                 return
             one.needed, one.row = iter(request.keys.items()), {}
             if request.patience and not one.has_waited and (busy := self._busy(one, request)):

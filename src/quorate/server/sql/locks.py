@@ -8,9 +8,12 @@ A cycle of waits can close only when a transaction begins to wait, so that reque
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from quorate.sqlcore import messages
+
+RECLAIMS: Final = "\2reclaims"
+"""No transaction holds it. A request for it waits while clients take the locks of an earlier coordinator again."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -37,6 +40,7 @@ class LockTable(Generic[L]):
     def __init__(self, on_granted: Callable[[L], None]) -> None:
         # While it is set, no further transaction gets the key DATABASE, which it needs before all others.
         self.is_closed = True
+        self.awaits_reclaims = False
         self.holders: dict[str, dict[L, int]] = {}
         self.queues: dict[str, dict[L, int]] = {}
         self._on_granted = on_granted
@@ -58,6 +62,8 @@ class LockTable(Generic[L]):
     def is_blocked(self, locker: L, key: str, mode: int) -> bool:
         """Return whether a request would wait."""
         if self.is_closed and key == messages.DATABASE and not (locker.held or locker.is_admitted):
+            return True
+        if self.awaits_reclaims and key == RECLAIMS:
             return True
         return (key in self.holders or key in self.queues) and any(self.blockers(locker, key, mode))
 
@@ -120,6 +126,11 @@ class LockTable(Generic[L]):
         self._wake(messages.DATABASE)
         for locker in chosen:
             locker.is_admitted = False
+
+    def end_reclaims(self) -> None:
+        """Let the requests for further locks continue."""
+        self.awaits_reclaims = False
+        self._wake(RECLAIMS)
 
     def _wake(self, *keys: str) -> None:
         """Grant all keys before any waiter continues. It would otherwise overtake those that wait for its next key."""

@@ -22,8 +22,11 @@ from quorate.store import Answer, Command, Hold, transaction
 _LEASE_MS: Final = b"60000"
 _RENEW_AFTER: Final = seconds(20)
 _FIRST_PATIENCE: Final = milliseconds(250)
-GRACE: Final = milliseconds(600)
-"""How long a new coordinator serves only clients that ask for their earlier locks. It spans two of their heartbeats."""
+GRACE: Final = milliseconds(1_200)
+"""How long a new coordinator serves only clients that ask for their earlier locks.
+
+If the last leader fell silent, a heartbeat first has to time out there. Together with the election, this is longer.
+"""
 
 
 class SharedTurn:
@@ -78,6 +81,7 @@ class SharedTurn:
             self._write(None, takes_turn=True)
         elif HOLDER in holders:
             if holders[HOLDER] < self.hold.epoch and now < self._grace_until:
+                locks.awaits_reclaims = True
                 locks.admit(lambda one: one.request is not None and one.request.held_at is not None)
             else:
                 self._serve(now)
@@ -85,6 +89,7 @@ class SharedTurn:
     def _serve(self, now: int) -> None:
         locks, was_held, self.is_held = self._locks, self.is_held, True
         locks.is_closed = self.is_wanted
+        locks.end_reclaims()
         if not (was_held and self.is_wanted):
             locks.admit()
         if not self.is_wanted:
