@@ -82,9 +82,8 @@ class Comparison:
 
     def maybe_adopt(self, scenario):
         at = first_difference(self.ours, theirs := play(scenario, self.postgres))
-        # Without its false alarm, PostgreSQL may show another difference in the same move.
-        is_calmed = at == self.at and scenario.level != self.scenario.level and theirs[at] != self.theirs[at]
-        if is_closer := at > self.at or is_calmed:
+        # At another level the comparison begins again, because PostgreSQL has also dropped the failures that agreed.
+        if is_closer := at > self.at or scenario.level != self.scenario.level:
             self.scenario, self.theirs, self.at = scenario, theirs, at
         return is_closer
 
@@ -98,7 +97,8 @@ class Comparison:
             return kind, scenario._replace(adaptations=(*scenario.adaptations, (kind, at)))
 
         scenario, move = self.scenario, self.ours[self.at]
-        if scenario.level == SERIALIZABLE and FAILURE in self.theirs[self.at].outcomes.values():
+        failed = [one for one, outcome in self.theirs[self.at].outcomes.items() if outcome == FAILURE]
+        if scenario.level == SERIALIZABLE and any(move.outcomes.get(one) != FAILURE for one in failed):
             assert self.is_serializable(), self.report("no serial order gives these results")
             yield NO_FALSE_ALARM, scenario._replace(level=REPEATABLE_READ)
         is_refused = (self.level, move.text, move.outcomes.get(move.session)) == (SERIALIZABLE, "COMMIT", FAILURE)
@@ -170,6 +170,9 @@ class Comparison:
         if is_refused and by_others(
             f"DELETE FROM {table_of(text)}|(?=UPDATE {table_of(text)}){CHANGES_KEY}", committed
         ):
+            return FREED_KEY
+        is_child_gone = table_of(text) == "parents" and by_others("(UPDATE|DELETE FROM) checked", committed)
+        if is_stale and ours == FAILURE and is_child_gone and re.match(f"DELETE|{CHANGES_KEY}", text):
             return FREED_KEY
         if ours in (WAITS, DEADLOCK) and theirs == ORPHAN and table_of(text) == "parents":
             return BUSY_CHILD if by_others("UPDATE checked", {0, 1, 2} - set(committed)) else None

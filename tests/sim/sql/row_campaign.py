@@ -9,10 +9,12 @@ import sqlite3
 import time
 
 import quorate.sql
+import quorate.sync
 from quorate.api.blocking.database import BorrowedDatabase
 from quorate.check.history import Event, History
 from quorate.check.txn import check_list_append
 from quorate.kernel import seconds
+from quorate.services import workflows
 from quorate.sim import World
 from quorate.sql.concurrent import commits
 from quorate.sql.databases import collector
@@ -55,20 +57,34 @@ INSERT INTO bulk SELECT NULL, 0, zeroblob(2000) FROM accounts, accounts b;
 COMMIT"""
 REBUILD = """CREATE TABLE rebuilt (id INTEGER PRIMARY KEY, total INT, ballast); ALTER TABLE bulk RENAME TO old;
 INSERT INTO rebuilt SELECT * FROM old; DROP TABLE old; ALTER TABLE rebuilt RENAME TO bulk"""
+HANDLE = "UPDATE receipts SET handled_count = handled_count + 1 WHERE number = ?"
+
+
+@workflows.step(attempts=100)
+def handle_in_step(number: int) -> None:
+    quorate.sql.open(quorate.sync.current_step().tx, "app", isolation="read committed").execute(HANDLE, [number])
+
+
+@workflows.workflow
+async def handling(number: int) -> None:
+    await handle_in_step(number)
 
 
 class RowCampaign(RowBed):
     def __init__(self, world, seed, has_faults):
-        super().__init__(world, **CLUSTERS[seed % len(CLUSTERS)])
+        options = CLUSTERS[seed % len(CLUSTERS)]
+        super().__init__(world, **options)
         self.rng, self.numbers = random.Random(seed), itertools.count(1)
         self.has_faults, self.is_over, self.next_election_s = has_faults, False, 0
         # A third of the seeds never lock the whole database, so that row locks are held at every moment.
         self.levels = LEVELS[: 3 if seed % 3 == 2 else 4]
+        # An anomaly needs several transactions of one level at a time.
+        self.levels += [LEVELS[seed // 10 % 3]] * 4
         self.hosts = [world.host(f"client-{number}") for number in range(3)]
         self.events = {level: [] for level in PROMISES}
         # By the number of a transaction: how it has ended, the id of its receipt, and whether it has put a job.
         self.outcomes, self.receipts, self.with_job = {}, {}, set()
-        self.with_bulk = set()
+        self.with_bulk, self.has_workflows = set(), {"keyspace", "group_count"}.isdisjoint(options)
         self.counts, self.handled = collections.Counter(), collections.Counter()
 
     # -- faults --------
@@ -100,8 +116,10 @@ class RowCampaign(RowBed):
 
     async def work(self, env, host):
         async with self.client(env, timeout_s=self.rng.choice([1, 10]) if self.has_faults else 10) as db:
-            queue = BorrowedDatabase(db, asyncio.get_running_loop()).queue("app")
-            await asyncio.to_thread(queue.worker(concurrency=2, lease=3), self.handle)
+            blocking = BorrowedDatabase(db, asyncio.get_running_loop())
+            await asyncio.to_thread(blocking.queue("app").worker(concurrency=2, lease=3), self.handle)
+            if self.has_workflows:
+                await asyncio.to_thread(blocking.workflow_worker, handling, lease=3)
             await asyncio.gather(*(self.keep_working(db, host) for _ in range(2)))
             await asyncio.Event().wait()
 
@@ -121,7 +139,7 @@ class RowCampaign(RowBed):
         self.handled[job.payload] += 1
         level = self.levels[job.payload % len(self.levels)]
         sql = quorate.sql.open(job.tx.tx_in("shop") if self.keyspace else job.tx, "app", isolation=level)
-        sql.execute("UPDATE receipts SET handled_count = handled_count + 1 WHERE number = ?", [job.payload])
+        sql.execute(HANDLE, [job.payload])
         self.think()
 
     def think(self):
@@ -143,8 +161,8 @@ class RowCampaign(RowBed):
                 self.outcomes[number] = "info"
                 sql.commit()
                 outcome = "ok"
-        except sqlite3.IntegrityError:
-            assert work == self.relate, "no other work can violate a constraint"
+        except sqlite3.IntegrityError as error:
+            assert work == self.relate, f"{work.__name__} cannot violate a constraint: {error!r}"
         except sqlite3.OperationalError as error:
             outcome = "info" if isinstance(error, quorate.sql.CommitUnknown) else "fail"
             self.counts[type(error).__name__] += 1
@@ -161,11 +179,14 @@ class RowCampaign(RowBed):
         events.append(Event(index=len(events), time=self.world.now, process=number, type=kind, f="txn", value=value))
 
     def sign(self, sql, number):
-        """Insert a row that shows whether the transaction has committed, and sometimes put a job."""
+        """Insert a row that shows whether the transaction has committed, and sometimes a job or a run that marks it."""
         self.receipts[number] = sql.execute("INSERT INTO receipts (number) VALUES (?)", [number]).lastrowid
         if self.rng.random() < 0.2:
             self.with_job.add(number)
-            sql.blocking.queue("app").put_in(sql, number)
+            if self.has_workflows and number % 3 == 0:
+                sql.blocking.start_in(sql, handling, number)
+            else:
+                sql.blocking.queue("app").put_in(sql, number)
         if self.rng.random() < 0.1:
             sql.execute("SAVEPOINT undone")
             sql.execute("UPDATE accounts SET balance = 0 WHERE id = ?", [number % 4])
@@ -251,7 +272,10 @@ class RowCampaign(RowBed):
         self.is_over = True
         await asyncio.sleep(10 if self.has_faults else 3)
         async with self.client() as db:
-            while (jobs := await db.queue("app").counts()).ready + jobs.running + jobs.delayed:
+            for _ in range(60):
+                unhandled = await self.query(db, "SELECT number FROM receipts WHERE handled_count = 0")
+                if self.with_job.isdisjoint(number for (number,) in unhandled):
+                    break
                 await asyncio.sleep(1)
             for host in self.hosts:
                 host.crash()

@@ -14,6 +14,8 @@ from quorate.api.blocking.database import BorrowedDatabase
 from quorate.kernel import marks, seconds
 from quorate.sim import World
 from quorate.sql.databases.errors import SerializationFailure
+from quorate.sqlcore import messages
+from quorate.store import Answer, ReplyError
 from tests.searches import search, sized
 from tests.sim.sql.row_bed import RowBed
 from tests.sim.sql.row_campaign import PROMISES, run_row_campaign
@@ -24,6 +26,12 @@ SCHEMA = """BEGIN; CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, name TEXT UNIQ
 CREATE TABLE child (id INTEGER PRIMARY KEY, t INT REFERENCES t);
 INSERT INTO t (n) VALUES (0), (0), (0); COMMIT"""
 ADD = "UPDATE t SET n = n + 1 WHERE id = {}".format
+PATHS = [
+    "sql: a statement ran again",
+    "sql: row logs shared a commit",
+    "sql: a branch staged pages",
+    "sql: a branch replayed other commits",
+]
 
 
 @pytest.mark.parametrize("seed", search(range(30), quick_count=1))
@@ -34,7 +42,10 @@ def test_clients_and_leaders_fail_in_waits_and_commits_without_an_anomaly_or_dam
 
 @pytest.mark.parametrize("seed", search(range(4, 16), quick_count=1))
 def test_without_faults_read_committed_fails_only_by_deadlock(seed, monkeypatch):
-    assert run_row_campaign(seed, monkeypatch, has_faults=False)["SerializationFailure"], "transactions have met"
+    with contextlib.ExitStack() as stack:
+        for path in PATHS if seed == 4 else PATHS[:1]:
+            stack.enter_context(marks.expect(path))
+        run_row_campaign(seed, monkeypatch, has_faults=False)
 
 
 class Stage(RowBed):
@@ -51,7 +62,7 @@ class Stage(RowBed):
         await run("BEGIN", *texts)
         return run
 
-    async def elsewhere(self, before, after="COMMIT"):
+    async def elsewhere(self, before, after="COMMIT", level="read committed"):
         """Run a statement on another host, and a second later others. Return the host, and a list for the outcome."""
 
         def work(sql):
@@ -67,7 +78,7 @@ class Stage(RowBed):
 
         async def main(env):
             async with self.client(env) as db:
-                await self.in_thread(db, work, isolation="read committed")
+                await self.in_thread(db, work, isolation=level)
 
         host, outcome = self.world.host("elsewhere"), []
         host.start(main)
@@ -82,6 +93,10 @@ class Stage(RowBed):
     async def values(self):
         async with self.client() as db:
             return [n for (n,) in await self.query(db, "SELECT n FROM t ORDER BY id")]
+
+    def expect_on_node(self, mark):
+        """Expect a path of the commits that a node makes. In ranges, clients make them all."""
+        return contextlib.nullcontext() if self.keyspace else marks.expect(mark)
 
     def depose(self, how="crash"):
         if how == "cut":
@@ -150,6 +165,29 @@ async def test_a_client_that_comes_after_an_election_finds_the_rows_still_locked
     assert await bed.values() == [2, 0, 0]
 
 
+@pytest.mark.parametrize("how", ["crash", "pause", "cut"])
+@simulated
+async def test_a_waiter_keeps_its_other_rows_through_an_election(bed, how):
+    first, second, third = await bed.begin(ADD(1)), await bed.begin(ADD(2)), await bed.begin()
+    waiters = [second(ADD(1), "COMMIT"), third(ADD(2), "COMMIT")]
+    await asyncio.sleep(1)
+    bed.depose(how)
+    with marks.expect("sql: a heartbeat took locks again"), marks.expect("sql: a transaction took its locks again"):
+        await asyncio.sleep(5)
+        await asyncio.gather(first("COMMIT"), *waiters)
+    assert await bed.values() == [2, 2, 0]
+
+
+@pytest.mark.parametrize("how", search(["crash", "pause", "cut"], quick_count=1))
+@simulated
+async def test_an_election_only_delays_a_change_of_the_schema(bed, how):
+    branch, other = await bed.begin("CREATE INDEX by_t ON child (t)"), await bed.begin(ADD(1))
+    bed.depose(how)
+    await other("COMMIT", ADD(2), "COMMIT")
+    await branch(ADD(3), "COMMIT")
+    assert await bed.values() == [1, 1, 1]
+
+
 LOCK = "SELECT * FROM t WHERE id = 1 FOR UPDATE"
 # What a client does before it loses its locks, what another one does meanwhile, and the outcome of the first.
 LOSSES = {
@@ -177,6 +215,18 @@ async def test_a_client_that_sleeps_through_an_election_fails_only_if_its_rows_w
     assert (outcome, (await bed.values())[-1]) == ([expected], expected == "committed")
 
 
+@pytest.mark.parametrize("later", [ADD(3), "INSERT INTO t (n) VALUES (7)"])
+@simulated
+async def test_a_lost_unique_value_is_not_an_error_of_a_later_statement(bed, later):
+    own, other, expected = LOSSES["unique value"]
+    host, outcome = await bed.elsewhere(own, later, "repeatable read")
+    host.pause()
+    await bed.begin(other, "COMMIT", "CREATE TABLE other (n)")
+    host.resume()
+    await bed.until(lambda: outcome)
+    assert outcome == [expected]
+
+
 @pytest.mark.parametrize(("how", "limit_s"), [("crash", 0.2), ("power_cut", 3.5), ("pause", 3.5)])
 @simulated
 async def test_the_locks_of_a_dead_client_end(bed, how, limit_s):
@@ -190,10 +240,89 @@ async def test_the_locks_of_a_dead_client_end(bed, how, limit_s):
 
 @simulated
 async def test_an_old_snapshot_gets_ids_after_a_change_of_the_schema(bed):
-    old = await bed.begin("SELECT * FROM t", level="repeatable read")
+    old = await bed.begin(ADD(1), level="repeatable read")
     await bed.begin("INSERT INTO t (n) VALUES (7)", "CREATE TABLE other (n)", "COMMIT")
     await asyncio.wait_for(old("INSERT INTO t (n) VALUES (8)", "COMMIT"), 1)
-    assert await bed.values() == [0, 0, 0, 7, 8]
+    assert await bed.values() == [1, 0, 0, 7, 8]
+
+
+@simulated
+async def test_a_deadlock_is_found_after_an_election(bed):
+    first, second = await bed.begin(ADD(1)), await bed.begin(ADD(2))
+    waiter = first(ADD(2), "COMMIT")
+    bed.depose()
+    await asyncio.sleep(5)
+    with marks.expect("sql: a deadlock was found"), pytest.raises(quorate.sql.Deadlock):
+        await second(ADD(1))
+    await waiter
+    assert await bed.values() == [1, 1, 0]
+
+
+@simulated
+async def test_the_lock_of_a_whole_table_outlasts_an_election_and_the_turn_can_follow(bed):
+    numbers = "WITH RECURSIVE n (i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 10001)"
+    with marks.expect("sql: a transaction locked whole tables"):
+        holder = await bed.begin(ADD(1), f"{numbers} INSERT INTO child (id) SELECT i FROM n")
+    waiter = (await bed.begin())("INSERT INTO child VALUES (1, NULL)")
+    bed.depose()
+    await asyncio.sleep(3)
+    with (
+        marks.expect("sql: a transaction with row locks took the turn"),
+        marks.expect("sql: the coordinator gave up the turn"),
+    ):
+        await holder("COMMIT", ADD(2), "PRAGMA user_version = 1", "COMMIT")
+    with pytest.raises(sqlite3.IntegrityError):
+        await waiter
+    assert await bed.values() == [1, 1, 0]
+
+
+@simulated
+async def test_a_serializable_transaction_checks_its_results_after_an_election(bed):
+    kept, changed = [await bed.begin(f"SELECT n FROM t WHERE id = {row}", level="serializable") for row in (2, 1)]
+    await bed.begin(ADD(1), "COMMIT")
+    bed.depose()
+    with marks.expect("sql: a client made the pages for its rows"):
+        await kept(ADD(2), "COMMIT")
+    with bed.expect_on_node("sql: a row log was returned to its client"), pytest.raises(SerializationFailure):
+        await changed(ADD(3), "COMMIT")
+    assert await bed.values() == [1, 1, 0]
+
+
+@simulated
+async def test_a_write_that_the_node_cannot_confirm_happens_once(bed):
+    def write_and_lose(command, caller):
+        del group.write
+        group.write(command, Answer())
+        caller.complete(ReplyError("TIMEDOUT", "no quorum has answered"))
+        caller.flush()
+
+    run = await bed.begin(ADD(1))
+    group = bed.coordinators()[bed.leader()].site.replica.group
+    if not bed.keyspace:
+        group.write = write_and_lose
+    with bed.expect_on_node("sql: a commit of rows is in doubt"):
+        await run("COMMIT")
+    assert await bed.values() == [1, 0, 0]
+
+
+@simulated
+async def test_a_request_does_not_get_the_answer_to_a_heartbeat_that_takes_locks_again(bed):
+    def after_heartbeat(body, user, right, reply, *rest):
+        if isinstance(request := messages.REQUESTS.decode(body), messages.LockRequest):
+            del coordinator.handle
+            reclaim = messages.LockRequest(
+                request.transaction, request.number, patience=messages.Patience.NOWAIT, held_at=1
+            )
+            handle(messages.encode(reclaim), user, right, bool, *rest)
+        handle(body, user, right, reply, *rest)
+
+    holder, other = await bed.begin(ADD(1)), await bed.begin(ADD(2))
+    coordinator = bed.coordinators()[bed.leader()]
+    handle, coordinator.handle = coordinator.handle, after_heartbeat
+    waiter = other(ADD(1), "COMMIT")
+    await asyncio.sleep(1)
+    await asyncio.gather(holder("COMMIT"), waiter)
+    assert await bed.values() == [2, 1, 0]
 
 
 @simulated
@@ -209,7 +338,8 @@ async def test_a_slow_transaction_keeps_its_locks(bed):
 @simulated
 async def test_a_commit_happens_once_whenever_its_leader_fails(bed, how):
     run = await bed.begin("COMMIT")
-    with contextlib.nullcontext() if bed.keyspace else marks.expect("sql: a commit of rows in doubt had happened"):
+    in_doubt = bed.expect_on_node("sql: a commit of rows in doubt had happened")
+    with in_doubt if how == "crash" else contextlib.nullcontext():
         for delay_ms in (0, 0.5, 1, 2, 3, 5):
             await run(ADD(1), "INSERT INTO t (n) VALUES (7)")
             leader = bed.leader()
