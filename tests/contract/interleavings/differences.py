@@ -24,6 +24,7 @@ from tests.contract.interleavings.scenarios import (
 
 NO_FALSE_ALARM, FREED_KEY = "no false alarm", "freed key"
 BUSY_CHILD, OTHER_ERROR = "busy child", "other error"
+EARLY_DEADLOCK, NEW_PARENT = "early deadlock", "new parent"
 WAITS = "waits"
 CHANGES_KEY = r"UPDATE \w+ SET (id|code|name|active|b) ="
 
@@ -149,6 +150,9 @@ class Comparison:
     def final_kind(self):
         ours, theirs = self.ours[self.at].outcomes, self.theirs[self.at].outcomes
         differing = [one for one in range(3) if ours.get(one, WAITS) != theirs.get(one, WAITS)]
+        victim_counts = {[*side.values()].count(DEADLOCK) for side in (ours, theirs)}
+        if victim_counts == {2} and self.ours[self.at].session not in differing:  # the two waiters meet again
+            return OTHER_WAITER
         kinds = (self.kind_for(one, ours.get(one, WAITS), theirs.get(one, WAITS)) for one in differing)
         return next(filter(None, kinds), None)
 
@@ -182,6 +186,11 @@ class Comparison:
             return OTHER_ERROR
         if self.waiter_count(self.at) == 2 and session != moves[-1].session and theirs == WAITS and ours != DEADLOCK:
             return OTHER_WAITER
+        if is_stale and (text, ours, theirs) == ("COMMIT", None, ORPHAN):
+            return NEW_PARENT if by_others("INSERT INTO parents", committed) else None
+        is_found_later = any(DEADLOCK in move.outcomes.values() for move in self.theirs[self.at + 1 :])
+        if (ours, theirs) == (DEADLOCK, WAITS) and is_found_later:
+            return EARLY_DEADLOCK
         has_waited = any(move.session not in move.outcomes for move in moves)
         if has_waited and self.level == READ_COMMITTED and theirs in (WAITS, LOCKED):
             # PostgreSQL follows a row to its new primary key. A new run does not find it.

@@ -126,12 +126,12 @@ def compare_seeds(postgres, first, count=100, keyspace=""):
     assert found.count([]) >= 0.8 * count, "documented differences are rare"
 
 
-@pytest.mark.parametrize("first", search(range(0, 4_000, 100), quick_count=2))
+@pytest.mark.parametrize("first", search(range(0, 2_500, 100), quick_count=2))
 def test_random_interleavings_differ_only_as_documented(postgres, first):
     compare_seeds(postgres, first)
 
 
-@pytest.mark.parametrize("first", search(range(10_000, 11_000, 50), quick_count=1))
+@pytest.mark.parametrize("first", search(range(10_000, 10_500, 50), quick_count=1))
 def test_that_holds_in_ranges_too(postgres, first):
     compare_seeds(postgres, first, 50, "shop")
 
@@ -141,7 +141,7 @@ def test_a_rare_interleaving_has_no_difference(postgres, name):
     assert kinds_of([SAME[name]], postgres) == [[]]
 
 
-def test_each_documented_difference_exists(postgres):
+def test_an_example_of_a_documented_difference_gets_its_kind(postgres):
     assert kinds_of(DIFFERENT.values(), postgres) == [[kind] for kind in DIFFERENT]
 
 

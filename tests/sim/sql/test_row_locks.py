@@ -49,11 +49,13 @@ def test_without_faults_read_committed_fails_only_by_deadlock(seed, monkeypatch)
 
 
 class Stage(RowBed):
-    async def begin(self, *texts, level="read committed"):
+    async def begin(self, *texts, level="read committed", **options):
         """Begin a transaction on a new client. Return a function that starts statements, and returns the last rows."""
         db = BorrowedDatabase(await self.stack.enter_async_context(self.client()), asyncio.get_running_loop())
         source = db.ranges(self.keyspace) if self.keyspace else db
-        sql = await asyncio.to_thread(quorate.sql.open, source, "app", isolation=level, check_same_thread=False)
+        sql = await asyncio.to_thread(
+            quorate.sql.open, source, "app", isolation=level, check_same_thread=False, **options
+        )
         self.stack.push_async_callback(asyncio.to_thread, sql.close)
 
         def run(*texts):
@@ -240,9 +242,9 @@ async def test_the_locks_of_a_dead_client_end(bed, how, limit_s):
 
 @simulated
 async def test_an_old_snapshot_gets_ids_after_a_change_of_the_schema(bed):
-    old = await bed.begin(ADD(1), level="repeatable read")
+    old = await bed.begin(ADD(1), level="repeatable read", statement_timeout=0.3)
     await bed.begin("INSERT INTO t (n) VALUES (7)", "CREATE TABLE other (n)", "COMMIT")
-    await asyncio.wait_for(old("INSERT INTO t (n) VALUES (8)", "COMMIT"), 1)
+    await old("INSERT INTO t (n) VALUES (8)", "COMMIT")
     assert await bed.values() == [1, 0, 0, 7, 8]
 
 

@@ -92,7 +92,7 @@ class StatementRun:
 
     def remaining_rows(self, among: messages.Keys) -> messages.Keys:
         """Return those of some keys whose rows the latest run has found, and that the shown version still has."""
-        engine, schema, keys = self._space.engine, self._space.planner.schema, {}
+        engine, schema, keys = self._space.engine, self._space.planner.schema, dict[str, int]()
         for change in self.changes if among else ():
             table, old = schema.table(engine, change.table), change.old
             if old is not None and (key := key_of_row(table, change.old_rowid, old)) in among:
