@@ -398,3 +398,55 @@ def test_a_request_never_gets_the_answer_to_a_heartbeat_that_takes_locks_again(s
 
     site.db._loop.call_soon(send)
     assert messages.LOCK_ANSWERS.decode(answer.result(20)).verdict is messages.Verdict.LOST
+
+
+def counted_rows(sql):
+    buffer = bytearray()
+    for _ in range(3):
+        buffer += b"x"
+        yield sql.execute("SELECT count(*) FROM t").fetchone()[0], buffer
+
+
+USES = {
+    "duplicate": lambda sql: sql.executemany("INSERT INTO t (id) VALUES (?)", [[4], [5], [6], [1], [7]]),
+    "too few": lambda sql: sql.executemany("INSERT INTO t (id) VALUES (?)", [[4], [], [7]]),
+    "generator fails": lambda sql: sql.executemany("INSERT INTO t (n) VALUES (?)", ([1 / n] for n in (2, 1, 0))),
+    "generator reads": lambda sql: sql.executemany("INSERT INTO t (n, name) VALUES (?, ?)", counted_rows(sql)),
+    "or fail": lambda sql: sql.execute("INSERT OR FAIL INTO t (id) VALUES (4), (1), (5)"),
+    "or rollback": lambda sql: (
+        sql.execute("DELETE FROM t WHERE id = 3"),
+        sql.execute("UPDATE OR ROLLBACK t SET id = 1"),
+    ),
+    "query only": lambda sql: (sql.execute("DELETE FROM t WHERE id = 3"), sql.execute("PRAGMA query_only = 1")),
+    "fts4": lambda sql: (
+        sql.execute("CREATE VIRTUAL TABLE f USING fts4"),
+        sql.execute("UPDATE t SET n = ?", [sql.execute("INSERT INTO f VALUES ('x')").lastrowid]),
+    ),
+}
+
+
+@pytest.mark.parametrize("begins", ["", None])
+@pytest.mark.parametrize("use", USES)
+def test_one_connection_gets_the_rows_and_errors_of_sqlite3(site, use, begins):
+    def outcome(sql):
+        error = site.pool.submit(USES[use], sql).exception()
+        return type(error), sql.in_transaction, sql.execute("SELECT * FROM t").fetchall()
+
+    with contextlib.closing(sqlite3.connect(":memory:", isolation_level=begins, check_same_thread=False)) as real:
+        real.executescript(SCHEMA)
+        assert outcome(site.open(isolation_level=begins)) == outcome(real)
+
+
+def test_inserts_through_a_view_do_not_wait_for_each_other(site):
+    site.plain.executescript("""CREATE VIEW v AS SELECT n FROM t;
+        CREATE TRIGGER added INSTEAD OF INSERT ON v BEGIN INSERT INTO t (n) VALUES (new.n); END""")
+    for cursor in [site.begin(timeout=0).execute("INSERT INTO v VALUES (?)", [n]) for n in (4, 5)]:
+        cursor.connection.commit()
+    assert site.column("SELECT n FROM v") == [10, 20, 30, 4, 5]
+
+
+def test_a_new_foreign_key_waits_for_transactions_that_remove_parents(site):
+    (one := site.begin()).execute("UPDATE t SET name = 'x' WHERE id = 1")
+    created = site.waiting(site.open(), "CREATE TABLE u (name REFERENCES t (name))")
+    one.commit()
+    assert created.exception() is None

@@ -61,6 +61,9 @@ def table_keys(
         # It may be rebuilding a table. What others wrote between this copy and DROP TABLE would be lost.
         for name in filter(None, map(origin.stored_table, _sources(engine, text, parameters))):
             keys += [name, name + messages.REFERENCES]
+    tokens = Tokens(text if "references" in text.lower() else "")
+    for place in (at + 1 for at, word in enumerate(tokens.words) if word == "references"):
+        keys += [parent + messages.REMOVALS] if (parent := origin.stored_table(tokens.name(place))) else []
     for action, first, second in actions:
         name = second if action in _ON_SECOND_NAME else first
         entry = origin.entries.get(folded(name))

@@ -16,6 +16,7 @@ from quorate.client import fork_count
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.holder import LockHolder
+from quorate.sql.concurrent.item_batches import ItemBatches
 from quorate.sql.concurrent.kinds import Control, StatementKind, control_of, kind_of
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
@@ -36,7 +37,6 @@ from quorate.sqlcore import Head, Tokens, messages, with_code
 T = TypeVar("T")
 
 _CHECK_STEP_COUNT: Final = 20_000
-_ITEM_COUNT: Final = 1_000
 _NOTHING: Final = Outcome((), ())
 
 
@@ -61,6 +61,9 @@ class Driver:
         self._new_holder = partial(LockHolder, session, self.clock, options.idle_timeout_s)
         self._is_joined = options.is_joined
         self._is_running = False
+        # The running `executemany`, and whether an error of the latest write undoes exactly that write.
+        self._batches: ItemBatches | None = None
+        self._is_undoable = False
         engine.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, 1)
         engine.set_progress_handler(self.clock.is_over, _CHECK_STEP_COUNT, id=Driver)
         file.pragmas.is_transaction_implied = True
@@ -89,16 +92,27 @@ class Driver:
 
     def execute(self, connection: Driven, statement: Statement, parameters: Any) -> Outcome:
         """Run one statement."""
+        self._flush_items()
         return self._execute(connection, statement, [parameters])
 
     def execute_many(self, connection: Driven, statement: Statement, items: Iterable[Any]) -> int:
         """Run a statement for each item, with one request for many of them. Return the number of changed rows."""
         if kind_of(statement) not in (StatementKind.WRITE, StatementKind.SCHEMA, StatementKind.OTHER):
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
-        count, rest = 0, iter(items)
-        while part := list(islice(rest, _ITEM_COUNT)):
-            count += self._execute(connection, statement, part).changed_count
-        return count if statement.changes_rows else -1
+        self._flush_items()
+        outer = self._batches
+        batches = self._batches = ItemBatches(
+            lambda some: self._execute(connection, statement, some).changed_count, lambda: self._is_undoable
+        )
+        try:
+            batches.run_all(items)
+        finally:
+            self._batches = outer
+        return batches.changed_count if statement.changes_rows else -1
+
+    def _flush_items(self) -> None:
+        if self._batches is not None:
+            self._batches.flush()
 
     def _execute(self, connection: Driven, statement: Statement, items: Sequence[Any]) -> Outcome:
         kind = kind_of(statement)
@@ -303,6 +317,11 @@ class Driver:
             tx.level = READ_COMMITTED
         try:
             outcome = self._write(statement, kind, items, is_plain=True)
+        except apsw.ConstraintError:
+            if tx.writes_pages and self.space.engine.in_transaction:  # OR FAIL keeps the earlier rows
+                self._commit(tx)
+            raise
+        else:
             self._commit(tx)
         finally:
             self._end()
@@ -320,8 +339,10 @@ class Driver:
             except UnloggableError:
                 pass
             finally:
+                self._is_undoable = not locking.has_rolled_back
                 if locking.has_rolled_back:
                     self._roll_back()
+        self._is_undoable = False
         is_locking = kind is not StatementKind.SCHEMA and MAY_HAVE_CLAUSE(text) and has_clause(Tokens(text))
         text = without_clauses(text) if is_locking else text
         if not (tx is not None and is_narrow and tx.maybe_lock_for(text, items[0], with_reads=bool(is_locking))):
@@ -343,6 +364,7 @@ class Driver:
 
     def control(self, text: str) -> None:
         """Run a statement that begins or ends a transaction, or is about a savepoint."""
+        self._flush_items()
         control, tx = control_of(text), self.tx
         if self._is_running:
             raise _error("a function that SQL calls cannot begin or end a transaction")

@@ -57,8 +57,12 @@ def is_blind_target(schema: Schema, table: TableFacts) -> bool:
     name = folded(table.name)
     if table.primary_key or table.owner or table.has_triggers:
         return False
-    for entry in (*schema.triggers, *(one for one in schema.entries.values() if one.kind == "view")):
-        tokens = Tokens(entry.sql if name in folded(entry.sql) or not name.isidentifier() else "")
+    views = {key: folded(one.sql) for key, one in schema.entries.items() if one.kind == "view"}
+    is_shown = any(name in text for text in views.values())
+    for entry in schema.triggers:
+        tokens = Tokens(entry.sql if is_shown or name in folded(entry.sql) or not name.isidentifier() else "")
+        if is_shown and any(tokens.name(at) in views and tokens[at - 1] != "on" for at in range(len(tokens))):
+            return False
         if "last_insert_rowid" in tokens.words:
             return False
         for place in (place for place in range(len(tokens)) if tokens.name(place) == name):

@@ -15,6 +15,8 @@ from quorate.sqlcore import Schema, TableFacts, Tokens, folded, messages
 
 WRITE_VERBS: Final = ("insert", "replace", "update", "delete")
 VERBS: Final = (*WRITE_VERBS, "select", "values")
+# The second operand of an instruction that ends a statement as OR FAIL does.
+_FAIL: Final = 3
 _KEPT_LENGTH_MAX: Final = 2 << 20
 # With one of these words, a search by key may stand for several.
 _WIDENING: Final = frozenset(["in", "or", "is", "isnull", "join", "with"])
@@ -36,6 +38,7 @@ class Plan:
     is_loggable: bool = True
     has_triggers: bool = False
     has_virtual_tables: bool = False
+    may_fail_halfway: bool = False
     # Whether its outcome depends only on the keys that it locks: always, or if it finds its one row.
     is_blind: bool = False
     is_by_key: bool = False
@@ -94,12 +97,14 @@ class Planner:
     def _explained(self, engine: apsw.Connection, text: str, parameters: Any) -> tuple[Plan, list[TableFacts]]:
         """Return what the program of a statement shows, and the tables that it may write."""
         plan, names, written = Plan(text, ()), dict[str, None](), dict[TableFacts, None]()
-        for _, code, _, root, *_ in _program(engine, text, parameters):
+        for _, code, first, root, *_ in _program(engine, text, parameters):
             if code in ("OpenRead", "OpenWrite", "ReopenIdx") and (name := self._by_root.get(root)):
                 table = self.schema.table(engine, name)
                 if name != "sqlite_sequence" or name in folded(text):
                     names[messages.DATABASE if name == "sqlite_sequence" else table.owner or name] = None
                     written |= {table: None} if code == "OpenWrite" else {}
+            elif code in ("Halt", "HaltIfNull") and first and root == _FAIL:
+                plan.may_fail_halfway = True
             elif code in ("VOpen", "VUpdate"):
                 names[messages.DATABASE], plan.has_virtual_tables = None, True
         plan.tables = tuple(names)

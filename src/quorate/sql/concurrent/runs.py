@@ -55,14 +55,19 @@ class StatementRun:
                 self.rows += engine.execute(text or plan.text, parameters)
                 self.count += engine.changes()
             if plan.has_virtual_tables:  # makes their modules write what they have in memory
+                last_id = engine.last_insert_rowid()
                 space.run("SAVEPOINT modules; RELEASE modules")
+                engine.set_last_insert_rowid(last_id)
         except (apsw.ConstraintError, apsw.SQLError, apsw.MismatchError, apsw.TooBigError, sqlite3.Error) as error:
             if space.file.failure is not None:
                 raise
             self.error = error
         finally:
             recorder.changes = recorder.run = None
-        if recorder.has_failed:
+        # The log cannot tell which rows stay after FAIL.
+        if recorder.has_failed or (
+            plan.may_fail_halfway and self.changes and isinstance(self.error, apsw.ConstraintError)
+        ):
             raise UnloggableError
         if plan.renumbered:
             self._renumber()

@@ -246,13 +246,18 @@ class Workspace:
         engine = self.engine
         switches = [one for one in (_FOREIGN_KEYS, _TRIGGERS) if is_needed and engine.config(one, -1)]
         last_id, count = engine.last_insert_rowid(), engine.total_changes()
+        is_read_only = "query_only" in self.file.pragmas.settings and engine.pragma("query_only")
         try:
+            if is_read_only:
+                engine.pragma("query_only", 0)
             for switch in switches:
                 engine.config(switch, 0)
             yield
         finally:
             for switch in switches:
                 engine.config(switch, 1)
+            if is_read_only:
+                engine.pragma("query_only", 1)
             engine.set_last_insert_rowid(last_id)
             self.uncounted += engine.total_changes() - count
 

@@ -30,7 +30,10 @@ def bindable(parameters: Any) -> Any:
 def kept(parameters: Any) -> Any:
     """Return a copy of the result of `bindable` that later changes of the caller do not affect."""
     if type(parameters) is _Named:
-        return _Named(dict(parameters._values))
+        values = parameters._values.items()
+        return _Named({name: value[:] if type(value) is bytearray else value for name, value in values})
+    if type(parameters) is list:
+        return [value.tobytes() if type(value) is memoryview else value for value in parameters]
     return dict(parameters) if type(parameters) is dict else parameters[:]
 
 
