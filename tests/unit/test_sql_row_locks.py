@@ -418,6 +418,24 @@ USES = {
         sql.execute("UPDATE OR ROLLBACK t SET id = 1"),
     ),
     "query only": lambda sql: (sql.execute("DELETE FROM t WHERE id = 3"), sql.execute("PRAGMA query_only = 1")),
+    "byte-order mark": lambda sql: sql.executescript(
+        "\ufeffBEGIN; UPDATE t SET n = 0;\ufeffDELETE FROM t WHERE id = 1; \vDELETE FROM t WHERE id = 2;"
+        "WITH x AS (SELECT 1) \ufeffUPDATE t SET n = 1; COMMIT;"
+        "\ufeffCREATE TRIGGER g DELETE ON t BEGIN SELECT 1; END;"
+    ),
+    "ids as text": lambda sql: sql.execute("INSERT OR IGNORE INTO t (id) VALUES (NULL), ('5'), (NULL), (7.0), (NULL)"),
+    "some ids beside a trigger": lambda sql: (
+        sql.execute("CREATE TRIGGER g AFTER INSERT ON t BEGIN INSERT INTO child (t) VALUES (new.id); END"),
+        sql.execute("INSERT OR IGNORE INTO t (id) VALUES (NULL), (5), (6), (NULL)"),
+    ),
+    "trigger inserts too": lambda sql: (
+        sql.execute("CREATE TRIGGER g AFTER INSERT ON t WHEN new.n > 0 BEGIN INSERT INTO t (n) VALUES (-new.n); END"),
+        sql.execute("REPLACE INTO t (n) VALUES (1), (2), (3)"),
+    ),
+    "trigger moves rows": lambda sql: (
+        sql.execute("CREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE t SET id = id + 1 WHERE id = new.id; END"),
+        sql.execute("REPLACE INTO t (n) VALUES (1), (2), (3)"),
+    ),
     "fts4": lambda sql: (
         sql.execute("CREATE VIRTUAL TABLE f USING fts4"),
         sql.execute("UPDATE t SET n = ?", [sql.execute("INSERT INTO f VALUES ('x')").lastrowid]),

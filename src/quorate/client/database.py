@@ -317,11 +317,13 @@ class Database:
         """
         with self._contender() as contender:
             while True:
+                attempt = self.transaction(while_held=while_held)
                 try:
-                    async with self.transaction(while_held=while_held) as attempt:
+                    async with attempt:
                         return await body(attempt)
-                except Conflict:
-                    if not contender.may_repeat(attempt, attempt_count_max):
+                except Exception as error:
+                    is_conflict = isinstance(error, Conflict) or attempt._maybe_note_conflict(error)
+                    if not (is_conflict and contender.may_repeat(attempt, attempt_count_max)):
                         raise
                 await contender.wait(attempt)
 

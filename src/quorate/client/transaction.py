@@ -235,6 +235,14 @@ class Transaction:
         for participant in list(self.participants.values()):
             participant.finish(is_applied=self._is_applied)
 
+    def _maybe_note_conflict(self, error: BaseException) -> bool:
+        """Return whether the error of its function is a conflict that a participant has found before the commit."""
+        if not any(hasattr(one, "has_raised") and one.has_raised(error) for one in list(self.participants.values())):
+            return False
+        self.has_conflict = True
+        self.leave()
+        return True
+
     @property
     def is_empty(self) -> bool:
         """Whether it has neither read nor written a key."""

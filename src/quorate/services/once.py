@@ -96,7 +96,14 @@ class Claim:
         with self.db._contender() as contender:
             while True:
                 work = self._work if self.may_repeat else self._try
-                tx, result = await work(held, is_in_doubt=is_in_doubt)
+                tx = self.db.transaction()
+                try:
+                    tx, result = await work(tx, held, is_in_doubt=is_in_doubt)
+                except Exception as error:
+                    if not (self.may_repeat and tx._maybe_note_conflict(error) and contender.may_repeat(tx)):
+                        raise
+                    await contender.wait(tx)
+                    continue
                 try:
                     await self._write(tx, held, result)
                 except DefiniteError as cause:
@@ -108,9 +115,9 @@ class Claim:
                     raise InDoubt(f"the call for {self.key!r} ran, but its result was not recorded: {cause}") from cause
                 return result
 
-    async def _try(self, held: Held, *, is_in_doubt: bool) -> tuple[Transaction, bytes]:
+    async def _try(self, tx: Transaction, held: Held, *, is_in_doubt: bool) -> tuple[Transaction, bytes]:
         try:
-            return await self._work(held, is_in_doubt=is_in_doubt)
+            return await self._work(tx, held, is_in_doubt=is_in_doubt)
         except self.no_effect:
             if not is_in_doubt:
                 with contextlib.suppress(OperationError):
@@ -120,9 +127,8 @@ class Claim:
         except DefiniteError as cause:  # one step did not happen, but earlier ones may have
             raise InDoubt(f"the call for {self.key!r} began, then failed: {cause}") from cause
 
-    async def _work(self, held: Held, *, is_in_doubt: bool) -> tuple[Transaction, bytes]:
-        tx, kept = self.db.transaction(), None
-        tx._handler_lock = held.name
+    async def _work(self, tx: Transaction, held: Held, *, is_in_doubt: bool) -> tuple[Transaction, bytes]:
+        tx._handler_lock, kept = held.name, None
         attempt, outer = Attempt(self.db, is_in_doubt, tx), _attempt.get()
         _attempt.set(attempt)
         try:

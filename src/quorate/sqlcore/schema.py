@@ -1,5 +1,6 @@
 """What row logs need to know about the tables of one version of a schema."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Final, NamedTuple
@@ -12,6 +13,8 @@ ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
 # FTS3, FTS4, FTS5 and R*Tree keep a virtual table in ordinary ones, whose names have these ends.
 _SHADOW_ENDS: Final = frozenset("config content data docsize idx node parent rowid segdir segments stat".split())  # noqa: SIM905
 _VIRTUAL, _STORED = 2, 3
+# SQLite calls a function for each of these operators, by its last token.
+_OPERATORS: Final = {">": ("->", "->>"), **{word: (word,) for word in ("like", "glob", "regexp", "match")}}
 
 
 class SchemaEntry(NamedTuple):
@@ -77,6 +80,8 @@ class TableFacts:
     referrers: list[ForeignKey]
     # The statements of replays.
     statements: dict[object, str] = field(default_factory=dict)
+    # See `Schema.words_for`.
+    words: frozenset[str] | None = None
 
 
 class Schema:
@@ -105,6 +110,15 @@ class Schema:
         """Return what must stay the same for a log of a table to apply. A replay checks the constraints itself."""
         triggers = {one.name for one in self.triggers if folded(one.table) == folded(name)}
         return self.stored_table(name) == name and (self.table(engine, name).columns, triggers)
+
+    def words_for(self, engine: apsw.Connection, name: str) -> frozenset[str]:
+        """Return the functions, operators and collations that a replay of a table's rows may use."""
+        table = self.table(engine, name)
+        if table.words is None:
+            related = {folded(one) for key in table.references + table.referrers for one in (key.child, key.parent)}
+            texts = (one.sql for one in self.entries.values() if folded(one.table) in {folded(name), *related})
+            table.words = frozenset(["binary"]).union(*map(_computing_words, texts))
+        return table.words
 
     def table(self, engine: apsw.Connection, name: str) -> TableFacts:
         """Return an ordinary table. Raise an error of SQLite if there is none of that name."""
@@ -178,6 +192,18 @@ def _columns(engine: apsw.Connection, table: str) -> list[ColumnFacts]:
         ColumnFacts(place, name, folded(declared), folded(engine.column_metadata("main", table, name)[1]), rank, hidden)
         for place, name, declared, _, _, rank, hidden in pragma_rows(engine, "table_xinfo", table)
     ]
+
+
+def _computing_words(definition: str) -> Iterator[str]:
+    """Yield the names that a table or an index may call. A replay has no use for checks and defaults."""
+    tokens, place = Tokens(definition), 0
+    while place < len(tokens):
+        if tokens[place] in ("check", "default") and tokens[place + 1] == "(":
+            place = tokens.closing[place + 1]
+        elif tokens[place + 1] == "(" or tokens[place - 1] == "collate":
+            yield tokens.name(place)
+        yield from _OPERATORS.get(tokens[place], ())
+        place += 1
 
 
 def _deferred_flags(definition: str) -> list[bool]:

@@ -5,7 +5,7 @@ from collections.abc import Container, Iterator
 from typing import Final
 
 _TOKEN: Final = re.compile(
-    r"""(?:\s++|--[^\n]*+|/\*.*?(?:\*/|\Z))*+
+    r"""(?:[\s\ufeff]++|--[^\n]*+|/\*.*?(?:\*/|\Z))*+
     ([xX]?'(?:[^']++|'')*+'?|"(?:[^"]++|"")*+"?|`(?:[^`]++|``)*+`?|\[[^\]]*+\]?
     |\.?\d[\w.]*+(?:(?<=[eE])[+-]\d++)?|[?:@]?[\w$\x80-\U0010ffff]++|.|\Z)""",
     re.DOTALL | re.VERBOSE | re.ASCII,

@@ -171,10 +171,15 @@ class SyncDatabase(SyncStateServices):
         contender = self._inner._contender()
         try:
             while True:
+                attempt = None
                 try:
                     with self.transaction(while_held=while_held) as attempt:
                         return finished(body(attempt))
-                except Conflict:
+                except Exception as error:
+                    if attempt is None or not (
+                        isinstance(error, Conflict) or attempt._inner._maybe_note_conflict(error)
+                    ):
+                        raise
                     if not contender.may_repeat(attempt._inner, attempt_count_max):
                         raise
                 self._loop.run(contender.wait(attempt._inner))

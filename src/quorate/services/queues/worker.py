@@ -435,7 +435,16 @@ class _Shift:
 
     async def _maybe_end(self, job: Job[Any], outcome: messages.Outcome, contender: Contender) -> bool:
         """Run the handler and apply its transaction; return False if it should run again."""
-        result = await self._call_handler(job)
+        try:
+            result = await self._call_handler(job)
+        except Exception as error:
+            if not (job._tx and job.tx._maybe_note_conflict(error) and contender.may_repeat(job.tx)):
+                raise
+            if self._worker.concurrency and not (job.is_cancelled or self._is_interrupted or self._is_over):
+                await contender.wait(job.tx)
+                return False
+            outcome.verdict = "conflict"
+            return True
         if job.is_cancelled:  # the handler has caught the cancellation
             return True
         if self._queue.keep_results_ms and not job.tx.replies:

@@ -227,10 +227,11 @@ class _Reader:
         consumer = self._consumer
         while True:
             failure: BaseException | None = None
+            event: Event[Any] | None = None
             try:
                 with observe("stream.process", consumer.stream.name, link=record.traceparent.decode()):
                     fields = vars(record.decode(consumer.payload_type))
-                    event: Event[Any] = Event(
+                    event = Event(
                         **fields, attempt=attempt, held=held, _begin=lambda: self._begin(held, record.position)
                     )
                     # In a task of its own, so that `cancelling` counts only cancellations of this reader.
@@ -239,9 +240,11 @@ class _Reader:
                 failure = error
             if self.task.cancelling():  # even if the handler has caught it
                 raise asyncio.CancelledError
-            if failure is not None:
+            if event is None or (failure is not None and not (event._tx and event.tx._maybe_note_conflict(failure))):
                 return failure
             try:
+                if failure is not None:
+                    raise Conflict(str(failure)) from failure
                 if event._tx is not None:
                     if not event.tx.replies:  # else the handler has committed it
                         await self._commit(event.tx)

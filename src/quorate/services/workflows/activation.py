@@ -276,6 +276,10 @@ class Activation:
         if event.error == STOPPED:
             await self._hand_on(call)
             return
+        is_repeatable = event.type != "succeeded" and not running.is_cancelled and not self._is_abandoned(call)
+        if is_repeatable and running.tx.has_conflict and running.contender.may_repeat(running.tx):
+            self._launch(call, running)
+            return
         if event.type == "succeeded" and not running.tx.is_empty:
             command_count = len(running.tx._commands)
             try:

@@ -135,6 +135,8 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pul
     except Exception as error:  # noqa: BLE001  (recorded as the outcome)
         if isinstance(error, StepCancelled) and pulse.stop_reason:
             return cancellation(call, pulse.stop_reason) if call.is_done else failure(call, error)
+        if tx._maybe_note_conflict(error):  # the activation repeats it
+            return failure(call, error)
         log.warning("attempt %d of %s in run %r failed", call._attempt, step.name, run.id, exc_info=True)
         may_retry = isinstance(error, step.retry_on) and not isinstance(error, Undo) and not is_final(error)
         return failure(call, error, may_retry=may_retry)

@@ -175,6 +175,8 @@ class Branch:
                     used = (*now, *later, messages.DATABASE)
                     if changes and any(self.owned.get(key, sequence) < sequence for key in used):
                         raise not_serializable("another transaction has changed the tables that it depends on")
+                    if self._space.uses_own_words(schema, changes):
+                        raise RowDiffersError("this connection has replaced a function or collation of their table")
                     replay(engine, schema, changes)
         except (RowDiffersError, apsw.ConstraintError, apsw.SQLError, IndexError) as cause:
             why = f"the rows of another transaction do not apply here ({cause}); BEGIN IMMEDIATE makes others wait"

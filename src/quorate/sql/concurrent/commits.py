@@ -87,6 +87,11 @@ def _encoded(tx: RowTransaction, count_max: int, bytes_max: int) -> bytes | None
     return rows if len(rows) <= bytes_max else None
 
 
+def _is_private(tx: RowTransaction) -> bool:
+    """Return whether only its own connection can replay the log."""
+    return bool(tx.space.log) and tx.space.uses_own_words(tx.space.planner.schema, tx.space.log)
+
+
 def suits_node(tx: RowTransaction) -> bool:
     """Return whether the node may be able to commit a transaction."""
     is_small = len(tx.space.log) <= messages.ROW_COUNT_MAX
@@ -107,7 +112,7 @@ async def _as_attachment(tx: RowTransaction) -> bytes | None:
 def commit_on_node(tx: RowTransaction, attached: bytes | None) -> messages.LockAnswer | None:
     """Have the node commit the rows with the body of a QUORATE.EXEC. Return None if it has not, and never will."""
     space, rows = tx.space, _encoded(tx, messages.ROW_COUNT_MAX, messages.ROWS_BYTES_MAX)
-    if rows is None or attached is None or len(attached) > messages.ROWS_BYTES_MAX:
+    if rows is None or attached is None or len(attached) > messages.ROWS_BYTES_MAX or _is_private(tx):
         return None
     tx.locks.attached = attached
     if not tx.locks.held:  # only a registration keeps a repeated commit from happening twice
@@ -140,7 +145,13 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
         rows = _encoded(tx, BRANCH_ROW_COUNT, _STORED_LOG_BYTES_MAX)
         if rows is None and (merged := _maybe_build_as_branch(tx)) is not None:
             return merged
+        trail_count = len(tx.locks.trail)
         logs = [rows] if _move_to_current(tx, tag).keeps_logs and rows is not None else None
+        if logs and _is_private(tx):  # it waits for the branch that would have to replay it
+            tx.locks.release(trail_count)
+            tx.locks.ask(messages.LockRequest(keys={messages.BRANCH: messages.WRITE}))
+            tag, logs = pages.new_tag(), None
+            _move_to_current(tx, tag)
         if space.engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]:
             space.show(space.head)  # SQLite's count is not reliable after a replay
     check_references(tx)

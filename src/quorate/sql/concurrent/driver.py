@@ -182,6 +182,8 @@ class Driver:
             except sqlite3.Error as cause:
                 error = cause
         self.clock.stop()
+        if isinstance(error, SerializationFailure) and tx is not None and tx.holder is not None:
+            error._transaction = tx.holder.id
         if tx is None or tx.failure is not None or tx.refusal:
             return error
         if tx.writes_pages and not space.engine.in_transaction:
@@ -409,6 +411,7 @@ class Driver:
             self._check_usable(self.tx)
             self.tx.add_savepoint("")
         if control.needs_turn:
+            self.clock.start()
             try:
                 self.guarded("BEGIN IMMEDIATE", partial(self.expect_pages, is_write=True))
             except BaseException:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 from functools import lru_cache
 from itertools import islice, takewhile
 from typing import Final
@@ -9,15 +10,16 @@ from typing import Final
 from quorate.client import current_work, fork_count
 from quorate.kernel import SECOND, marks, milliseconds, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, TimedOut, Unreachable
-from quorate.sql.concurrent.limits import StatementClock
+from quorate.sql.concurrent.limits import DEADLOCK_AFTER_S, StatementClock
 from quorate.sql.concurrent.lines import Line
 from quorate.sql.concurrent.presence import BEAT_S, ENDED_BY_OPERATOR, Attendee
 from quorate.sql.databases.commits import records_between
-from quorate.sql.databases.errors import deadlock, ended, lock_timeout, not_serializable
+from quorate.sql.databases.errors import deadlock, ended, lock_timeout, not_serializable, possible_deadlock
 from quorate.sql.databases.keys import PASSING, RETRY_S
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.sessions import Session
-from quorate.sqlcore import TAG_BYTES, explained_sql_refusal, messages, without_literals
+from quorate.sql.databases.turn import Busy
+from quorate.sqlcore import TAG_BYTES, Head, explained_sql_refusal, messages, without_literals
 
 _RETRY_FOR: Final = seconds(30)
 # A coordinator that has just begun makes requests wait briefly, which must not fail one that has no patience.
@@ -86,6 +88,24 @@ class LockHolder(Attendee):
             self._presence.pages.cache.put(name, page)
         return answer
 
+    def wait_for_turn(self) -> Head:
+        """Get the turn within the limits of the running statement, and return the current version."""
+        session, clock = self._session, self._clock
+        is_risky = session.timeout_s == math.inf and clock.may_hide_deadlock()
+        wait_s, began = DEADLOCK_AFTER_S if is_risky else session.timeout_s, clock.now()
+        if clock.timeout_s is not None:
+            wait_s = min(wait_s, max(clock.deadline_ns - began, 0) / SECOND + 0.001)
+        try:
+            head: Head = session.runner.run(session._begin(is_alone=True, wait_s=wait_s)).view.head
+        except Busy as busy:
+            if clock.timeout_s is not None:
+                clock.check(f"; {busy}")
+            if is_risky:
+                raise possible_deadlock(str(busy)) from None
+            raise
+        clock.note_wait(clock.now() - began)
+        return head
+
     def note_written(self, key: str) -> None:
         """Note that a locked row was written. That needs no request, so the next one tells the coordinator."""
         self._note({key: messages.WRITE})
@@ -116,7 +136,10 @@ class LockHolder(Attendee):
                 break
             clock.note_wait(-now + (now := clock.now()))
             awaited = describe_wait(answer)
+            clock.is_interrupted |= request.written is None and request.held_at is None and clock.is_unwanted()
             clock.check(f"; it waited for {awaited}")
+            if timeout_s == math.inf and now - began >= DEADLOCK_AFTER_S * SECOND and clock.may_hide_deadlock():
+                raise possible_deadlock(f"waited {DEADLOCK_AFTER_S:g} s for {awaited}")
             is_brief = not answer.holder or messages.COMMIT in answer.busy
             if now - began >= max(timeout_s * SECOND, _START_FOR * is_brief):
                 raise lock_timeout(f"waited {timeout_s:g} s (timeout) for {awaited}")

@@ -13,6 +13,8 @@ from quorate.sqlcore import with_code
 
 STATEMENT_S: Final = 600.0
 """The default limit. Unlike one that was asked for, it spares changes of the schema, and leaves out waits for locks."""
+DEADLOCK_AFTER_S: Final = 5.0
+"""A wait without a limit counts as a deadlock after this time, if that could go through another database or lock."""
 
 
 class StatementClock:
@@ -24,6 +26,10 @@ class StatementClock:
         self.deadline_ns = math.inf
         # Set by another thread.
         self.is_interrupted = False
+        # Whether the task that awaits the statement was cancelled. That ends only a wait for a lock.
+        self.is_unwanted: Callable[[], bool] = bool
+        # Whether a wait could be part of a cycle that no coordinator sees.
+        self.may_hide_deadlock: Callable[[], bool] = bool
 
     def start(self, *, is_schema_change: bool = False) -> None:
         """Begin a statement."""

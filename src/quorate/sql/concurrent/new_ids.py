@@ -5,6 +5,7 @@ rewritten to take its ids from a function. A row that a trigger inserts is given
 seen the first one. Any other row keeps SQLite's id, and its transaction waits for another one that has the same.
 """
 
+import contextlib
 from typing import Any, Final
 
 import apsw
@@ -52,6 +53,18 @@ def rewrite_insert(tokens: Tokens, table: TableFacts, name_place: int) -> None:
     tokens.texts[start:end] = [f" ({', '.join(targets)}) {query} WHERE 1 ", *[""] * (end - start - 1)]
 
 
+def triggers_choose_ids(engine: apsw.Connection, table: TableFacts, text: str) -> bool:
+    """Return whether the triggers of a statement may use ids of a table. They could be those of its own rows."""
+    from apsw.ext import query_info
+
+    return any(
+        one.action == apsw.SQLITE_INSERT
+        or (one.action == apsw.SQLITE_UPDATE and _is_id(table, folded(one.column_name or "")))
+        for one in query_info(engine, text, actions=True).actions or ()
+        if one.trigger_or_view and one.table_name == table.name
+    )
+
+
 def is_blind_target(schema: Schema, table: TableFacts) -> bool:
     """Return whether triggers do nothing with a table except to insert rows without an id."""
     name = folded(table.name)
@@ -88,32 +101,44 @@ def lowest_new_id(engine: apsw.Connection, table: TableFacts) -> int:
     return highest_id + 1
 
 
+def _as_id(value: Any) -> int | None:
+    """Return the id for a value such as 8, 8.0 or '8'. SQLite refuses a row for which there is none."""
+    for kind in (int, float):
+        with contextlib.suppress(ValueError, OverflowError):
+            return int(kind(value))
+    return None
+
+
 class IdSupply:
     """The ids for one table in all runs of one statement."""
 
-    __slots__ = ("granted", "guessed", "lowest", "next_guess", "taken_count")
+    __slots__ = ("given", "granted", "guessed", "lowest", "next_guess", "taken_count")
 
     def __init__(self) -> None:
         self.granted: list[int] = []
         # Those that the latest run has made up, because it needed more. They stay if the coordinator grants the same.
         self.guessed: list[int] = []
+        # Those that the statement itself has given so far in the latest run.
+        self.given: set[int] = set()
         self.taken_count = self.lowest = self.next_guess = 0
 
     def begin_run(self, lowest: int, likely: int) -> None:
         """Hand out the same ids again."""
-        self.guessed, self.taken_count, self.lowest = [], 0, lowest
+        self.guessed, self.given, self.taken_count, self.lowest = [], set(), 0, lowest
         self.next_guess = max(lowest, likely, self.granted[-1] + 1 if self.granted else 0)
 
     def take(self, given: Any) -> Any:
         """Return the id for a row; None leaves it to SQLite."""
         if given is not None:
-            if type(given) is int:
-                self.next_guess = max(self.next_guess, given + 1)
-                self.lowest = self.lowest if self.guessed else max(self.lowest, given + 1)
+            if (number := _as_id(given)) is not None:
+                self.given.add(number)
+                self.next_guess = max(self.next_guess, number + 1)
+                self.lowest = self.lowest if self.guessed else max(self.lowest, number + 1)
             return given
-        self.taken_count += 1
-        if self.taken_count <= len(self.granted):
-            return self.granted[self.taken_count - 1]
+        while self.taken_count < len(self.granted):
+            self.taken_count += 1
+            if (number := self.granted[self.taken_count - 1]) not in self.given:
+                return number
         if self.next_guess > messages.ID_MAX:
             return None
         self.guessed.append(self.next_guess)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
 
-from quorate.client import Transaction
+from quorate.client import Transaction, enclosing_names
 from quorate.kernel.errors import Conflict, Denied, HistoryCollected, Refused, TimedOut
 from quorate.services import run_function
 from quorate.sql.concurrent.commits import ATTEMPT_COUNT_MAX, build, commit_on_node, suits_node
@@ -16,8 +16,22 @@ from quorate.sql.databases.commits import Commit, _has_happened
 from quorate.sql.databases.errors import SerializationFailure
 from quorate.sql.databases.joined import OVER
 from quorate.sql.databases.keys import PASSING
+from quorate.sql.databases.store import Store
+from quorate.sql.databases.turn import turn_name
 
 T = TypeVar("T")
+
+
+def _is_out_of_order(outer: weakref.ref[Transaction], own: Store) -> bool:
+    """Return whether a transaction has a lock, or a later database. Waits in the order of names form no cycle."""
+    if (tx := outer()) is None:
+        return False
+    return bool(enclosing_names() - {tx._handler_lock}) or any(
+        turn_name(store.pages) > turn_name(own.pages)
+        and (not isinstance(one, RowParticipant) or one._tx.has_turn or (one._tx.holder and one._tx.holder.held))
+        for store, one in list(tx.participants.items())
+        if isinstance(store, Store)
+    )
 
 
 class RowParticipant:
@@ -39,6 +53,12 @@ class RowParticipant:
         self._version: Commit | None = None
         self._attempt_count = 0
         weakref.finalize(self, driver.abandon, OVER).atexit = False
+        driver.clock.may_hide_deadlock = partial(_is_out_of_order, self._outer, self._store)
+
+    def has_raised(self, error: BaseException) -> bool:
+        """Return whether an error is a conflict of one of its statements, also inside an error of SQLAlchemy."""
+        cause, holder = getattr(error, "orig", error), self._tx.holder
+        return isinstance(cause, SerializationFailure) and holder is not None and cause._transaction == holder.id
 
     async def prepare(self) -> Transaction:
         """Return the commands that write the pages, and those of the services that have joined the connection."""
@@ -49,7 +69,9 @@ class RowParticipant:
             if self._may_carry():
                 part._carrier = self._carry
             elif tx.space.log or tx.writes_pages or tx.read_tables or has_failed or self.connection.in_transaction:
-                self._make = self._make or await self._in_thread(build)
+                if self._make is None:
+                    make = await self._in_thread(build)
+                    self._make = make
                 self._version = self._make()
                 await self._version.prepare()
                 await pages.keys.add(self._version.write, part)

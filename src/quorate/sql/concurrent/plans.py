@@ -9,7 +9,7 @@ from typing import Any, Final
 import apsw
 
 from quorate.sql.concurrent.locking_clauses import LockingRewrite, Target, has_clause, without_clauses
-from quorate.sql.concurrent.new_ids import end_of_rows, is_blind_target, rewrite_insert
+from quorate.sql.concurrent.new_ids import end_of_rows, is_blind_target, rewrite_insert, triggers_choose_ids
 from quorate.sql.concurrent.row_keys import RowKeys
 from quorate.sqlcore import Schema, TableFacts, Tokens, folded, messages
 
@@ -157,7 +157,8 @@ class Planner:
         end = end_of_rows(tokens, place)
         has_rule = _LENIENT.search(self.schema.entries[folded(name)].sql) is not None
         plan.is_lenient = has_option or has_rule or tokens[verb] == "replace" or tokens[end] == "on"
-        if tokens[verb] != "update" and not table.primary_key and not table.owner:
+        needs_ids = tokens[verb] != "update" and not table.primary_key and not table.owner
+        if needs_ids and not (plan.has_triggers and triggers_choose_ids(engine, table, plan.text)):
             rewrite_insert(tokens, table, place)
             plan.inserted = table
         # The rest stays only if it has parameters, whose number must not change.

@@ -257,7 +257,7 @@ class RowTransaction:
                 locks.ask(messages.LockRequest(keys={messages.DATABASE: messages.WRITE}))
             else:
                 locks.release(0)
-            head = session.runner.run(session._begin(is_alone=True)).view.head
+            head = locks.wait_for_turn()
             if head.sequence != locks.held_at and locks.has_guards:
                 raise not_serializable("another transaction had the whole database first")
             space.finish_queries()

@@ -23,7 +23,7 @@ from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store
-from quorate.sqlcore import Changes, Head, RowChange, RowDiffersError, View, replay
+from quorate.sqlcore import Changes, Head, RowChange, RowDiffersError, Schema, View, replay
 
 LOG_BYTES_MAX: Final = 256 << 20
 """A transaction whose log needs more memory continues as a branch, which needs no log."""
@@ -130,6 +130,8 @@ class Workspace:
         self.pending: weakref.WeakSet[PendingRows] = weakref.WeakSet()
         # Rows that SQLite has counted as changed although the application has not changed them; and those replayed.
         self.uncounted = self.replayed_count = 0
+        # The functions and collations that the connection has defined or replaced.
+        self.own_words: set[str] = set()
         self._planner: tuple[bytes, Planner] | None = None
 
     @property
@@ -260,6 +262,11 @@ class Workspace:
                 engine.pragma("query_only", 1)
             engine.set_last_insert_rowid(last_id)
             self.uncounted += engine.total_changes() - count
+
+    def uses_own_words(self, schema: Schema, changes: list[RowChange]) -> bool:
+        """Return whether another engine could compute other index entries or columns for some changes."""
+        own = self.own_words | {"like"} if "case_sensitive_like" in self.file.pragmas.settings else self.own_words
+        return bool(own) and any(own & schema.words_for(self.engine, name) for name in {one.table for one in changes})
 
     def has_shadow_rows(self) -> bool:
         """Return whether the log has data of a virtual table. Its module caches that, unaware of replays."""

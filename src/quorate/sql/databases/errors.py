@@ -20,6 +20,9 @@ class CommitUnknown(errors.CommitUnknown, sqlite3.OperationalError):
 class SerializationFailure(errors.SerializationFailure, sqlite3.OperationalError):
     """The transaction cannot commit, because of another one. Roll it back and run it again."""
 
+    # The id of that transaction, if it has row locks.
+    _transaction = b""
+
 
 class Deadlock(errors.Deadlock, SerializationFailure):
     """Transactions waited for each other, and this one has given way."""
@@ -42,6 +45,12 @@ def not_serializable(why: str) -> Exception:
 def deadlock(other: str) -> Exception:
     """Return the error for the transaction that would close a cycle of waits."""
     text = f"deadlock detected; roll back, and run the transaction again. It would have waited for {other}"
+    return with_code(Deadlock(text), apsw.SQLITE_BUSY)
+
+
+def possible_deadlock(wait: str) -> Exception:
+    """Return the error for a handler that waits while it has locks elsewhere."""
+    text = f"a deadlock is possible, because this handler also has another database or a lock: {wait}"
     return with_code(Deadlock(text), apsw.SQLITE_BUSY)
 
 

@@ -70,10 +70,15 @@ class _Worker:
         self.cursor = cursor
         with self.connection._lock:
             self.connection.engine.set_progress_handler(self._is_unwanted_query, _CANCEL_CHECK_STEP_COUNT, id=_Worker)
+            if self.connection._driver is not None:
+                self.connection._driver.clock.is_unwanted = self._is_cancelled
+
+    def _is_cancelled(self) -> bool:
+        return self._waiter is not None and self._waiter.cancelled()
 
     def _is_unwanted_query(self) -> bool:
         # An interrupted write would roll back the whole transaction, and its owner would not know.
-        if self._waiter is None or not self._waiter.cancelled() or self.cursor is None:
+        if not self._is_cancelled() or self.cursor is None:
             return False
         return self.cursor._ready is None and hasattr(self.cursor, "_statement") and self.cursor._statement.is_readonly
 
@@ -165,7 +170,7 @@ def _awaited(
 class AsyncConnection:
     """A `Connection` whose methods are awaited. `async with` commits or rolls back, and does not close.
 
-    If a task is cancelled, its query is interrupted. Its write or commit runs to the end.
+    If a task is cancelled, its query or wait for a row is interrupted. Its write or commit runs to the end.
     """
 
     def __init__(self, _beside: AsyncConnection | None = None) -> None:

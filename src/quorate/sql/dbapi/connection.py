@@ -102,6 +102,11 @@ class Connection(sqlite3.Connection):
         """Return the error to raise for one that came out of the engine. A subclass can add what its VFS knows."""
         return translated(error)
 
+    def _on_defined(self, name: str) -> None:
+        """Tell the driver that a function or collation is the connection's own."""
+        if self._driver is not None:
+            self._driver.space.own_words.add(name.lower())
+
     def _may_repeat(self, error: BaseException) -> bool:
         """Return False. A subclass can remove the cause for which a statement has not begun, and return True."""
         return False
@@ -352,6 +357,7 @@ class Connection(sqlite3.Connection):
             if wrapped is not None and not deterministic:
                 wrapped = self._volatile(name, wrapped)
             engine.create_scalar_function(name, wrapped, narg, deterministic=bool(deterministic))
+            self._on_defined(name)
 
     @_setting(2)
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Function | None) -> None:
@@ -374,6 +380,7 @@ class Connection(sqlite3.Connection):
             if compare is not None and not callable(compare):
                 raise TypeError("parameter must be callable")
             engine.create_collation(name, None if compare is None else callbacks.collation(compare))
+            self._on_defined(name)
 
     @_setting(0)
     def set_authorizer(self, authorizer_callback: Function | None) -> None:
@@ -427,6 +434,8 @@ class Connection(sqlite3.Connection):
         """Allow or forbid `load_extension`."""
         with self._using() as engine:
             engine.enable_load_extension(bool(enable))
+            if enable:  # an extension may replace anything, even the collation that every table uses
+                self._on_defined("binary")
 
     @_setting(1)
     def load_extension(self, path: str, /, *, entrypoint: str | None = None) -> None:

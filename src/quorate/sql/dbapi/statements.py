@@ -9,7 +9,8 @@ import apsw
 Columns = tuple[tuple[str, str | None], ...]
 """The name and the declared type of each column of a result."""
 
-_BLANK = r"(?:[ \t\n\r\f]+|--[^\n]*|/\*.*?(?:\*/|\Z))*+"
+# SQLite also skips a byte-order mark before any token.
+_BLANK = r"(?:[ \t\n\r\f][ \t\n\r\f\v]*|\ufeff|--[^\n]*|/\*.*?(?:\*/|\Z))*+"
 _ONLY_BLANK = re.compile(_BLANK, re.DOTALL)
 _WORD = re.compile(_BLANK + r"""(?:([\w$]+|\.)|(["'`])((?:(?!\2).|\2\2)*+)\2|\[([^\]]*)\])""", re.DOTALL)
 _ROW_VERBS = frozenset(["insert", "update", "delete", "replace"])
@@ -54,7 +55,7 @@ class Statement:
         self.text = _only_statement(sql) if ";" in sql else sql
         words = words_of(sql)
         self.verb = next(words, "")
-        self.changes_rows = self.verb in _ROW_VERBS
+        self.changes_rows = self.verb in _ROW_VERBS and not sql.startswith("\ufeff")  # as in sqlite3
         self.is_control = self.verb in _CONTROL_VERBS
         self.pragma = ""
         if self.verb == "pragma":
@@ -102,7 +103,7 @@ def statements_in(script: str) -> Iterator[str]:
     start = 0
     # The body of a trigger contains semicolons, so SQLite decides which one ends the statement.
     for found in _QUOTED_OR_END.finditer(script):
-        if found[0] == ";" and apsw.complete(text := script[start : found.end()]):
+        if found[0] == ";" and apsw.complete((text := script[start : found.end()]).replace("\ufeff", " ")):
             yield text
             start = found.end()
     yield script[start:]
