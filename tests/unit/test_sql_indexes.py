@@ -92,6 +92,12 @@ def read_count(shop, text):
     [
         ("SELECT max(id) FROM t", [(39,)], 3),
         ("SELECT min(id) FROM t", [(0,)], 3),
+        ("SELECT id FROM t WHERE id IN (SELECT 1 WHERE 0)", [], 1),
+        (
+            "SELECT id FROM t WHERE kind IN (SELECT 1 WHERE 0) UNION SELECT id FROM t WHERE id IN (1, 2)",
+            [(1,), (2,)],
+            3,
+        ),
         ("SELECT max(n) FROM t WHERE kind = 0", [(38,)], 5),
         ("SELECT id FROM t WHERE id < 30 ORDER BY id DESC LIMIT 2", [(29,), (28,)], 3),
         ("SELECT id FROM t WHERE kind = 1 ORDER BY n LIMIT 2", [(1,), (3,)], 5),

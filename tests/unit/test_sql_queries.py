@@ -172,6 +172,17 @@ def test_generated_statements_agree_with_sqlite(shop, seed, monkeypatch):
     assert not list(shop.scan())
 
 
+@pytest.mark.parametrize("seed", search(range(100), quick_count=2))
+def test_an_empty_list_changes_no_other_condition_of_its_statement(shop, seed):
+    with contextlib.closing(Pair(shop, seed)) as pair:
+        pair.add_indexes()
+        empty = f"SELECT * FROM u WHERE {pair.keys[1][0]} IN (SELECT 1 WHERE 0)"
+        for _ in range(200):
+            text, values = pair.statement()
+            if " IN " in text or " OR " in text:
+                pair.compare(text.replace(" t WHERE ", f" t WHERE NOT EXISTS ({empty}) AND ", 1), values)
+
+
 @pytest.mark.parametrize("kind", ["TEXT", "", "REAL"])
 def test_conversions_that_generated_statements_rarely_reach(shop, kind):
     rows = [("02134", 1), ("2134", 3), (2134, 2), ("9", 0), ("a", 0), (float("inf"), 0), (2**53 + 1, 0)]
@@ -184,6 +195,10 @@ def test_conversions_that_generated_statements_rarely_reach(shop, kind):
         connection.execute("INSERT INTO u VALUES (2134, 1), ('2024-01', 2)")
     for rest in [
         "WHERE a IN (SELECT a FROM u)",
+        "WHERE a IN (SELECT a FROM u WHERE b = 9)",
+        "WHERE EXISTS (SELECT 1 FROM t AS x WHERE x.a IN (SELECT a FROM u WHERE u.b = t.b))",
+        "WHERE a IN (SELECT 1 WHERE 0) UNION ALL SELECT * FROM t WHERE a IN (SELECT 9007199254740993)",
+        "WHERE (a, b) IN (SELECT 9007199254740993, 0)",
         "WHERE a IN (SELECT 9007199254740993)",
         "WHERE (a, b) IN (SELECT a, b FROM u)",
         "WHERE a IN (SELECT 'A' COLLATE NOCASE)",

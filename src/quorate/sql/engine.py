@@ -16,6 +16,8 @@ from quorate.sql.work import Work
 
 # The cast has numeric affinity, so the comparison converts the text, but only if all of it is a number.
 _TO_NUMBER: Final = "SELECT iif(CAST(?1 AS NUMERIC) = ?1, CAST(?1 AS NUMERIC), ?1)"
+# apsw cannot pass an empty list of IN to a plan. It ends the statement with this in place of a message.
+_EMPTY_LIST: Final = "<NULL>"
 
 
 class Result(NamedTuple):
@@ -31,10 +33,12 @@ class _UnusableCondition(Exception):
 
 
 class _Statement:
-    def __init__(self, work: Work, text: str, scanned: set[str]) -> None:
+    def __init__(self, work: Work, text: str, scanned: set[str], *, splits_lists: bool) -> None:
         self.work, self.text = work, text
         # The tables whose plans use no conditions.
         self.scanned = scanned
+        # Whether plans get the values of IN one by one, as `=`. That takes more requests, but an empty list takes none.
+        self.splits_lists = splits_lists
         # The calls for UPDATE: table, key of the old row, new row, and whether a failed constraint is ignored.
         self.updates: list[tuple[_VirtualTable, bytes, Row, Row, bool]] = []
         self.changed_count = self.cursor_count = 0
@@ -64,16 +68,21 @@ class Engine:
         """Run a statement to its end. After an error, the caller must undo its writes."""
         mark = work.mark()
         scanned: set[str] = set()
+        splits_lists = False
         while True:
             try:
-                return self._attempt(_Statement(work, text, scanned), parameters)
+                return self._attempt(_Statement(work, text, scanned, splits_lists=splits_lists), parameters)
+            except apsw.SQLError as cause:
+                if splits_lists or str(cause) != _EMPTY_LIST:
+                    raise
+                splits_lists = True
             except (_UnusableCondition, UnicodeDecodeError) as cause:
                 # apsw cannot pass a text that is not UTF-8 to a plan, and does not say to which one.
                 more = {table.name for table in self._tables} if isinstance(cause, UnicodeError) else set(cause.args)
                 if more <= scanned:
                     raise
                 scanned |= more
-                work.undo(mark)
+            work.undo(mark)
 
     def to_number(self, text: str) -> Any:
         """Return what a numeric column would store for a text."""
@@ -88,7 +97,8 @@ class Engine:
 
         self.statement, cursor = statement, self.sqlite.cursor()
         cursor.exec_trace = describe
-        rows = tuple(cursor.execute(statement.text, parameters, can_cache=not statement.scanned))
+        can_cache = not (statement.scanned or statement.splits_lists)
+        rows = tuple(cursor.execute(statement.text, parameters, can_cache=can_cache))
         # Whether `SET n = n - 1` violates UNIQUE depends on the order of the rows, so no index may change that order.
         for table, _key, old, new, is_ignoring in sorted(statement.updates, key=lambda update: update[1]):
             table.update(old, new, is_ignoring=is_ignoring)
@@ -120,7 +130,9 @@ class _VirtualTable:
     Connect = Create
 
     def BestIndexObject(self, info: apsw.IndexInfo) -> bool:
-        plan = choose_plan(self._table, info, uses_conditions=self._table.name not in self._engine.statement.scanned)
+        statement = self._engine.statement
+        uses_conditions = self._table.name not in statement.scanned
+        plan = choose_plan(self._table, info, uses_conditions=uses_conditions, splits_lists=statement.splits_lists)
         if plan not in self._plans:
             self._plans.append(plan)
         info.idxNum = self._plans.index(plan)
@@ -184,13 +196,14 @@ class _Cursor:
     def __init__(self, engine: Engine, table: Table, plans: list[Plan]) -> None:
         self._statement, self._table, self._plans = engine.statement, table, plans
         self._to_number = engine.to_number
-        self._has_row_in, self._has_collation = _hidden_in(self._statement.text)
+        has_row_in, self._has_collation = _hidden_in(self._statement.text)
+        self._has_split_in = has_row_in or self._statement.splits_lists
         self._rows: Iterator[Row] = iter(())
         self._row: Row = ()
 
     def Filter(self, number: int, _description: str, values: Row) -> None:
         plan, statement = self._plans[number], self._statement
-        if self._has_row_in or self._has_collation:
+        if self._has_split_in or self._has_collation:
             self._require_usable(plan, values)
         self._rows = read_rows(plan, statement.work, values, self._to_number, is_alone=statement.cursor_count == 1)
         self.Next()
@@ -200,12 +213,12 @@ class _Cursor:
             if operator == "IN":
                 is_unusable = self._has_collation and any(isinstance(one, str) for one in value)
             elif isinstance(value, str):
-                is_unusable = operator == "=" and self._has_row_in and self._has_collation
+                is_unusable = operator == "=" and self._has_split_in and self._has_collation
             else:
                 is_converted = (
                     isinstance(value, int | float) and self._table.affinities[column] not in NUMERIC_AFFINITIES
                 )
-                is_unusable = operator == "=" and self._has_row_in and is_converted
+                is_unusable = operator == "=" and self._has_split_in and is_converted
             if is_unusable:
                 raise _UnusableCondition(self._table.name)
 

@@ -59,13 +59,14 @@ class Plan:
         return f"{self.index.name}:{' '.join(words)}"
 
 
-def choose_plan(table: Table, info: apsw.IndexInfo, *, uses_conditions: bool) -> Plan:
+def choose_plan(table: Table, info: apsw.IndexInfo, *, uses_conditions: bool, splits_lists: bool) -> Plan:
     """Return the cheapest plan, and describe it in `info`."""
     usable: dict[tuple[int, str], int] = {}
     for at in range(info.nConstraint if uses_conditions else 0):
         operator = _OPERATORS.get(info.get_aConstraint_op(at))
         if operator and info.get_aConstraint_usable(at) and info.get_aConstraint_collation(at) == "BINARY":
-            usable[info.get_aConstraint_iColumn(at), "IN" if info.get_aConstraintUsage_in(at) else operator] = at
+            is_list = info.get_aConstraintUsage_in(at) and not splits_lists
+            usable[info.get_aConstraint_iColumn(at), "IN" if is_list else operator] = at
     order = tuple((info.get_aOrderBy_iColumn(at), info.get_aOrderBy_desc(at)) for at in range(info.nOrderBy))
     plans = [_plan_for(table, index, usable, order) for index in table.indexes if index.name not in table.incomplete]
     cost, info.estimatedRows, plan = min(plans, key=lambda one: one[0])
