@@ -90,27 +90,33 @@ def test_the_printed_test_fails_until_the_mistake_is_fixed(request: pytest.Fixtu
         exec(test, {})
 
 
+# Of several schedules that show a mistake, the search reports the first.
 MISTAKES = {
     "resource without token": ("book", OUTSIDE_LOCK, kinds.FENCED, "pause@19#1"),
     "write after the block": ("book", {f"    {PUT}": 'await db.put("last-seat", seat)'}, INVARIANT, ""),
-    "new key in each delivery": ("bill", {'f"bill-{job.id}"': "secrets.token_hex()"}, kinds.NOT_REPEATED, "crash@26#2"),
+    "new key in each delivery": (
+        "bill",
+        {'f"bill-{job.id}"': "secrets.token_hex()"},
+        kinds.NOT_REPEATED,
+        "stop@26#1 or crash@26#2",
+    ),
     "done jobs only in memory": (
         "bill",
         {"import secrets": "seen = set()", COUNT: 'if job.id not in seen: seen.add(job.id); await db.increment("n")'},
         kinds.NOT_REPEATED,
-        "crash@27#2",
+        "stop@27#1 or crash@27#2",
     ),
     "marked as done too early": (
         "bill",
         {CHARGE: f'if await db.execute("SETNX", job.id, 1): {CHARGE}'},
         kinds.NOT_LOST,
-        "crash@26#2",
+        "stop@26#1 or crash@26#2",
     ),
     "second delivery fails": (
         "bill",
         {CHARGE: 'await db.put("bill", 1, if_version=0)', "== 12": "== 0"},
         kinds.FINISHED,
-        "crash@26#2",
+        "stop@26#1 or crash@26#2",
     ),
     "step without undo": ("order", {"(undo=refund)": ""}, kinds.UNDONE, "exhaust@38#1"),
     "undo forgets the key": (
@@ -123,7 +129,7 @@ MISTAKES = {
         "voucher",
         {"db.once_transaction().execute": "await db.execute"},
         kinds.NOT_REPEATED,
-        "crash@59#2",
+        "stop@59#1 or crash@59#2",
     ),
     "no invalidation": ("price", {"await price.invalidate(item)": "pass"}, kinds.FRESH, ""),
     "invalidation first": (
@@ -146,10 +152,11 @@ MISTAKES = {
 def test_a_typical_mistake_is_refuted_with_the_fewest_faults(mistake: str, mode: str) -> None:
     name, changes, claim, faults = MISTAKES[mistake]
     edit(changes | ONE_JOB)
-    schedule = faults.replace("@", "@shop.py:")
-    card = prove(f"shop.py:{name}", schedule=schedule if mode == "replay" else None)
-    assert claim in card.refuted, str(card)
-    assert card.refuted[claim].schedule == schedule, str(card)
+    schedules = faults.replace("@", "@shop.py:").split(" or ")
+    for schedule in schedules if mode == "replay" else schedules[:1]:
+        card = prove(f"shop.py:{name}", schedule=schedule if mode == "replay" else None)
+        assert claim in card.refuted, str(card)
+        assert card.refuted[claim].schedule == schedule, str(card)
 
 
 HIDDEN_MISTAKES = {
