@@ -10,20 +10,8 @@ from types import FunctionType
 
 import atheris
 
-from tests.fuzz.targets import TARGETS, check, stretched
+from tests.fuzz.targets import MODULES, TARGETS, check, stretched
 
-MODULES = {
-    "resp": ("doors.resp.parser", "doors.resp.inline"),
-    "http": ("doors.http.request", "doors.http.framing", "env.trace_context", "h11"),
-    "dns": ("doors.dns", "env.trace_context"),
-    "protobuf": ("doors.etcd.codec",),
-    "http2": ("doors.etcd.grpc", "doors.etcd.call", "doors.etcd.headers"),
-    "json-gateway": ("doors.etcd.gateway", "doors.etcd.codec", "doors.http.framing", "h11"),
-    "edn": ("check.formats",),
-    "histories": ("check.formats", "check.history"),
-    "log": ("storage.blocks", "storage.scan"),
-    "snapshot": ("api.backups.node_files", "storage.chunks", "store.state.checkpoint", "server.leaderless.layout"),
-}
 # Instrumented code is slower.
 SLOWDOWN = 10
 

@@ -449,3 +449,19 @@ TARGETS = {
         [GAP, b"\x91", b"\x92\0", b"\x90", b"\x80", b"\xc0", b"\xa1a", b"\xff", b"\xdd\xff\xff\xff\xff"],
     ),
 }
+# For each target, the prefixes of the modules whose coverage guides the search.
+MODULES = {
+    "resp": ("doors.resp.parser", "doors.resp.inline"),
+    "http": ("doors.http.request", "doors.http.framing", "env.trace_context", "h11"),
+    "dns": ("doors.dns", "env.trace_context"),
+    "protobuf": ("doors.etcd.codec",),
+    "http2": ("doors.etcd.grpc", "doors.etcd.call", "doors.etcd.headers"),
+    "json-gateway": ("doors.etcd.gateway", "doors.etcd.codec", "doors.http.framing", "h11"),
+    "edn": ("check.formats",),
+    "histories": ("check.formats", "check.history"),
+    "rdb": ("store.rdb", "api.transfer.rdb_files", "api.transfer.pieces"),
+    "restore": ("store.rdb", "store.commands.dumps"),
+    "json-lines": ("api.transfer.json_lines", "api.transfer.pieces", "store.rdb.elements"),
+    "log": ("storage.blocks", "storage.scan"),
+    "snapshot": ("api.backups.node_files", "storage.chunks", "store.state.checkpoint", "server.leaderless.layout"),
+}

@@ -10,11 +10,18 @@ import apsw
 import pytest
 
 from quorate.sql.text import split_statements
-from tests.fuzz.targets import EDN, SNAPSHOT, TARGETS, Target, check, stretched
+from tests.fuzz.targets import EDN, MODULES, SNAPSHOT, TARGETS, Target, check, stretched
 
 BLANKS = b" \t" * 3_500
 POST = b"POST /v3/kv/put HTTP/1.1\r\nHost: a\r\n"
 CHUNKED = POST + b"Transfer-Encoding: chunked\r\n\r\n"
+NESTED = b"\x91" * 30_000 + b"\0"
+
+
+def with_mark(mark):
+    return SNAPSHOT.replace(b"\xc4\0", b"\xc5" + len(mark).to_bytes(2) + mark)
+
+
 # Each of these once raised an exception or took too long.
 FOUND = {
     "spaces in a header": ("http", b"GET / HTTP/1.0\r\nA: " + BLANKS + b"\1\r\n\r\n"),
@@ -34,6 +41,9 @@ FOUND = {
     "a long process": ("histories", b"jepsen.util - " + b"9" * 5_000 + b" :invoke :read nil"),
     "ordinals without frames": ("log", b"\1" + bytes(7) + b"\x7f" * 8),
     "a reply without a tag": ("snapshot", SNAPSHOT.replace(b"\x92\x04\xa2OK", b"\x90")),
+    "nested lists in a checkpoint": ("snapshot", SNAPSHOT.replace(b"\x92\x04\xa2OK", NESTED)),
+    "nested lists in a mark": ("snapshot", with_mark(b"\x94\1\x91\x91\1\xc2" + NESTED)),
+    "a mark with a text that is not UTF-8": ("snapshot", with_mark(b"\x94\1\x91\x91\1\xc2\xa1\xff")),
     "spaces in a log line": ("histories", b"jepsen.util - 1 :" + 4 * BLANKS + b"x"),
 }
 
@@ -79,6 +89,11 @@ def test_sql_is_split_where_sqlite_ends_a_statement_and_in_linear_time():
 def test_the_bound_finds_a_quadratic_parser():
     with pytest.raises(AssertionError, match="for 2000 bytes"):
         check(Target(lambda data: [sum(data[start:]) for start in range(len(data))], [], []), bytes(2_000), 0.02)
+
+
+@pytest.mark.parametrize("name", TARGETS)
+def test_each_target_names_loaded_modules_for_the_guided_search(name):
+    assert set(MODULES[name]) <= {module.removeprefix("quorate.") for module in sys.modules}
 
 
 @pytest.mark.soak

@@ -322,12 +322,12 @@ def _group_in(name: str, section: Section) -> SavedGroup:
     state = open_state(MemoryBase(section.meta))
     try:
         mark = mark_of(state)
-    except msgspec.DecodeError as cause:
+        # Later versions have added a field to the `Mark`.
+        is_old = state.format == FirstRelease.FORMAT or (
+            mark is not None and len(msgspec.msgpack.decode(state.host_bytes)) == 2
+        )
+    except (msgspec.DecodeError, TypeError, ValueError, RecursionError) as cause:
         raise Corrupt(f"{name}: is not a valid snapshot: {cause}") from cause
-    # Later versions have added a field to the `Mark`.
-    is_old = state.format == FirstRelease.FORMAT or (
-        mark is not None and len(msgspec.msgpack.decode(state.host_bytes)) == 2
-    )
     return SavedGroup(
         section, (state.applied_term, state.applied_index), mark.configuration.voters if mark else (), is_old
     )

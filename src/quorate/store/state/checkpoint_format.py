@@ -75,7 +75,7 @@ def decode_meta(data: bytes) -> Meta:
         if isinstance(found, int) and found > FORMAT:
             raise errors.ForeignData(f"the checkpoint has format {found}; this version reads up to {FORMAT}")
         return _METAS.decode(data)
-    except (Malformed, msgspec.DecodeError, TypeError, ValueError) as cause:
+    except (Malformed, msgspec.DecodeError, TypeError, ValueError, RecursionError) as cause:
         raise errors.Corrupt(f"cannot decode the checkpoint metadata: {cause}") from cause
 
 
