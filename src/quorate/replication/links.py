@@ -303,6 +303,7 @@ class Links:
                 connection.connection_lost(None)
             except asyncio.CancelledError:
                 connection.close()
+                connection.connection_lost(None)
                 raise
             if connection.is_greeted:
                 begin = self.env.clock.now()

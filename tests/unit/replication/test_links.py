@@ -259,3 +259,21 @@ def test_a_dial_that_times_out_after_its_greeting_is_repeated(monkeypatch: pytes
         net.on(1, net.parties[1].links.close_older_than, 99)
         net.run(20)
         assert (net.up(1), net.up(2)) == ([2], [1])
+
+
+def test_a_dial_that_is_cancelled_after_its_greeting_leaves_no_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With uvloop, a write to such a link raises an error, which would skip the rest of the turn."""
+    with World(1) as world:
+        net = Net(world, 2)
+        net.run()
+        links = net.parties[1].links
+
+        async def connect(streams: Any, address: Address, factory: Any, **_options: Any) -> None:
+            factory().data_received(net.parties[2].links.hello())
+            links._forget(NodeId(2))
+            await asyncio.Event().wait()
+
+        monkeypatch.setattr(type(links.env.streams), "connect", connect)
+        net.on(1, links.close_older_than, 99)
+        net.run(2)
+        assert not links.is_up(NodeId(2))
