@@ -251,7 +251,7 @@ class RowCampaign(RowBed):
             self.think()
 
     def update_all(self, sql, number):
-        """Change so many rows that they commit as a branch."""
+        """Change enough rows for a commit as a branch."""
         self.with_bulk.add(number)
         sql.execute("UPDATE bulk SET total = total + ?", [number])
         self.think()

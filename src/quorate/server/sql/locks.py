@@ -128,7 +128,7 @@ class LockTable(Generic[L]):
             locker.is_admitted = False
 
     def end_reclaims(self) -> None:
-        """Let the requests for further locks continue."""
+        """Continue the requests for further locks."""
         self.awaits_reclaims = False
         self._wake(RECLAIMS)
 
