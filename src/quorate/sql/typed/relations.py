@@ -1,0 +1,61 @@
+"""What the compiler of statements knows about tables and views."""
+
+from collections.abc import Mapping
+from typing import NamedTuple, Protocol
+
+from quorate.sqlcore.values.types import SqlType
+
+
+class StoredForm(NamedTuple):
+    """How a column stores values in another form than expressions have them. Each text has `{0}` for one operand."""
+
+    read: str
+    write: str
+    # Turns any value into one that compares with the stored ones as the values do. Empty if those have another order.
+    probe: str = ""
+
+
+class TypedColumn(NamedTuple):
+    """A column of a table or view."""
+
+    name: str
+    type: SqlType
+    form: StoredForm | None = None
+    # The collation of its values, if that is not the one of its type; "binary" for "C".
+    collation: str = ""
+    # The collation that SQLite has for it, and uses in its indexes.
+    stored_collation: str = "binary"
+    is_nullable: bool = True
+    # What SQLite stores if a statement says DEFAULT.
+    default: str = "NULL"
+    is_generated: bool = False
+
+
+class TermIndex(NamedTuple):
+    """A table with the columns `term` and `row`, which triggers keep current. It stands for a GIN or GiST index."""
+
+    table: str
+    # As `compile_expression` returns it.
+    expression: str
+    # One of "tsvector", "trigram", "array" and "jsonb".
+    kind: str
+
+
+class Relation(NamedTuple):
+    """A table or view."""
+
+    name: str
+    # By their folded names, in their order. Empty if only SQLite knows them, as for a virtual table.
+    columns: Mapping[str, TypedColumn]
+    term_indexes: tuple[TermIndex, ...] = ()
+    has_expression_index: bool = False
+    # The name of each unique constraint → what ON CONFLICT takes for it, with the parentheses.
+    conflict_targets: Mapping[str, str] = {}
+
+
+class Relations(Protocol):
+    """One version of a schema."""
+
+    def relation(self, name: str) -> Relation | None:
+        """Return what has a folded name."""
+        ...

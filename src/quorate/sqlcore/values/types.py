@@ -1,0 +1,60 @@
+"""The types of values, by the short names that PostgreSQL has for them, and the errors about them."""
+
+import sqlite3
+from typing import Final, NamedTuple
+
+
+class SqlType(NamedTuple):
+    """A type. The name of an array ends in `[]`, and its modifiers are those of its elements."""
+
+    name: str
+    # The length of text, the precision and scale of a decimal, or the digits of a second.
+    modifiers: tuple[int, ...] = ()
+
+    @property
+    def is_array(self) -> bool:
+        """Whether it has an `element`."""
+        return self.name.endswith("[]")
+
+    @property
+    def element(self) -> "SqlType":
+        """The type of the elements, or else the type itself."""
+        return SqlType(self.name.removesuffix("[]"), self.modifiers)
+
+    @property
+    def array(self) -> "SqlType":
+        """The type of an array of such values. The number of dimensions is not a part of a type."""
+        return SqlType(self.element.name + "[]", self.modifiers)
+
+    def __str__(self) -> str:
+        name = self.element.name
+        modifiers = f"({','.join(map(str, self.modifiers))})" if self.modifiers else ""
+        return ("varchar" if name == "text" and modifiers else name) + modifiers + "[]" * self.is_array
+
+
+UNKNOWN: Final = SqlType("unknown")
+"""NULL, a literal in quotes, or a parameter that is a `str`. Its use decides its type."""
+DYNAMIC: Final = SqlType("dynamic")
+"""A value of a virtual table, or of a function of SQLite or the application. Each row may have another type."""
+BOOL: Final = SqlType("bool")
+INT4: Final = SqlType("int4")
+INT8: Final = SqlType("int8")
+NUMERIC: Final = SqlType("numeric")
+FLOAT8: Final = SqlType("float8")
+TEXT: Final = SqlType("text")
+
+_ERRORS: Final = {
+    "0A": sqlite3.NotSupportedError,
+    "21": sqlite3.ProgrammingError,
+    "22": sqlite3.DataError,
+    "23": sqlite3.IntegrityError,
+    "2B": sqlite3.InternalError,
+    "42": sqlite3.ProgrammingError,
+}
+
+
+def sql_error(sqlstate: str, text: str) -> sqlite3.Error:
+    """Return an error with a code of PostgreSQL, of the class that psycopg has for that code."""
+    error = _ERRORS.get(sqlstate[:2], sqlite3.OperationalError)(text)
+    vars(error).update(sqlstate=sqlstate, pgcode=sqlstate)
+    return error
