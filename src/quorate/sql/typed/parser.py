@@ -1,0 +1,218 @@
+"""Parses queries, and statements that change rows."""
+
+from typing import Final
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.nodes import FromItem, Join, Query, Term
+from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.term_parser import QUERY_STARTS, RESERVED, TermParser
+
+_CHANGES: Final = ("insert", "replace", "update", "delete")
+_JOINS: Final = ("join", "inner", "cross", "left", "right", "full", "natural")
+_NOT_ALIASES: Final = RESERVED | {*_JOINS, "set", "indexed", "not", "with", "tablesample"}
+_LOCKS: Final = ("for update", "for no key update", "for share", "for key share")
+
+
+def _selected_from(query: Query) -> Query:
+    return Query(nodes.Select([(nodes.Star(), "")], FromItem(query)))
+
+
+class Parser(TermParser):
+    """The parser of one statement."""
+
+    def statement(self) -> Query | nodes.Change:
+        """Read the rest of the text."""
+        common = self._common_tables()
+        tree = self._change(common) if self.word in _CHANGES else self._query_with(common)
+        self.expect_end()
+        return tree
+
+    # -- queries --------
+
+    def query(self) -> Query:
+        """Read a query."""
+        return self._query_with(self._common_tables())
+
+    def _query_with(self, common: list[nodes.CommonTable]) -> Query:
+        query = self._query_after(self._simple_query())
+        query.common[:0] = common
+        return query
+
+    def _common_tables(self) -> list[nodes.CommonTable]:
+        def read() -> nodes.CommonTable:
+            name, columns, _ = self.name(), self._names(), self.expect("as")
+            how, _ = self.take("materialized", "not materialized"), self.expect("(")
+            if self.word in _CHANGES:
+                raise unsupported(f"{self.word.upper()} inside WITH", "run it as a statement of its own")
+            query, _ = self.query(), self.expect(")")
+            return nodes.CommonTable(name, columns, how, query, word != "with")
+
+        word = self.take("with recursive", "with")
+        return self.listed(read) if word else []
+
+    def _names(self) -> list[str]:
+        return self.enclosed(self.name) if self.word == "(" and self.peek() not in (*QUERY_STARTS, "(") else []
+
+    def _compound(self, left: Query, *operators: str) -> Query:
+        while operator := self.take(*operators):
+            operator += " all" * (self.take("all", "distinct") == "all")
+            right = self._simple_query()
+            right = self._compound(right, "intersect") if "union" in operators else right
+            if left.is_bare and isinstance(left.body, nodes.Compound) and left.body.operator == operator:
+                left.body.parts.append(right)
+            else:
+                left = Query(nodes.Compound(operator, [left, right]))
+        return left
+
+    def _query_after(self, first: Query) -> Query:
+        query = self._compound(self._compound(first, "intersect"), "union", "except")
+        if self.word in ("order", "limit", "offset", "fetch") and (query.limit or query.offset):
+            query = _selected_from(query)
+        query.order = self._order() or query.order
+        while word := self.take("limit", "offset", "fetch first", "fetch next", *_LOCKS):
+            if word == "limit":
+                query.limit = None if self.take("all") else self.expression()
+            elif word == "offset":
+                query.offset, _ = self.expression(), self.take("rows", "row")
+            elif word in _LOCKS:
+                start = self.place
+                if self.take("of"):
+                    self.listed(self.name)
+                self.take("nowait", "skip locked")
+                query.locking += f" {word.upper()} {self.source(start)}"
+            else:
+                query.limit = nodes.Constant(1) if self.word in ("row", "rows") else self.expression()
+                self.expect("row", "rows")
+                if self.expect("only", "with ties") != "only":
+                    raise unsupported("WITH TIES", "filter by rank() in a subquery")
+        return query
+
+    def _simple_query(self) -> Query:
+        word = self.expect("select", "values", "(")
+        if word == "(":
+            query, _ = self.query(), self.expect(")")
+            return query
+        if word == "values":
+            return Query(nodes.ValueRows(self.listed(lambda: self.enclosed(self.expression))))
+        select = nodes.Select([])
+        if self.take("distinct on"):
+            form = "row_number() OVER (PARTITION BY ... ORDER BY ...) in a subquery, and keep the rows where it is 1"
+            self._only_generated("DISTINCT ON", form)
+            select.distinct_on = self.enclosed(self.expression)
+        select.is_distinct = self.take("distinct", "all") == "distinct"
+        select.items = self.listed(self._item)
+        select.origin, select.where = self._origin("from"), self._condition("where")
+        if self.take("group by"):
+            if word := self.take("rollup (", "cube (", "grouping sets ("):
+                raise unsupported(word[:-2].upper(), "combine one query for each grouping with UNION ALL")
+            select.group = self.listed(self.expression)
+        select.having = self._condition("having")
+        select.windows = dict(self.listed(self._named_window) if self.take("window") else ())
+        return Query(select)
+
+    def _named_window(self) -> tuple[str, nodes.Window]:
+        name, _ = self.name(), self.expect("as")
+        return name, self._window()
+
+    def _condition(self, word: str) -> Term | None:
+        return self.expression() if self.take(word) else None
+
+    def _item(self) -> tuple[Term, str]:
+        return self.expression(), self._alias()
+
+    def _alias(self) -> str:
+        return self.name() if self.take("as") or (self.is_name and self.word not in _NOT_ALIASES) else ""
+
+    # -- FROM --------
+
+    def _origin(self, word: str) -> FromItem | Join | None:
+        if not self.take(word):
+            return None
+        origin = self._joins(self._from_item())
+        while self.take(","):
+            origin = Join(origin, self._joins(self._from_item()))
+        return origin
+
+    def _joins(self, left: FromItem | Join) -> FromItem | Join:
+        while self.word in _JOINS:
+            is_natural, kind = bool(self.take("natural")), self.take("left", "right", "full") or "inner"
+            self.take("outer", "inner", "cross")
+            self.expect("join")
+            left = Join(left, self._from_item(), kind, self._condition("on"), is_natural=is_natural)
+            left.using = self.enclosed(self.name) if self.take("using") else []
+        return left
+
+    def _from_item(self) -> FromItem | Join:
+        if self.take("lateral") and self.word == "(":
+            raise unsupported("a LATERAL subquery", "use a correlated subquery, or row_number()")
+        if not self.take("("):
+            item = self._table()
+            if self.word == "(":
+                item.origin = self._call(str(item.origin))
+                item.has_ordinality = bool(self.take("with ordinality"))
+        else:
+            inner = FromItem(self.query()) if self.word in QUERY_STARTS else self._joins(self._from_item())
+            if isinstance(inner, FromItem) and isinstance(inner.origin, Query):
+                inner.origin = self._query_after(inner.origin)
+            self.expect(")")
+            if isinstance(inner, Join):
+                return inner
+            item = inner
+        if alias := self._alias():
+            item.alias, item.column_names = alias, self._names()
+        start = self.place
+        if self.take("not indexed", "indexed by") == "indexed by":
+            self.name()
+        item.hint = self.source(start)
+        return item
+
+    def _table(self) -> FromItem:
+        self.take("only")
+        name = self.name()
+        return FromItem(self.name(), "main" if name == "public" else name) if self.take(".") else FromItem(name)
+
+    # -- changes --------
+
+    def _change(self, common: list[nodes.CommonTable]) -> nodes.Change:
+        verb = self.expect("insert", "replace", "update", "delete from").split()[0]
+        resolution = self.take("or rollback", "or abort", "or replace", "or fail", "or ignore")
+        if verb == "replace":
+            verb, resolution = "insert", "or replace"
+        if verb == "insert":
+            self.expect("into")
+        change = nodes.Change(verb, resolution, self._table(), common)
+        if verb == "insert":
+            change.target.alias = self.name() if self.take("as") else ""
+            change.target.column_names = self._names()
+            self.take("overriding system value")
+            change.rows = None if self.take("default values") else self.query()
+            while self.take("on conflict"):
+                change.conflicts.append(self._conflict())
+        else:
+            change.target.alias = self._alias()
+            change.assignments = self._assignments() if verb == "update" else []
+            change.origin = self._origin("from" if verb == "update" else "using")
+            change.where = self._condition("where")
+        change.returning = self.listed(self._item) if self.take("returning") else []
+        return change
+
+    def _conflict(self) -> nodes.OnConflict:
+        conflict = nodes.OnConflict()
+        if self.take("on constraint"):
+            conflict.constraint = self.name()
+        elif self.word == "(":
+            conflict.keys, conflict.key_condition = self.enclosed(self.expression), self._condition("where")
+        if self.expect("do nothing", "do update") == "do update":
+            conflict.assignments, conflict.where = self._assignments(), self._condition("where")
+        return conflict
+
+    def _assignments(self) -> nodes.Assignments:
+        def read() -> tuple[list[str], Term]:
+            names = self._names() or [self.name()]
+            if self.word == "[":
+                raise unsupported("an assignment to a part of a column", "assign the whole value, or use jsonb_set()")
+            self.expect("=")
+            return names, self.expression()
+
+        self.expect("set")
+        return self.listed(read)

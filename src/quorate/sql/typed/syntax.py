@@ -1,0 +1,219 @@
+"""Reads the tokens, names and types of a statement."""
+
+import re
+import sqlite3
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from quorate.sqlcore import folded
+from quorate.sqlcore.values.types import DYNAMIC, SqlType, sql_error
+
+T = TypeVar("T")
+
+_TOKEN: Final = re.compile(
+    r"""(?:[\s\ufeff]++|--[^\n]*+|/\*.*?(?:\*/|\Z))*+
+    ("(?:[^"]++|"")*+"|[(),]|[eE]'(?:[^'\\]++|''|\\.)*+'|[xX]?'(?:[^']++|'')*+'|`(?:[^`]++|``)*+`
+    |(?:\d++\.?\d*+|\.\d++)(?:[eE][+-]?\d++)?\w*+|(\$(?:[A-Za-z_]\w*+)?\$).*?\2|[\w$\x80-\U0010ffff]++
+    |::|(?<![\w")?]):[A-Za-z_]\w*+|@?\?\?[|&]?|\?\d*+|<{1,3}->{1,3}|[-\#%]>>?|<<?%|<<=?|>>=?|[<>!=]=|!?~~?\*?
+    |<[>@]|@[>@]|\#-|&&|\|\||!!|=>|\^@|.|\Z)""",
+    re.DOTALL | re.VERBOSE | re.ASCII,
+)
+_IS_NAME: Final = re.compile(r"[\"`].+|[a-z_\x80-\U0010ffff][^']*", re.DOTALL).fullmatch
+_IS_STRING: Final = re.compile(r"e?'.|\$\w*\$", re.DOTALL).match
+_ESCAPE: Final = re.compile(rb"''|\\(?:([0-7]{1,3})|x([0-9a-fA-F]{1,2})|(u\w{4}|U\w{8})|(.))", re.DOTALL)
+_CONTROLS: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t"}
+_SPELLINGS: Final = {
+    "bool": "boolean",
+    "int2": "smallint smallserial serial2",
+    "int4": "int integer serial serial4",
+    "int8": "bigint bigserial serial8",
+    "numeric": "decimal dec",
+    "float4": "real",
+    "float8": "float double",
+    "text": "varchar nvarchar name regconfig regclass clob",
+    "bpchar": "char character nchar",
+    "bytea": "blob",
+    "timestamp": "datetime",
+    **dict.fromkeys(("date", "time", "timestamptz", "interval", "uuid", "inet"), ""),
+    **dict.fromkeys(("json", "jsonb", "tsvector", "tsquery"), ""),
+}
+_TYPES: Final = {one: name for name, others in _SPELLINGS.items() for one in (name, *others.split())}
+REFUSED_TYPES: Final = re.compile(
+    r"(?:int[48]|num|ts|tstz|date)(?:multi)?range|hstore|geometry|geography|raster|point|line|lseg|box|path|polygon"
+    r"|circle|money|xml|bit|varbit|timetz|cidr|macaddr8?|citext|ltree|vector|jsonpath"
+)
+
+
+class Generated(str):
+    """A statement that an ORM has written. Only such a one may have the query syntax that PostgreSQL alone has."""
+
+    __slots__ = ()
+
+
+def literal(text: str) -> str:
+    """Return a text as SQL."""
+    return "'" + text.replace("'", "''") + "'"
+
+
+def unsupported(what: str, advice: str = "") -> sqlite3.Error:
+    """Return the error for something that PostgreSQL has and Quorate lacks."""
+    return sql_error("0A000", f"{what} is not supported{'; ' * bool(advice)}{advice}")
+
+
+def _unescaped(found: re.Match[bytes]) -> bytes:
+    octal, hexadecimal, code, other = found.groups()
+    if octal or hexadecimal:
+        return bytes([int(octal, 8) if octal else int(hexadecimal, 16)])
+    return chr(int(code[1:], 16)).encode() if code else _CONTROLS.get(other, other or b"'")
+
+
+class Reader:
+    """A cursor over the tokens of one statement. After the last one it shows the empty word."""
+
+    def __init__(self, text: str) -> None:
+        self.text, self.place = text, 0
+        self._found = [one for one in _TOKEN.finditer(text) if one[1]]
+        while self._found and self._found[-1][1] == ";":
+            self._found.pop()
+        # In lower case, and still with their quotes, so that a name never looks like a keyword.
+        self.words = [folded(one[1]) for one in self._found] + [""] * 4
+
+    @property
+    def word(self) -> str:
+        """The next token."""
+        return self.words[self.place]
+
+    def peek(self, ahead: int = 1) -> str:
+        """Return one of the three tokens after the next one."""
+        return self.words[self.place + ahead]
+
+    def next(self) -> str:
+        """Pass a token, and return it as it was written."""
+        if not self.word:
+            raise self.error()
+        self.place += 1
+        return self._found[self.place - 1][1]
+
+    def has(self, phrase: str) -> bool:
+        """Return whether some words follow."""
+        words = phrase.split()
+        return self.words[self.place : self.place + len(words)] == words
+
+    def take(self, *phrases: str) -> str:
+        """Pass the first of some phrases that follows, and return it. Return the empty text if none does."""
+        word = self.words[self.place]
+        for phrase in phrases:
+            if phrase == word or (phrase.startswith(word) and self.has(phrase)):
+                self.place += phrase.count(" ") + 1
+                return phrase
+        return ""
+
+    def expect(self, *phrases: str) -> str:
+        """Like `take`, but raise a syntax error."""
+        if not (phrase := self.take(*phrases)):
+            raise self.error(" or ".join(phrases).upper())
+        return phrase
+
+    def expect_end(self) -> None:
+        """Raise a syntax error if a token follows."""
+        if self.word:
+            raise self.error()
+
+    def error(self, expected: str = "") -> sqlite3.Error:
+        """Return a syntax error for the next token."""
+        where = f"or near {self.source(self.place, self.place + 4)[:80]!r}" if self.word else "the end of the statement"
+        return sql_error("42601", f"syntax error at {where}{'; expected ' * bool(expected)}{expected}")
+
+    def source(self, start: int, end: int | None = None) -> str:
+        """Return the text between two places; by default up to the current one."""
+        end = min(self.place if end is None else end, len(self._found))
+        return self.text[self._found[start].start(1) : self._found[end - 1].end()] if start < end else ""
+
+    def listed(self, read: Callable[[], T]) -> list[T]:
+        """Read items between commas."""
+        items = [read()]
+        while self.words[self.place] == ",":
+            self.place += 1
+            items.append(read())
+        return items
+
+    def enclosed(self, read: Callable[[], T]) -> list[T]:
+        """Read items between commas, in parentheses."""
+        self.expect("(")
+        items = self.listed(read)
+        self.expect(")")
+        return items
+
+    @property
+    def is_name(self) -> bool:
+        """Whether a name or a keyword follows."""
+        return _IS_NAME(self.words[self.place]) is not None
+
+    @property
+    def is_string(self) -> bool:
+        """Whether a literal in quotes follows."""
+        return _IS_STRING(self.words[self.place]) is not None
+
+    def name(self) -> str:
+        """Read a name. It keeps its case only in quotes."""
+        if not self.is_name:
+            raise self.error("a name")
+        word, text = self.word, self.next()
+        return text[1:-1].replace(text[0] * 2, text[0]) if text[0] in '"`' else word
+
+    def table_name(self) -> str:
+        """Read a name that may follow that of the only schema."""
+        name = self.name()
+        if not self.take("."):
+            return name
+        if name not in ("public", "main"):
+            raise unsupported(f'the schema "{name}"', "a database has only the schema public")
+        return self.name()
+
+    def string(self) -> str:
+        """Read a literal in quotes."""
+        if not self.is_string:
+            raise self.error("a text in quotes")
+        text = self.next()
+        if text[0] == "'":
+            return text[1:-1].replace("''", "'")
+        if text[0] == "$":
+            width = text.index("$", 1) + 1
+            return text[width:-width]
+        try:
+            return _ESCAPE.sub(_unescaped, text[2:-1].encode()).replace(b"\0", b"\xff").decode()
+        except ValueError:
+            raise sql_error("22021", f"invalid escape in {text[:80]}") from None
+
+    def integer(self) -> int:
+        """Read a whole number."""
+        sign = -1 if self.take("-", "+") == "-" else 1
+        if not (self.word.isascii() and self.word.isdigit()):
+            raise self.error("a whole number")
+        return sign * int(self.next())
+
+    def type(self) -> SqlType:
+        """Read a type. A name that is not built in gives DYNAMIC, or an array of it."""
+        self.take("pg_catalog .")
+        spelled = self.table_name()
+        if REFUSED_TYPES.fullmatch(spelled):
+            raise unsupported(f"the type {spelled}")
+        name = "text" if self.take("precision", "varying") == "varying" else _TYPES.get(spelled, DYNAMIC.name)
+        modifiers = tuple(self.enclosed(self.integer)) if self.word == "(" else ()
+        if self.take("with time zone", "without time zone") == "with time zone":
+            if name != "timestamp":
+                raise unsupported(f"the type {spelled} with time zone")
+            name = "timestamptz"
+        if name == "float8" and modifiers and modifiers[0] <= 24:
+            name = "float4"
+        if name == "numeric" and len(modifiers) == 1:
+            modifiers += (0,)
+        elif name == "bpchar" != spelled:
+            modifiers = modifiers or (1,)
+        elif name.startswith(("float", "int2", "int4", "int8", DYNAMIC.name)):
+            modifiers = ()
+        is_array = bool(self.take("array"))
+        while self.take("["):
+            self.place += self.word.isdigit()
+            is_array = bool(self.expect("]"))
+        return SqlType(name + "[]" * is_array, modifiers)

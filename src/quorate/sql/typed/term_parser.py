@@ -1,0 +1,362 @@
+"""Parses expressions, with the precedence that operators have in PostgreSQL."""
+
+from abc import ABC, abstractmethod
+from decimal import Decimal, InvalidOperation
+from typing import Final
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.nodes import Constant, FunctionCall, Operation, Term
+from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlcore.values.signatures import SIGNATURES
+from quorate.sqlcore.values.types import DYNAMIC, SqlType, sql_error
+
+_OR, _AND, _NOT, _IS, _COMPARISON, _PREDICATE, _OTHER, _SUM, _PRODUCT, _POWER, _AT, _COLLATE, _SIGN, _SUFFIX = range(14)
+_PREDICATES: Final = ("between", "in", "like", "ilike", "similar", "glob", "regexp", "match")
+_OF_POSTGRESQL: Final = "#> #>> #- # @> <@ @@ @?? && ?? ??| ??& ~ ~* !~ !~* ~~ ~~* !~~ !~~* <-> <<-> <<<-> <->> <->>> %> %>> <% <<% <<= >>= ^@"
+_RANKS: Final = {
+    word: rank
+    for rank, words in {
+        _OR: "or",
+        _AND: "and",
+        _IS: "is isnull notnull",
+        _COMPARISON: "= == <> != < <= > >=",
+        _PREDICATE: " ".join(("not", *_PREDICATES)),
+        _OTHER: "|| -> ->> & | << >> " + _OF_POSTGRESQL,
+        _SUM: "+ -",
+        _PRODUCT: "* / %",
+        _POWER: "^",
+        _AT: "at",
+        _COLLATE: "collate",
+        _SUFFIX: ":: [",
+    }.items()
+    for word in words.split()
+}
+_FOREIGN_OPERATORS: Final = frozenset([*_OF_POSTGRESQL.split(), "^"])
+_SYNONYMS: Final = {"==": "=", "!=": "<>", "like": "~~", "ilike": "~~*"}
+_CONSTANTS: Final = {"null": None, "true": True, "false": False}
+_CLOCKS: Final = {
+    "current_timestamp": "timestamptz",
+    "localtimestamp": "timestamp",
+    "current_date": "date",
+    "current_time": "time",
+    "localtime": "time",
+}
+_FRAME_WORDS: Final = (
+    *("rows", "range", "groups", "between", "and", "unbounded", "preceding", "following", "current row"),
+    *("exclude", "group", "ties", "no others"),
+)
+_INTERVAL_PARTS: Final = ("years", "months", "weeks", "days", "hours", "mins", "secs")
+QUERY_STARTS: Final = ("select", "with", "values")
+_RESERVED_WORDS: Final = (
+    "select from where group having window order limit offset fetch for union intersect except on using returning as"
+    " when then else end and or into do"
+)
+RESERVED: Final = frozenset(_RESERVED_WORDS.split())
+
+
+def _negated(term: Term, is_negated: object) -> Term:
+    return Operation("not", [term]) if is_negated else term
+
+
+def _call_for(operator: str) -> str:
+    """Return the calls that mean the same as an operator."""
+    forms = SIGNATURES.get(operator.removeprefix("!"), [])
+    names = [name for name, others in SIGNATURES.items() if name[0].isalpha() and any(one in forms for one in others)]
+    return " or ".join(f"{'NOT ' * operator.startswith('!')}{name}(a, b)" for name in names) or "a function"
+
+
+class TermParser(Reader, ABC):
+    """The half of `Parser` that knows no clauses."""
+
+    def __init__(self, text: str, *, is_handwritten: bool = False) -> None:
+        super().__init__(text)
+        # The position or name of each value that the caller gives → the number of its `Parameter`.
+        self.parameters: dict[int | str, int] = {}
+        self.position_count = 0
+        self._is_handwritten = is_handwritten
+
+    @abstractmethod
+    def query(self) -> nodes.Query:
+        """Read a query."""
+
+    @abstractmethod
+    def _query_after(self, first: nodes.Query) -> nodes.Query: ...
+
+    def _only_generated(self, what: str, form: str) -> None:
+        if self._is_handwritten:
+            raise sql_error("42601", f"{what} is syntax of PostgreSQL that raw SQL cannot use here; write {form}")
+
+    def expression(self, rank_min: int = _OR) -> Term:
+        """Read an expression, up to an operator of a lower rank."""
+        term = self._operand()
+        while (rank := _RANKS.get(word := self.words[self.place], -1)) >= rank_min:
+            if (word == "not" and self.peek() not in _PREDICATES) or (word == "at" and self.peek() != "time"):
+                break
+            term = self._continued(term, word, rank)
+        if word == "?":
+            self._only_generated(
+                "the operator ?", "jsonb_exists(a, b), jsonb_exists_any(a, b) or jsonb_exists_all(a, b)"
+            )
+        return term
+
+    def _continued(self, left: Term, word: str, rank: int) -> Term:
+        if rank <= _AND:
+            term = left if isinstance(left, Operation) and left.name == word else Operation(word, [left])
+            while self.take(word):
+                term.operands.append(self.expression(rank + 1))
+            return term
+        if rank == _IS:
+            return self._test(left)
+        if rank == _PREDICATE:
+            return self._predicate(left)
+        if rank in (_AT, _COLLATE, _SUFFIX):
+            return self._suffix(left)
+        self.place += 1
+        name = _SYNONYMS.get(word, word).replace("??", "?")
+        if self._is_handwritten and word in _FOREIGN_OPERATORS:
+            self._only_generated(f"the operator {name}", _call_for(name))
+        return self._binary(name, left, rank)
+
+    def _binary(self, name: str, left: Term, rank: int) -> Term:
+        if not (quantifier := self.take("any (", "some (", "all (")):
+            return Operation(name, [left, self.expression(rank + 1)])
+        right = nodes.Subquery(self.query()) if self.word in QUERY_STARTS else self.expression()
+        self.expect(")")
+        return nodes.Quantified(name, left, right, quantifier == "all (")
+
+    def _test(self, left: Term) -> Term:
+        word = self.expect("is not", "is", "isnull", "notnull")
+        if word.endswith("null") or self.take("null", "unknown"):
+            return Operation("is not null" if "not" in word else "is null", [left])
+        is_negated = ("not" in word) != bool(self.take("distinct from"))
+        return Operation("is not" if is_negated else "is", [left, self.expression(_COMPARISON)])
+
+    def _predicate(self, left: Term) -> Term:
+        is_negated, word = self.take("not"), self.expect("similar to", "between symmetric", *_PREDICATES)
+        term: Term
+        if word == "in":
+            if self.word != "(":
+                raise self.error("a list in parentheses; for a list in one parameter, write = ANY(?)")
+            items = [] if self.take("( )") else self._parenthesized()
+            if len(items) == 1 and isinstance(items[0], nodes.Subquery) and items[0].use == "value":
+                return _negated(nodes.Quantified("=", left, items[0], is_all=False), is_negated)
+            term = Operation("in", [left, *items])
+        elif word.startswith("between"):
+            low, _, high = self.expression(_OTHER), self.expect("and"), self.expression(_OTHER)
+            spans = [(low, high), (high, low)][: 1 + word.endswith("symmetric")]
+            both = [[Operation(">=", [left, start]), Operation("<=", [left, end])] for start, end in spans]
+            term = Operation("or", [Operation("and", [*one]) for one in both])
+        elif word == "similar to":
+            term = Operation("~", [left, FunctionCall("similar_to_escape", [self.expression(_OTHER), *self._escape()])])
+        else:
+            if word == "ilike":
+                self._only_generated("ILIKE", "lower(a) LIKE lower(b)")
+            term = self._binary("!" * bool(is_negated) + _SYNONYMS.get(word, word), left, _PREDICATE)
+            if isinstance(term, Operation):
+                term.operands += self._escape()
+            return term
+        return _negated(term, is_negated)
+
+    def _escape(self) -> list[Term]:
+        return [self.expression(_OTHER)] if self.take("escape") else []
+
+    def _suffix(self, left: Term) -> Term:
+        word = self.expect("::", "collate", "at time zone", "[")
+        if word == "::":
+            self._only_generated("a cast with ::", f"CAST(value AS {self.word})")
+            return self._cast(left)
+        if word == "collate":
+            self.take("pg_catalog .")
+            return nodes.Collate(left, self.name())
+        if word != "[":
+            return FunctionCall("timezone", [self.expression(_COLLATE), left])
+        self._only_generated("a subscript", "subscript(a, 1) or array_slice(a, 1, 2)")
+        indexes, is_slice = list[Term](), False
+        while not indexes or self.take("["):
+            indexes.append(Constant(1) if self.word == ":" else self.expression())
+            if self.take(":"):
+                indexes.append(Constant(2**31 - 1) if self.word == "]" else self.expression())
+                is_slice = True
+            self.expect("]")
+        if is_slice and len(indexes) > 2:
+            raise unsupported("a slice in several dimensions")
+        return Operation("array_slice" if is_slice else "subscript", [left, *indexes])
+
+    def _cast(self, term: Term) -> Term:
+        start, target = self.place, self.type()
+        return nodes.Cast(term, target, Reader(self.source(start)).table_name() if target.element == DYNAMIC else "")
+
+    def _parenthesized(self) -> list[Term]:
+        self.place += 1
+        items: list[Term] = (
+            [nodes.Subquery(self.query())] if self.word in QUERY_STARTS else self.listed(self.expression)
+        )
+        if self.word != ")" and isinstance(items[0], nodes.Subquery):
+            items[0].query = self._query_after(items[0].query)
+        self.expect(")")
+        return items
+
+    def _operand(self) -> Term:
+        word = self.words[self.place]
+        if word == "?":
+            return self._parameter()
+        if word == "(":
+            items = self._parenthesized()
+            return items[0] if len(items) == 1 else Operation("row", items)
+        if self.is_name:
+            return (None if word[0] == '"' else self._keyword(word)) or self._named()
+        if self.take("-", "+", "~", "!!", "@"):
+            term = self.expression(_SIGN if word in "+-" else _SUM)
+            if word == "-" and isinstance(term, Constant) and type(term.value) is int:
+                return Constant(-term.value)
+            return term if word == "+" else Operation(word, [term])
+        return nodes.Star() if self.take("*") else self._literal(word)
+
+    def _literal(self, word: str) -> Term:
+        if self.is_string:
+            return Constant(self.string())
+        if word.startswith(("?", ":", "$")) and word[1:].replace("_", "a").isalnum():
+            return self._parameter()
+        try:
+            value = bytes.fromhex(word[2:-1]) if word.startswith("x'") else Decimal(word)
+        except (ValueError, InvalidOperation):
+            raise self.error() from None
+        self.place += 1
+        return Constant(int(value) if word.isdigit() else value)
+
+    def _parameter(self) -> Term:
+        label = self.next()[1:]
+        key = int(label) - 1 if label.isdigit() else label or self.position_count
+        if isinstance(key, int):
+            if key < 0:
+                raise sql_error("42P02", "parameters are numbered from 1")
+            self.position_count = max(self.position_count, key + 1)
+        return nodes.Parameter(self.parameters.setdefault(key, len(self.parameters)))
+
+    def _keyword(self, word: str) -> Term | None:
+        """Read what begins with a word that is not a name."""
+        if word in RESERVED:
+            raise self.error()
+        start, term = self.place, None
+        self.place += 1
+        if word in _CONSTANTS:
+            return Constant(_CONSTANTS[word])
+        if word in _CLOCKS:
+            digits = self.enclosed(self.integer) if self.word == "(" else []
+            return nodes.Cast(FunctionCall("now", []), SqlType(_CLOCKS[word], tuple(digits)), word)
+        if word in ("not", "default"):
+            return Operation(word, [self.expression(_NOT)] if word == "not" else [])
+        if word == "case":
+            term = self._case()
+        elif word == "array" and self.word == "[":
+            self._only_generated("ARRAY[a, b]", "array_of(a, b), or pass a list as a parameter")
+            term = self._array()
+        elif self.is_string or self.take("with time zone", "without time zone"):
+            self.place = start
+            term = self._typed_literal()
+        elif self.take("(") and (term := self._special_call(word)):
+            self.expect(")")
+        else:
+            self.place = start
+        return term
+
+    def _typed_literal(self) -> Term:
+        term = self._cast(value := Constant(None))
+        value.value = self.string()
+        if value.value.lstrip("+-").isdigit() and (
+            unit := self.take("year", "month", "day", "hour", "minute", "second")
+        ):
+            value.value += f" {unit}"
+        return term
+
+    def _array(self) -> Term:
+        self.expect("[")
+        items = [] if self.word == "]" else self.listed(self._array if self.word == "[" else self.expression)
+        self.expect("]")
+        return Operation("array", items)
+
+    def _case(self) -> Term:
+        subject, branches = None if self.word == "when" else self.expression(), []
+        while self.take("when"):
+            condition, _ = self.expression(), self.expect("then")
+            branches.append((condition, self.expression()))
+        otherwise = self.expression() if self.take("else") else Constant(None)
+        self.expect("end" if branches else "when")
+        return nodes.Case(subject, branches, otherwise)
+
+    def _special_call(self, name: str) -> Term | None:
+        """Read what stands in the parentheses of a function that has keywords there."""
+        if name in ("exists", "array"):
+            return nodes.Subquery(self.query(), name)
+        if name == "cast":
+            term, _ = self.expression(), self.expect("as")
+            return self._cast(term)
+        if name == "row":
+            return Operation(name, self.listed(self.expression))
+        if name == "raise":
+            action = self.expect("ignore", "rollback", "abort", "fail")
+            return Operation(name, [Constant(action), *([self.expression()] if self.take(",") else [])])
+        arguments: list[Term] = []
+        if name == "extract":
+            part = Constant(self.name()) if self.is_name else self.expression()
+            self.expect("from")
+            arguments = [part, self.expression()]
+        elif name == "position":
+            part, _ = self.expression(_OTHER), self.expect("in")
+            name, arguments = "strpos", [self.expression(), part]
+        elif name == "trim":
+            name = {"leading": "ltrim", "trailing": "rtrim"}.get(self.take("leading", "trailing", "both"), "btrim")
+            arguments = [] if self.word == "from" else self.listed(self.expression)
+            arguments[:0] = self.listed(self.expression) if self.take("from") else []
+        elif name in ("substring", "overlay"):
+            arguments = [self.expression()]
+            arguments += [Constant(1)] * (self.word == "for")
+            arguments += [self.expression() for word in ("placing", "from", "for", *",,,") if self.take(word)]
+        elif name == "make_interval" and self.peek() == "=>":
+            given = dict(self.listed(self._interval_part))
+            arguments = [given.get(part, Constant(0)) for part in _INTERVAL_PARTS]
+        return FunctionCall(name, arguments) if arguments else None
+
+    def _interval_part(self) -> tuple[str, Term]:
+        part, _ = self.expect(*_INTERVAL_PARTS), self.expect("=>")
+        return part, self.expression()
+
+    def _named(self) -> Term:
+        table, name = "", self.name()
+        while self.take("."):
+            if self.take("*"):
+                return nodes.Star(name)
+            table, name = name, self.name()
+        return self._call(name) if self.word == "(" else nodes.Reference(table, name)
+
+    def _call(self, name: str) -> FunctionCall:
+        self.expect("(")
+        is_distinct = self.take("distinct", "all") == "distinct"
+        call = FunctionCall(name, [] if self.word == ")" else self.listed(self.expression), is_distinct, self._order())
+        self.expect(")")
+        if self.take("within group ("):  # the sorted values become the last arguments
+            call.order, _ = self._order(), self.expect(")")
+            call.name += " within group"
+            call.arguments += [key.term for key in call.order]
+        if self.take("filter ( where"):
+            call.condition, _ = self.expression(), self.expect(")")
+        if self.take("over"):
+            call.window = self._window() if self.word == "(" else nodes.Window(self.name())
+        return call
+
+    def _order(self) -> list[nodes.SortKey]:
+        return self.listed(self._sort_key) if self.take("order by") else []
+
+    def _sort_key(self) -> nodes.SortKey:
+        term, is_descending = self.expression(), self.take("asc", "desc") == "desc"
+        nulls = self.take("nulls first", "nulls last")
+        return nodes.SortKey(term, is_descending, nulls == "nulls first" if nulls else is_descending)
+
+    def _window(self) -> nodes.Window:
+        self.expect("(")
+        window = nodes.Window("" if self.word in ("partition", "order", ")", *_FRAME_WORDS) else self.name())
+        window.partition = self.listed(self.expression) if self.take("partition by") else []
+        window.order = self._order()
+        while not self.take(")"):
+            window.frame.append(self.take(*_FRAME_WORDS) or self.expression(_OTHER))
+        return window
