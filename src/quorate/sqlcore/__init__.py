@@ -4,6 +4,7 @@ from quorate.sqlcore import messages, versions
 from quorate.sqlcore.block_index import EMPTY_NODE, BlockIndex, find_block, find_tag
 from quorate.sqlcore.changes import ZEROS, Changes, View, read_blocks, write_blocks
 from quorate.sqlcore.error_codes import temporary_failure, with_code
+from quorate.sqlcore.exclusions import DEFERS, EXCLUSION_PREFIX, Exclusion, exclusion_of
 from quorate.sqlcore.free_pages import is_shrinking, page_bytes_of, without_freed_pages
 from quorate.sqlcore.holders import CLIENT_BYTES, describe_holder, holder_name
 from quorate.sqlcore.layout import (
@@ -17,6 +18,7 @@ from quorate.sqlcore.layout import (
     PREFIX,
     SCHEMA_COOKIE,
     TAG_BYTES,
+    TYPED_MARK,
     Head,
     Layout,
     ReaderNote,
@@ -24,6 +26,7 @@ from quorate.sqlcore.layout import (
     block_count,
     decode,
     encode,
+    format_of,
     page_name,
 )
 from quorate.sqlcore.listing import database_sizes
@@ -44,6 +47,7 @@ from quorate.sqlcore.row_log import (
     added_references,
     broken_reference,
     children_clause,
+    conflicts_of,
     has_orphan,
     identity_of,
     picked,
@@ -51,14 +55,25 @@ from quorate.sqlcore.row_log import (
     removed_parents,
     replay,
 )
-from quorate.sqlcore.schema import ROWID_NAMES, ColumnFacts, ForeignKey, Schema, TableFacts, pragma_rows
+from quorate.sqlcore.schema import (
+    ROWID_NAMES,
+    TERMS_PREFIX,
+    ColumnFacts,
+    ForeignKey,
+    Schema,
+    SchemaEntry,
+    TableFacts,
+    pragma_rows,
+)
 from quorate.sqlcore.tokens import Tokens, folded, quoted, without_literals
 from quorate.sqlcore.versions import NewVersion
 
 __all__ = [
     "BLOCK_BYTES",
     "CLIENT_BYTES",
+    "DEFERS",
     "EMPTY_NODE",
+    "EXCLUSION_PREFIX",
     "FANOUT",
     "FORMAT",
     "HEADER_BYTES",
@@ -70,10 +85,13 @@ __all__ = [
     "ROW_LOGS",
     "SCHEMA_COOKIE",
     "TAG_BYTES",
+    "TERMS_PREFIX",
+    "TYPED_MARK",
     "ZEROS",
     "BlockIndex",
     "Changes",
     "ColumnFacts",
+    "Exclusion",
     "ForeignKey",
     "Head",
     "Layout",
@@ -84,6 +102,7 @@ __all__ = [
     "RowChange",
     "RowDiffersError",
     "Schema",
+    "SchemaEntry",
     "TableFacts",
     "Tokens",
     "Values",
@@ -92,6 +111,7 @@ __all__ = [
     "block_count",
     "broken_reference",
     "children_clause",
+    "conflicts_of",
     "database_named",
     "database_sizes",
     "databases_in",
@@ -99,10 +119,12 @@ __all__ = [
     "describe_holder",
     "encode",
     "end_sql_transaction",
+    "exclusion_of",
     "explained_sql_refusal",
     "find_block",
     "find_tag",
     "folded",
+    "format_of",
     "has_orphan",
     "holder_name",
     "identity_of",

@@ -21,7 +21,12 @@ from quorate.store import cleanups
 T = TypeVar("T")
 
 FORMAT: Final = b"\x01"
-"""The first byte of heads, records and notes of readers."""
+"""The first byte of records and notes of readers. That of a head is its `format`."""
+TYPED_MARK: Final = int.from_bytes(b"Quo2")
+"""The application id of a file of format 2, whose schema may use the functions and collations of `values`.
+
+SQLite changes it in a transaction, and keeps it in VACUUM and in copies. Each commit takes its format from there.
+"""
 PREFIX: Final = b"quorate:sql:"
 BLOCK_BYTES: Final = 4096
 HEADER_BYTES: Final = 100
@@ -52,11 +57,12 @@ class Head(msgspec.Struct, array_like=True, frozen=True, gc=False):
     roots: tuple[bytes, ...] = ()
     # Block → tag, for the latest writes. They override the index, which most commits therefore leave alone.
     recent: dict[int, bytes] = {}
+    format: int = 1
 
     @property
     def stamp(self) -> bytes:
         """The first bytes of the stored head, which identify it; empty if it is not stored."""
-        return FORMAT + self.tag if self.sequence else b""
+        return self.format.to_bytes() + self.tag if self.sequence else b""
 
     def encode(self) -> bytes:
         """Return the stored form."""
@@ -89,12 +95,17 @@ def encode(value: Record | ReaderNote) -> bytes:
 
 def decode(data: bytes, kind: type[T]) -> T:
     """Return a stored value. Raise Refused if it has another format."""
-    if data[:1] != FORMAT:
-        raise Refused(f"the database has format {int.from_bytes(data[:1])}, but this version reads only 1; upgrade it")
+    if (number := int.from_bytes(data[:1])) not in (1, 2):
+        raise Refused(f"the database has format {number}, but this version reads only 1 and 2; upgrade it")
     try:
         return msgspec.msgpack.decode(data[1 + TAG_BYTES * (kind is Head) :], type=kind)
     except msgspec.DecodeError as cause:
         raise Refused(f"a key of the database was changed without SQL: {cause}") from cause
+
+
+def format_of(header: bytes) -> int:
+    """Return the format of the file that has a header."""
+    return 2 if int.from_bytes(header[68:72]) == TYPED_MARK else 1
 
 
 def block_count(size_bytes: int) -> int:

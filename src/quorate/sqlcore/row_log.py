@@ -4,12 +4,13 @@ A replay compares each old row as a whole, SQLite checks the unique keys, and `b
 commit is safe even if its locks were lost. The log has the effects of triggers and cascades, so those must be off.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
 import apsw
 import msgspec
 
+from quorate.sqlcore.exclusions import Exclusion
 from quorate.sqlcore.schema import ColumnFacts, ForeignKey, Schema, TableFacts
 from quorate.sqlcore.tokens import quoted
 
@@ -135,8 +136,18 @@ def has_orphan(engine: apsw.Connection, table: TableFacts, key: ForeignKey, valu
     return bool(engine.execute(query, values).get)
 
 
+def conflicts_of(
+    engine: apsw.Connection, schema: Schema, changes: Iterable[RowChange]
+) -> Iterator[tuple[Exclusion, int]]:
+    """Yield the exclusions that these changes, which were made, have left violated, each with a rowid."""
+    for change in changes:
+        for exclusion in schema.table(engine, change.table).exclusions:
+            if change.new is not None and exclusion.is_broken_by(engine, change.new_rowid):
+                yield exclusion, change.new_rowid
+
+
 def broken_reference(
-    engine: apsw.Connection, schema: Schema, changes: Iterable[RowChange], *, with_deferred: bool = True
+    engine: apsw.Connection, schema: Schema, changes: Iterable[RowChange], is_due: Callable[[ForeignKey], bool] = bool
 ) -> ForeignKey | None:
     """Return a foreign key for which these changes, which were made, have left a child without its parent."""
     checked: set[tuple[ForeignKey, Values]] = set()
@@ -145,7 +156,7 @@ def broken_reference(
         if change.is_lock or not (table.references or table.referrers):
             continue
         for key, values in (*added_references(table, change), *removed_parents(table, change)):
-            if (with_deferred or not key.is_deferred) and (key, values) not in checked:
+            if is_due(key) and (key, values) not in checked:
                 checked.add((key, values))
                 if has_orphan(engine, table, key, values):
                     return key

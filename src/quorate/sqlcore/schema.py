@@ -7,9 +7,12 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
+from quorate.sqlcore.exclusions import EXCLUSION_PREFIX, Exclusion, exclusion_of
 from quorate.sqlcore.tokens import Tokens, folded, quoted
 
 ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
+TERMS_PREFIX: Final = "quorate_terms_"
+"""Begins the names of the table and the triggers of a term index. The lock on a row covers its terms."""
 # FTS3, FTS4, FTS5 and R*Tree keep a virtual table in ordinary ones, whose names have these ends.
 _SHADOW_ENDS: Final = frozenset("config content data docsize idx node parent rowid segdir segments stat".split())  # noqa: SIM905
 _VIRTUAL, _STORED = 2, 3
@@ -52,6 +55,7 @@ class ForeignKey(NamedTuple):
     child_columns: tuple[ColumnFacts, ...]
     parent: str
     parent_columns: tuple[ColumnFacts, ...]
+    is_deferrable: bool
     is_deferred: bool
     # Whether it changes the children, as CASCADE and SET NULL do.
     acts_on_update: bool
@@ -75,7 +79,10 @@ class TableFacts:
     is_loggable: bool
     # The virtual table whose data it has, if any.
     owner: str
+    # Whether it has triggers other than those of term indexes, and whether it has those.
     has_triggers: bool
+    has_terms: bool
+    exclusions: list[Exclusion]
     references: list[ForeignKey]
     referrers: list[ForeignKey]
     # The statements of replays.
@@ -108,7 +115,7 @@ class Schema:
 
     def shape_of(self, engine: apsw.Connection, name: str) -> object:
         """Return what must stay the same for a log of a table to apply. A replay checks the constraints itself."""
-        triggers = {one.name for one in self.triggers if folded(one.table) == folded(name)}
+        triggers = {one.sql for one in self.triggers if folded(one.table) == folded(name)}
         return self.stored_table(name) == name and (self.table(engine, name).columns, triggers)
 
     def words_for(self, engine: apsw.Connection, name: str) -> frozenset[str]:
@@ -140,6 +147,7 @@ class Schema:
         # Quotes in a name are doubled in the text of a definition.
         mention = folded(name) if name.isidentifier() else ""
         children = [one.name for one in self.entries.values() if one.kind == "table" and mention in folded(one.sql)]
+        triggers = [one for one in self.triggers if folded(one.table) == folded(name)]
         return TableFacts(
             name,
             columns,
@@ -152,7 +160,9 @@ class Schema:
             and not name.startswith("sqlite_")
             and all(column.hidden != _VIRTUAL for column in columns),
             owner=self.owner_of(name),
-            has_triggers=any(folded(trigger.table) == folded(name) for trigger in self.triggers),
+            has_triggers=not all(one.name.startswith(TERMS_PREFIX) for one in triggers),
+            has_terms=any(one.name.startswith(TERMS_PREFIX) for one in triggers),
+            exclusions=[exclusion_of(one.name, one.sql) for one in triggers if one.name.startswith(EXCLUSION_PREFIX)],
             references=self._foreign_keys(engine, name),
             referrers=[key for child in children for key in self._foreign_keys(engine, child, name)],
         )
@@ -176,9 +186,9 @@ class Schema:
             )
             if len(pairs) == len(rows):
                 targets, sources = zip(*pairs, strict=True)
-                is_deferred = _deferred_flags(self.entries[folded(child)].sql)[-1 - number]
+                timing = _deferred_flags(self.entries[folded(child)].sql)[-1 - number]
                 acts = [action not in ("NO ACTION", "RESTRICT") for action in rows[0][5:7]]
-                found.append(ForeignKey(child, sources, parent, targets, is_deferred, *acts))
+                found.append(ForeignKey(child, sources, parent, targets, *timing, *acts))
         return found
 
 
@@ -206,12 +216,13 @@ def _computing_words(definition: str) -> Iterator[str]:
         place += 1
 
 
-def _deferred_flags(definition: str) -> list[bool]:
-    """Return for each foreign key of a table whether it is deferred, which no pragma tells."""
+def _deferred_flags(definition: str) -> list[tuple[bool, bool]]:
+    """Return for each foreign key of a table whether it is deferrable and deferred, which no pragma tells."""
     tokens, flags = Tokens(definition), []
     for place, word in enumerate(tokens.words):
         if word == "references":
-            flags.append(False)
+            flags.append((False, False))
         elif word == "deferrable" and flags:
-            flags[-1] = tokens[place - 1] != "not" and tokens.has(place + 1, "initially deferred")
+            is_deferrable = tokens[place - 1] != "not"
+            flags[-1] = (is_deferrable, is_deferrable and tokens.has(place + 1, "initially deferred"))
     return flags

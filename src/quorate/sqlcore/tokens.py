@@ -30,6 +30,10 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
+def _unquoted(word: str) -> str:
+    return word[1:-1].replace(word[-1] * 2, word[-1]) if word.startswith(('"', "'", "`", "[")) else word
+
+
 def without_literals(sql: str, length_max: int = 300) -> str:
     """Return the start of a statement, with a question mark for each value and without comments."""
     shown = ""
@@ -72,8 +76,11 @@ class Tokens:
 
     def name(self, place: int) -> str:
         """Return a word without its quotes."""
-        word = self[place]
-        return word[1:-1].replace(word[-1] * 2, word[-1]) if word.startswith(('"', "'", "`", "[")) else word
+        return _unquoted(self[place])
+
+    def spelled(self, place: int) -> str:
+        """Like `name`, but keep the case."""
+        return _unquoted(self.texts[place][-len(self[place]) :])
 
     def has(self, place: int, phrase: str) -> bool:
         """Return whether some words begin at a place."""

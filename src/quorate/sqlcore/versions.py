@@ -15,6 +15,7 @@ from quorate.sqlcore.layout import (
     Record,
     block_count,
     encode,
+    format_of,
     page_name,
     tag_at,
 )
@@ -56,7 +57,8 @@ class NewVersion:
             for number, tag in (await self._pages.tags(base, 0, changes.numbers())).items():
                 recent[number] = self._write_block(number, tag)
         schema = changes.tag if changes.changes_schema else base.schema
-        self.head = Head(self._sequence, changes.tag, changes.size_bytes, changes.header, schema, roots, recent)
+        size_bytes, header = changes.size_bytes, changes.header
+        self.head = Head(self._sequence, changes.tag, size_bytes, header, schema, roots, recent, format_of(header))
         return self._part(LAST_PART) | {self._pages.layout.head: self.head.encode()}
 
     def _write_block(self, number: int, old_tag: bytes) -> bytes:

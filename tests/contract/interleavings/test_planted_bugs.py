@@ -36,7 +36,7 @@ RARE_BUGS = [
     (StatementRun.obstacles, "dict(self.refused_rows)", "{}", "an update waits"),
     (Coordinator._maybe_take_row, "self.locks.release", "slice", "a waiter for a parent"),
     (Planner._new_plan, " and plan.targets[0].row_mode", "", "FOR KEY SHARE"),
-    (LockingStatement._check_references, "if has_action", "if False", "a cascade"),
+    (LockingStatement._check_actions, "if has_action", "if False", "a cascade"),
     (LockingStatement._try_run, "may_lose_locks or", "", "what was read"),
     (RowTransaction.roll_back_to, "check and", "None and", "a result from"),
 ]

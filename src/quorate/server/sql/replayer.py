@@ -27,6 +27,7 @@ from quorate.sqlcore import (
     Layout,
     Schema,
     broken_reference,
+    conflicts_of,
     find_block,
     messages,
     page_name,
@@ -205,6 +206,7 @@ class Replayer:
             if (not rows or written.schema == file.head.schema) and not file.spend(len(rows)):
                 replay(engine, schema, rows)
                 is_added = not written.checks_references or broken_reference(engine, schema, rows) is None
+                is_added &= not any(conflicts_of(engine, schema, rows))
         except StorageError:
             raise
         except Exception:  # noqa: BLE001  (the client gets the same error, or has what the node lacks)

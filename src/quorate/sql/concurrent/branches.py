@@ -31,6 +31,7 @@ from quorate.sqlcore import (
     Schema,
     Tokens,
     View,
+    conflicts_of,
     folded,
     messages,
     pragma_rows,
@@ -178,6 +179,8 @@ class Branch:
                     if self._space.uses_own_words(schema, changes):
                         raise RowDiffersError("this connection has replaced a function or collation of their table")
                     replay(engine, schema, changes)
+                    for exclusion, _ in conflicts_of(engine, schema, changes):
+                        raise RowDiffersError(exclusion.message)
         except (RowDiffersError, apsw.ConstraintError, apsw.SQLError, IndexError) as cause:
             why = f"the rows of another transaction do not apply here ({cause}); BEGIN IMMEDIATE makes others wait"
             raise not_serializable(why) from None

@@ -21,7 +21,7 @@ from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.errors import SerializationFailure, broken_foreign_key, ended, not_serializable
 from quorate.sql.databases.keys import Unexpected
 from quorate.sql.databases.sessions import Session
-from quorate.sqlcore import Changes, Head, View, broken_reference, messages
+from quorate.sqlcore import Changes, Head, View, broken_reference, conflicts_of, messages
 
 # Queries that took longer are not repeated while other commits wait.
 _REPEAT_S_MAX: Final = 0.05
@@ -164,6 +164,7 @@ def _maybe_build_as_branch(tx: RowTransaction) -> Callable[[], Commit] | None:
     assert branch is not None, "only a statement can use the turn instead"
     if tx.needs_full_check and tx.space.has_foreign_keys:
         raise broken_foreign_key()
+    tx.space.deferrals.check(tx.space.engine, tx.space.deferrals.late, with_deferred=True)
     request, loss_count = _announcement(tx), tx.locks.loss_count
     assert request.written is not None, "a commit is announced"
     request.keys[messages.COMMIT], request.written.tag = messages.WRITE, tag
@@ -194,8 +195,13 @@ def _move_to_current(tx: RowTransaction, tag: bytes) -> messages.LockAnswer:
 
 
 def check_references(tx: RowTransaction) -> None:
-    """Raise IntegrityError for a violated foreign key that SQLite may not have counted."""
+    """Raise IntegrityError for a violated exclusion, or foreign key that SQLite may not have counted."""
     space = tx.space
+    if tx.writes_pages:
+        space.deferrals.check(space.engine, space.deferrals.late, with_deferred=True)
+    elif space.log:
+        for exclusion, _ in conflicts_of(space.engine, space.planner.schema, space.log):
+            raise exclusion.error()
     if not space.has_foreign_keys:
         return
     if tx.writes_pages:

@@ -6,6 +6,7 @@ branch (`branches.py`). Anything else needs the turn of the database, as on a co
 
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
 from functools import partial
 from itertools import islice
 from typing import Any, Final, Protocol, TypeVar
@@ -349,7 +350,9 @@ class Driver:
         text = without_clauses(text) if is_locking else text
         if not (tx is not None and is_narrow and tx.maybe_lock_for(text, items[0], with_reads=bool(is_locking))):
             self.expect_pages(is_write=True)
-        return self._run_as_is(text, items, counts=statement.changes_rows)
+        may_defer = kind is StatementKind.WRITE and self.space.file.has_library
+        with tx.checked_statement() if tx is not None and may_defer else nullcontext():
+            return self._run_as_is(text, items, counts=statement.changes_rows)
 
     def join(self, step: Step) -> None:
         """Add the commands of a service to the open transaction, or commit them."""

@@ -68,7 +68,7 @@ def triggers_choose_ids(engine: apsw.Connection, table: TableFacts, text: str) -
 def is_blind_target(schema: Schema, table: TableFacts) -> bool:
     """Return whether triggers do nothing with a table except to insert rows without an id."""
     name = folded(table.name)
-    if table.primary_key or table.owner or table.has_triggers:
+    if table.primary_key or table.owner or table.has_triggers or table.has_terms:
         return False
     views = {key: folded(one.sql) for key, one in schema.entries.items() if one.kind == "view"}
     is_shown = any(name in text for text in views.values())

@@ -97,7 +97,7 @@ class Planner:
     def _explained(self, engine: apsw.Connection, text: str, parameters: Any) -> tuple[Plan, list[TableFacts]]:
         """Return what the program of a statement shows, and the tables that it may write."""
         plan, names, written = Plan(text, ()), dict[str, None](), dict[TableFacts, None]()
-        for _, code, first, root, *_ in _program(engine, text, parameters):
+        for _, code, first, root, _, operand, *_ in _program(engine, text, parameters):
             if code in ("OpenRead", "OpenWrite", "ReopenIdx") and (name := self._by_root.get(root)):
                 table = self.schema.table(engine, name)
                 if name != "sqlite_sequence" or name in folded(text):
@@ -105,12 +105,18 @@ class Planner:
                     written |= {table: None} if code == "OpenWrite" else {}
             elif code in ("Halt", "HaltIfNull") and first and root == _FAIL:
                 plan.may_fail_halfway = True
-            elif code in ("VOpen", "VUpdate"):
+            elif code in ("VOpen", "VUpdate") and not self._is_json_each(engine, operand):
                 names[messages.DATABASE], plan.has_virtual_tables = None, True
         plan.tables = tuple(names)
         plan.is_loggable = all(table.is_loggable for table in written)
         plan.has_triggers = any(table.has_triggers for table in written)
         return plan, list(written)
+
+    def _is_json_each(self, engine: apsw.Connection, address: str) -> bool:
+        """Return whether a virtual table is that function, which reads nothing but its argument."""
+        if "json_each" in self.schema.entries:
+            return False
+        return address in [row[5] for row in _program(engine, "SELECT 1 FROM json_each('[]')", ())]
 
     def _new_plan(self, engine: apsw.Connection, text: str, parameters: Any) -> Plan:
         from apsw.ext import query_info

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 import apsw
 
 from quorate.sqlcore import (
+    TERMS_PREFIX,
     ColumnFacts,
     ForeignKey,
     RowChange,
@@ -34,7 +35,7 @@ _PLAIN_LENGTH_MAX: Final = 40
 
 
 class UniqueIndex(NamedTuple):
-    """A unique index, other than the one that identifies rows."""
+    """A unique index, other than the one that identifies rows; or the index of an exclusion."""
 
     name: str
     # The columns on which its entry depends.
@@ -58,17 +59,23 @@ class RowKeys:
                 self._read_index(engine, table, name, is_partial=is_partial)
                 for _, name, is_unique, origin, is_partial in reversed(pragma_rows(engine, "index_list", table.name))
                 if is_unique and not (origin == "pk" and table.primary_key)
+            ] + [
+                self._read_index(engine, table, one.name, one.words, is_partial=True)
+                for one in table.exclusions
+                if folded(one.name) in self._schema.entries
             ]
         return found
 
-    def _read_index(self, engine: apsw.Connection, table: TableFacts, name: str, *, is_partial: bool) -> UniqueIndex:
+    def _read_index(
+        self, engine: apsw.Connection, table: TableFacts, name: str, watched: Iterable[str] = (), *, is_partial: bool
+    ) -> UniqueIndex:
         parts = [row for row in pragma_rows(engine, "index_xinfo", name) if row[5]]
         collations = [folded(row[4]) for row in parts]
         if not is_partial and all(row[1] >= 0 for row in parts):
             return UniqueIndex(name, [table.columns[row[1]] for row in parts], collations, "")
         tokens = Tokens(self._schema.entries[folded(name)].sql)
         opening = tokens.find(("(",))
-        named = {tokens.name(place) for place in range(opening, len(tokens))}
+        named = {tokens.name(place) for place in range(opening, len(tokens))}.union(watched)
         columns = [column for column in table.columns if folded(column.name) in named] or table.columns[:1]
         values = [
             tokens.text(start, end - (tokens[end - 1] in ("asc", "desc"))) for start, end in tokens.items(opening)
@@ -86,7 +93,7 @@ class RowKeys:
         later: messages.Keys = {}
         for change in changes:
             table, old, new = self._schema.table(engine, change.table), change.old, change.new
-            if change.is_lock:
+            if change.is_lock or change.table.startswith(TERMS_PREFIX):
                 continue
             if table.owner:
                 now[table.owner] = messages.WRITE
@@ -168,6 +175,10 @@ def _text(values: Iterable[Any], collations: list[str]) -> str:
 def _comparable(value: Any, collation: str) -> str:
     if type(value) is float and value.is_integer():
         value = int(value)
+    elif type(value) is str and collation.startswith("pg_"):
+        from quorate.sqlcore.values import library
+
+        value = library.equality_key(collation, value)
     elif type(value) is str and collation != "binary":
         # In a collation of the application, any two texts may be equal.
         value = folded(value) if collation == "nocase" else value.rstrip(" ") if collation == "rtrim" else ""

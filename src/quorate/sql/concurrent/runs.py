@@ -54,6 +54,9 @@ class StatementRun:
             for parameters in self._items:
                 self.rows += engine.execute(text or plan.text, parameters)
                 self.count += engine.changes()
+                space.deferrals.check_statement(engine)
+            if space.deferrals.modes and not (text or recorder.has_failed):
+                space.check_immediate(self.changes)
             if plan.has_virtual_tables:  # makes their modules write what they have in memory
                 last_id = engine.last_insert_rowid()
                 space.run("SAVEPOINT modules; RELEASE modules")

@@ -1,7 +1,8 @@
 """The state of one open transaction, apart from its workspace."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -14,12 +15,12 @@ from quorate.sql.concurrent.holder import LockHolder, in_parts
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.workspace import Stop, Workspace
-from quorate.sql.databases.errors import not_serializable
+from quorate.sql.databases.errors import broken_foreign_key, not_serializable
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.databases.sessions import Session
 from quorate.sql.dbapi.results import SeenResult
-from quorate.sqlcore import Head, broken_reference, messages
+from quorate.sqlcore import Head, Schema, broken_reference, conflicts_of, messages
 
 # A write may begin on a version that was current this long ago. Its pages are still stored, and probably cached.
 _YOUNG: Final = seconds(5)
@@ -38,6 +39,8 @@ class Savepoint(NamedTuple):
     use_count: int = 0
     # See `Branch.applied`.
     applied: int = 0
+    # See `Deferrals.modes`.
+    modes: Mapping[str, bool] = {}
 
 
 class KeyUse(NamedTuple):
@@ -227,8 +230,26 @@ class RowTransaction:
         except BaseException:
             locks.release(trail_count)
             raise
-        self.needs_full_check = bool(space.log and broken_reference(space.engine, space.planner.schema, space.log))
+        self._end_log()
         return Branch(space, locks)
+
+    def _end_log(self) -> None:
+        """Note the constraints that the log violates on the current version. Later statements may repair that."""
+        space = self.space
+        self.needs_full_check = bool(space.log and broken_reference(space.engine, space.planner.schema, space.log))
+        for exclusion, rowid in conflicts_of(space.engine, space.planner.schema, space.log) if space.log else ():
+            space.deferrals.late.setdefault(exclusion.name, set()).add(rowid)
+
+    def lock_for_definition(self, keys: messages.Keys) -> None:
+        """Lock some tables on a branch, or else take the turn. Then no other transaction changes the schema."""
+        if not self.writes_pages and self.level == READ_COMMITTED:
+            self.show_current()
+            self.branch = self.new_branch(keys, may_decline=True) if self.space.head.size_bytes else None
+        self.space.finish_queries()
+        if self.branch is not None:
+            self.branch.lock(keys)
+        elif not self.has_turn:
+            self.take_turn()
 
     def maybe_lock_for(self, text: str, parameters: Any, *, with_reads: bool = False) -> bool:
         """Prepare for a statement on a branch, which it may begin. Return False if it needs the turn instead."""
@@ -263,12 +284,58 @@ class RowTransaction:
             space.finish_queries()
             space.reset()
             self.move_checking(head, self.results)
-            self.needs_full_check = bool(space.log and broken_reference(space.engine, space.planner.schema, space.log))
+            self._end_log()
         except BaseException:
             session.give_up_turn()
             locks.release(trail_count)
             raise
         self.has_turn = self.has_snapshot = True
+
+    # -- deferrable constraints --------
+
+    @contextmanager
+    def checked_statement(self) -> Iterator[None]:
+        """Take back a write without a log if it violates a constraint that is deferrable, but not deferred."""
+        space = self.space
+        space.run("SAVEPOINT checked")
+        try:
+            yield
+            try:
+                space.deferrals.check_statement(space.engine)
+                if space.deferrals.modes:
+                    self._check_all_references()
+            except BaseException:
+                if space.engine.in_transaction:
+                    space.run("ROLLBACK TO checked")
+                raise
+        finally:
+            if space.engine.in_transaction:
+                space.run("RELEASE checked")
+
+    def set_constraints(self, modes: Mapping[str, bool]) -> None:
+        """Replace `Deferrals.modes`, unless a constraint that is then immediate is violated."""
+        space, deferrals = self.space, self.space.deferrals
+        before, deferrals.modes = deferrals.modes, modes
+        try:
+            if self.writes_pages:
+                deferrals.check(space.engine, deferrals.late, with_deferred=False)
+                self._check_all_references()
+            elif space.log:
+                self.show_current()
+                space.check_immediate(space.log)
+        except BaseException:
+            deferrals.modes = before
+            raise
+
+    def _check_all_references(self) -> None:
+        space, engine = self.space, self.space.engine
+        if space.has_foreign_keys and (self.needs_full_check or engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]):
+            schema = Schema(engine)
+            for child, number in engine.execute(
+                'SELECT DISTINCT "table", fkid FROM pragma_foreign_key_check'
+            ).fetchall():
+                if any(map(space.deferrals.is_immediate, schema.table(engine, child).references[number : number + 1])):
+                    raise broken_foreign_key()
 
     # -- savepoints --------
 
@@ -277,8 +344,9 @@ class RowTransaction:
         space, trail_count = self.space, len(self.holder.trail) if self.holder else 0
         if space.engine.in_transaction:
             space.run(f"SAVEPOINT q{len(self.savepoints)}")
+        applied = self.branch.applied if self.branch else 0
         self.savepoints.append(
-            Savepoint(name, trail_count, len(self.steps), len(self.uses), self.branch.applied if self.branch else 0)
+            Savepoint(name, trail_count, len(self.steps), len(self.uses), applied, space.deferrals.modes)
         )
         space.savepoints.append(len(space.log))
 
@@ -300,7 +368,7 @@ class RowTransaction:
                 space.reset()
             else:
                 space.run(f"ROLLBACK TO q{number}")
-        undone = space.log[length:]
+        undone, space.deferrals.modes = space.log[length:], savepoint.modes
         for result in self.results:
             if result.position > length:
                 check = result.is_repeated if result.position - length <= messages.ROW_COUNT_MAX else None

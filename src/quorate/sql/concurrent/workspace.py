@@ -13,17 +13,28 @@ from typing import Any, Final
 
 import apsw
 
+from quorate.sql.concurrent.deferrals import Deferrals
 from quorate.sql.concurrent.locking_clauses import IS_FREE, LOCK
 from quorate.sql.concurrent.new_ids import NEW_ID
 from quorate.sql.concurrent.options import DriverOptions
 from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.results import PendingRows
-from quorate.sql.databases.errors import not_serializable
+from quorate.sql.databases.errors import broken_foreign_key, not_serializable
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store
-from quorate.sqlcore import Changes, Head, RowChange, RowDiffersError, Schema, View, replay
+from quorate.sqlcore import (
+    Changes,
+    Head,
+    RowChange,
+    RowDiffersError,
+    Schema,
+    View,
+    broken_reference,
+    conflicts_of,
+    replay,
+)
 
 LOG_BYTES_MAX: Final = 256 << 20
 """A transaction whose log needs more memory continues as a branch, which needs no log."""
@@ -119,7 +130,7 @@ class Workspace:
 
     def __init__(self, engine: apsw.Connection, file: DatabaseFile, session: PinnedSession) -> None:
         self.engine, self.file, self.session = engine, file, session
-        self.recorder = Recorder(engine)
+        self.recorder, self.deferrals = Recorder(engine), Deferrals(engine)
         self.run = engine.cursor().execute
         self.head = Head()
         self.log: list[RowChange] = []
@@ -191,6 +202,7 @@ class Workspace:
         self.head, self.session.pinned = head, View(head)
         try:
             self.run("BEGIN")
+            self.deferrals.is_open = True
             if self.defers_all:
                 self.run("PRAGMA defer_foreign_keys = ON")
             if shapes is not None and shapes != self._shapes():
@@ -226,9 +238,19 @@ class Workspace:
                 schema.table(self.engine, name) for name in {one.table: None for one in changes if not one.is_lock}
             ]
             with self.without_effects(
-                is_needed=any(one.has_triggers or one.references or one.referrers for one in tables)
+                is_needed=any(one.has_triggers or one.has_terms or one.references or one.referrers for one in tables)
             ):
                 replay(self.engine, schema, changes)
+
+    def check_immediate(self, changes: list[RowChange]) -> None:
+        """Raise IntegrityError if some changes, which were made, violate a constraint that is not deferred."""
+        schema, is_due = self.planner.schema, self.deferrals.is_immediate
+        checks_references = self.has_foreign_keys and (self.deferrals.modes or not self.defers_all)
+        if checks_references and broken_reference(self.engine, schema, changes, is_due):
+            raise broken_foreign_key()
+        for exclusion, _ in conflicts_of(self.engine, schema, changes):
+            if is_due(exclusion):
+                raise exclusion.error()
 
     def holds_after(self, changes: list[RowChange], check: Callable[[], bool]) -> bool:
         """Return whether a check passes on top of some changes, and take these back."""
@@ -312,6 +334,7 @@ class Workspace:
             self.reset()
         finally:
             self.session.pinned = None
+            self.deferrals.clear()
             self.log, self.savepoints, self.defers_all = [], [], False
             self.recorder.size_bytes = self.replayed_count = 0
             self.session.stop_writing()

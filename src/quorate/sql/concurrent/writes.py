@@ -20,9 +20,9 @@ from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
 from quorate.sql.concurrent.row_keys import key_of_row, merge
 from quorate.sql.concurrent.runs import StatementRun, UnloggableError
 from quorate.sql.concurrent.transaction import KeyUse, RowTransaction
-from quorate.sql.databases.errors import broken_foreign_key, lock_timeout, not_serializable
+from quorate.sql.databases.errors import lock_timeout, not_serializable
 from quorate.sql.dbapi.parameters import kept
-from quorate.sqlcore import Head, broken_reference, has_orphan, messages, removed_parents
+from quorate.sqlcore import Head, has_orphan, messages, removed_parents
 
 _WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
 _RELEASING_RUN_COUNT: Final = 3
@@ -297,7 +297,9 @@ class LockingStatement:
             if run.error is not None and not _is_repeated(run, _outcome(run)):
                 raise not_serializable("another transaction has changed the rows for which the statement failed")
             if run.error is None and space.has_foreign_keys:
-                self._check_references(run)
+                self._check_actions(run)
+            if run.error is None:
+                space.check_immediate(run.changes)
             space.show(snapshot)
         except BaseException as cause:
             space.reset()
@@ -312,7 +314,7 @@ class LockingStatement:
         finally:
             del space.log[length:]
 
-    def _check_references(self, run: StatementRun) -> None:
+    def _check_actions(self, run: StatementRun) -> None:
         space, schema = self._space, self._space.planner.schema
         for change in run.changes:
             table = schema.table(space.engine, change.table)
@@ -320,8 +322,6 @@ class LockingStatement:
                 has_action = key.acts_on_delete if change.new is None else key.acts_on_update
                 if has_action and has_orphan(space.engine, table, key, values):
                     raise not_serializable(f"another transaction has added a dependent row to {key.child}")
-        if not space.defers_all and broken_reference(space.engine, schema, run.changes, with_deferred=False):
-            raise broken_foreign_key()
 
 
 def _outcome(run: StatementRun) -> object:

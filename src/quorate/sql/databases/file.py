@@ -17,12 +17,13 @@ from typing import Any, Final, NoReturn
 
 import apsw
 
+from quorate.kernel.errors import QuorateError
 from quorate.sql.databases.errors import stale_snapshot, to_sqlite
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.pragmas import Pragmas
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.databases.sessions import Session
-from quorate.sqlcore import HEADER_BYTES, SCHEMA_COOKIE, Changes, Head, View, read_blocks, write_blocks
+from quorate.sqlcore import HEADER_BYTES, SCHEMA_COOKIE, TYPED_MARK, Changes, Head, View, read_blocks, write_blocks
 
 _COUNTER: Final = slice(24, 28)
 _COUNTER_COPY: Final = slice(92, 96)
@@ -69,7 +70,7 @@ class DatabaseFile(Plain):
         self.pragmas = Pragmas(session)
         # The text encodings of the versions that SQLite has seen.
         self.encodings: set[bytes] = set()
-        self.keeps_turn = False
+        self.keeps_turn = self.has_library = False
         self.forced: View | None = None
         # While it is a set, it gets the numbers of the blocks that are read, and each lock empties SQLite's cache.
         self.traced: set[int] | None = None
@@ -89,6 +90,14 @@ class DatabaseFile(Plain):
     def has_read(self) -> bool:
         """Whether SQLite has seen any version."""
         return self._counter > 0
+
+    def install_library(self) -> None:
+        """Give the engine the functions and collations of format 2, unless it has them."""
+        if not self.has_library:
+            from quorate.sqlcore.values import library
+
+            library.install(self.engine)
+            self.has_library = True
 
     def fail(self, cause: BaseException, code: type[Exception], *, is_commit: bool = False) -> NoReturn:
         """Report an error to SQLite. After IOError it rolls back the transaction, after SQLError only the statement."""
@@ -179,6 +188,8 @@ class DatabaseFile(Plain):
         """Make a state the content of the file."""
         self.view, top = view, view.top
         self.session.keep(view.head)
+        if view.head.format > 1:
+            self.install_library()
         if top.tag == self._tag and self.traced is None:
             return
         self._note_encoding()
@@ -266,13 +277,21 @@ class DatabaseFile(Plain):
             pragma = apsw.VFSFcntlPragma(pointer)
             if pragma.value is not None:
                 try:
+                    if pragma.name.lower() == "application_id":
+                        self._check_mark(pragma.value)
                     result = self.pragmas.apply(self.engine, pragma.name.lower(), pragma.value.lower())
-                except sqlite3.Error as cause:
+                except (sqlite3.Error, QuorateError) as cause:
                     self.fail(cause, apsw.SQLError)
                 if result is not None:
                     pragma.result = result
                     return True
         return False
+
+    def _check_mark(self, application_id: str) -> None:
+        if application_id == str(TYPED_MARK):
+            self.install_library()
+        elif (self.view if self.level else self.session.latest_view()).head.format > 1:
+            raise sqlite3.NotSupportedError("application_id cannot be changed, because it marks SQL format 2")
 
     def begin_commit(self) -> bool:
         """Note that SQLite is about to write all files of a transaction, this one first. False lets it go on."""

@@ -16,7 +16,7 @@ from typing import Any, BinaryIO, Final
 import apsw
 
 from quorate.sql.databases.file import NOT_ATOMIC, DatabaseFile, Plain, committing, retrying
-from quorate.sqlcore import temporary_failure
+from quorate.sqlcore import DEFERS, temporary_failure
 
 _NAME: Final = "quorate"
 _ROOT: Final = "/quorate-database/"
@@ -152,5 +152,7 @@ def open_engine(file: DatabaseFile, cached_statement_count: int) -> apsw.Connect
     flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE | apsw.SQLITE_OPEN_URI
     engine = apsw.Connection(path, flags, _NAME, cached_statement_count)
     file.engine = weakref.proxy(engine)
+    # A connection with an isolation level replaces it.
+    engine.create_scalar_function(DEFERS, lambda *_: False, 3, flags=apsw.SQLITE_INNOCUOUS)
     engine.set_commit_hook(file.begin_commit, id=_Vfs)
     return engine

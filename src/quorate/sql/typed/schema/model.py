@@ -42,6 +42,8 @@ class ColumnDefinition(Part, frozen=True):
     generated: str = ""
     # "by default", "always" or "serial".
     identity: str = ""
+    # As in CREATE SEQUENCE.
+    identity_options: str = ""
     # As the definition names it, and whether that stands for the order of bytes.
     collation: str = ""
     is_bytewise: bool = False
@@ -155,6 +157,13 @@ class ConstraintDefinition(Part, frozen=True):
                 text += f" ON {event} {action.upper()}" * (action != "no action")
         text += " DEFERRABLE" * self.is_deferrable + " INITIALLY DEFERRED" * self.is_deferred
         return text + " NOT VALID" * (not self.is_valid)
+
+
+class NamedDefinition(Part, frozen=True):
+    """An enum type with its labels, a collation with its locale, or an extension."""
+
+    name: str
+    values: tuple[str, ...] = ()
 
 
 class TableDefinition(Part, frozen=True):
