@@ -59,3 +59,7 @@ class Relations(Protocol):
     def relation(self, name: str) -> Relation | None:
         """Return what has a folded name."""
         ...
+
+    def enums(self) -> Mapping[str, tuple[str, ...]]:
+        """Return the labels of each enum type."""
+        ...

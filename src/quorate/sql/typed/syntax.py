@@ -50,9 +50,14 @@ class Generated(str):
     __slots__ = ()
 
 
-def literal(text: str) -> str:
-    """Return a text as SQL."""
-    return "'" + text.replace("'", "''") + "'"
+def literal(value: str | bytes | float | None) -> str:
+    """Return a value of SQLite as SQL."""
+    if isinstance(value, str):
+        return "'" + value.replace("'", "''") + "'"
+    if value is None or isinstance(value, bytes):
+        return "NULL" if value is None else f"x'{value.hex()}'"
+    number = repr(+value).replace("inf", "9e999")
+    return f"({number})" if number[0] == "-" else number
 
 
 def unsupported(what: str, advice: str = "") -> sqlite3.Error:

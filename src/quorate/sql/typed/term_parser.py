@@ -12,7 +12,10 @@ from quorate.sqlcore.values.types import DYNAMIC, SqlType, sql_error
 
 _OR, _AND, _NOT, _IS, _COMPARISON, _PREDICATE, _OTHER, _SUM, _PRODUCT, _POWER, _AT, _COLLATE, _SIGN, _SUFFIX = range(14)
 _PREDICATES: Final = ("between", "in", "like", "ilike", "similar", "glob", "regexp", "match")
-_OF_POSTGRESQL: Final = "#> #>> #- # @> <@ @@ @?? && ?? ??| ??& ~ ~* !~ !~* ~~ ~~* !~~ !~~* <-> <<-> <<<-> <->> <->>> %> %>> <% <<% <<= >>= ^@"
+_OF_POSTGRESQL: Final = (
+    "#> #>> #- # @> <@ @@ @?? && ?? ??| ??& ~ ~* !~ !~* ~~ ~~* !~~ !~~*"
+    " <-> <<-> <<<-> <->> <->>> %> %>> <% <<% <<= >>= ^@"
+)
 _RANKS: Final = {
     word: rank
     for rank, words in {

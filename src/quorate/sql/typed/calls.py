@@ -1,0 +1,236 @@
+"""Compiles calls of functions, aggregates and window functions, and the operators that the library defines."""
+
+import sqlite3
+from collections.abc import Sequence
+from typing import Final
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.operands import INTEGERS, NATIVE, Value, coerced, comparable, sort_key, unified
+from quorate.sql.typed.overloads import choose
+from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
+from quorate.sqlcore import folded, quoted
+from quorate.sqlcore.values import library
+from quorate.sqlcore.values.signatures import SIGNATURES, Signature
+from quorate.sqlcore.values.types import BOOL, DYNAMIC, FLOAT8, INT4, INT8, TEXT, SqlType, sql_error
+
+_RANKINGS: Final = {
+    "row_number": INT8,
+    "rank": INT8,
+    "dense_rank": INT8,
+    "ntile": INT4,
+    "percent_rank": FLOAT8,
+    "cume_dist": FLOAT8,
+}
+_OF_OTHER_ROWS: Final = ("lag", "lead", "first_value", "last_value", "nth_value")
+_SQLITE_OPERATORS: Final = ("+", "-", "*", "/", "%", "||", "&", "|", "<<", ">>", "->", "->>")
+_SQLITE_FUNCTIONS: Final = ("abs", "avg", "length", "round", "sum", "json_each")
+_SQLITE_AGGREGATES: Final = ("avg", "sum", "total", "group_concat", "json_group_array", "json_group_object")
+
+
+def is_left_to_sqlite(name: str, arguments: Sequence[Value]) -> bool:
+    """Return whether a call has a meaning only in SQLite, because the library lacks it or its types are open."""
+    names = {one.type.name for one in arguments}
+    is_open = DYNAMIC.name in names and NATIVE.issuperset(names)
+    return name not in SIGNATURES or (is_open and name in (*_SQLITE_OPERATORS, *_SQLITE_FUNCTIONS))
+
+
+def _missing(name: str, arguments: Sequence[Value]) -> sqlite3.Error:
+    types = [one.type.name for one in arguments]
+    if not name[0].isalpha():
+        return sql_error("42883", f"operator does not exist: {' '.join([*types[:-1], name, types[-1]])}; add a CAST")
+    forms = "; ".join(f"({', '.join(one.arguments)})" for one in SIGNATURES.get(name, ())[:8])
+    return sql_error(
+        "42883", f"function {name}({', '.join(types)}) does not exist" + f"; it takes {forms}" * bool(forms)
+    )
+
+
+def resolved(name: str, arguments: Sequence[Value]) -> tuple[Signature, list[Value], str]:
+    """Return the form for a call, the arguments with the types that it takes, and its result."""
+    if (choice := choose(name, tuple([one.type.name for one in arguments]))) is None:
+        raise _missing(name, arguments)
+    pairs = zip(arguments, choice.arguments, strict=True)
+    return choice.signature, [coerced(one, SqlType(kind), "assignment") for one, kind in pairs], choice.result
+
+
+def _types(arguments: Sequence[Value]) -> str:
+    return literal(",".join(one.type.name for one in arguments))
+
+
+def applied(name: str, arguments: Sequence[Value]) -> Value:
+    """Return a call that is not an aggregate. For a set, the name of its type is `Signature.result`."""
+    if name in _SQLITE_OPERATORS and is_left_to_sqlite(name, arguments):
+        return Value(f"({''.join(one.sql for one in arguments[:-1])} {name} {arguments[-1].sql})", DYNAMIC)
+    form, given, result = resolved(name, arguments)
+    texts, template = [one.sql for one in given], form.template if given else form.template.replace(", {all}", "")
+    sql = template.format(*texts, all=", ".join(texts), types=_types(given))
+    is_bytewise = result == TEXT.name and any(one.collation == "binary" for one in given)
+    return Value(sql, SqlType(result), collation="binary" * is_bytewise, call=(form, given))
+
+
+def aggregated(
+    name: str, arguments: Sequence[Value], *, is_distinct: bool = False, order: str = "", over: str = ""
+) -> Value:
+    """Return an aggregate of the library."""
+    form, given, result = resolved(name, arguments)
+    template, texts = form.template, [one.sql for one in given]
+    if is_distinct and len(given) == 1 and "({all})" in template:
+        texts = ["DISTINCT " + given[0].collated]
+    elif is_distinct:  # SQLite has DISTINCT only for one argument
+        function, _, rest = template.partition("(")
+        template = f"pg_distinct({literal(function)}, {literal(library.collation_of(given[0].type))}, {rest}"
+    return Value(template.format(all=", ".join(texts) + order, types=_types(given), over=over), SqlType(result))
+
+
+def set_columns(call: Value, alias: str) -> list[Value]:
+    """Return the columns of a set, which is in FROM as `json_each(…) AS alias`."""
+    columns, parts = [], call.type.name.split(", ")
+    for place, part in enumerate(parts):
+        name, _, kind = part.rpartition(" ")
+        sql = f"{alias}.value" if len(parts) == 1 else f"({alias}.value ->> {place})"
+        columns.append(Value(f"unhex({sql})" if kind == "bytea" else sql, SqlType(kind), name=name))
+    return columns
+
+
+def role_of(name: str) -> str:
+    """Return the role of a function of the library, or the empty text."""
+    return SIGNATURES[name][0].role if name in SIGNATURES else ""
+
+
+def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
+    """Compile a call in an expression."""
+    name = folded(call.name)
+    arguments = [scope.value(one) for one in call.arguments if not isinstance(one, nodes.Star)]
+    is_aggregate = role_of(name) == "aggregate" or name in ("count", "min", "max", *_SQLITE_AGGREGATES)
+    if is_aggregate or call.window or call.order or call.condition or call.is_distinct:
+        value = _over_rows(call, name, arguments, scope)
+    elif name in ("coalesce", "ifnull", "greatest", "least") and arguments:
+        value = _one_of(name, unified(arguments, name.upper()))
+    elif name == "nullif" and len(arguments) == 2:
+        first, second = unified(arguments, "NULLIF")
+        value = Value(f"nullif({first.collated}, {second.sql})", first.type, collation=first.collation)
+        value = (
+            coerced(value, arguments[0].type, "explicit")
+            if {first.type.name, arguments[0].type.name} <= {*INTEGERS}
+            else value
+        )
+    elif is_left_to_sqlite(name, arguments):
+        if REFUSED_TYPES.fullmatch(name) or name.startswith("st_"):
+            raise unsupported(f"the function {name}", "ranges, hstore and geometry are not available")
+        value = Value(
+            f"{name if name.isidentifier() else quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC
+        )
+    else:
+        value = applied(name, arguments)
+        value = _in_select_list(value, name, scope) if role_of(name) == "set" else value
+    return value._replace(name=name.partition(" ")[0])
+
+
+def _for_sqlite(value: Value) -> str:
+    """Give a function of SQLite or of the application a decimal as a number, as on other connections."""
+    return f"CAST({value.sql} AS REAL)" if value.type.name == "numeric" else value.sql
+
+
+def _in_select_list(call: Value, name: str, scope: Scope) -> Value:
+    if scope.sets is None or scope.sets.keys() - {call.sql} or "," in call.type.name:
+        raise unsupported(f"{name}() in this place", "put it into FROM")
+    return set_columns(call, scope.sets.setdefault(call.sql, scope.unit.new_alias()))[0]
+
+
+def _one_of(name: str, values: list[Value]) -> Value:
+    first, certain = values[0], [one.sql for one in values if not one.is_nullable]
+    texts = ", ".join(one.sql for one in values)
+    if len(values) == 1:
+        return first
+    sql = f"coalesce({texts})"
+    if name in ("greatest", "least"):  # SQLite's give NULL if any argument is NULL
+        filled = [
+            first.renamed(f"coalesce({one.sql}, {certain[0] if certain else texts})" if one.is_nullable else one.sql)
+            for one in values
+        ]
+        sql = f"{'max' if name == 'greatest' else 'min'}({', '.join(comparable(filled, '<'))})"
+    return Value(sql, first.type, not certain, first.collation)
+
+
+def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scope: Scope) -> Value:
+    """Compile an aggregate or a window function."""
+    over, order = "", order_clause(call.order, scope)
+    if call.condition is not None:
+        over = f" FILTER (WHERE {coerced(scope.value(call.condition), BOOL, what='FILTER').sql})"
+    if call.window is not None:
+        if call.is_distinct or call.order:
+            raise unsupported("DISTINCT or ORDER BY in the arguments of a window function")
+        over += f" OVER ({_window(call.window, scope)})"
+    scope.has_window |= call.window is not None
+    scope.has_aggregate |= call.window is None
+    if name == "count" and len(arguments) <= 1:
+        counted = "".join(f"DISTINCT {one.ordered}" if call.is_distinct else one.stored or one.sql for one in arguments)
+        return Value(f"count({counted or '*'}){over}", INT8, is_nullable=False)
+    if name in ("min", "max"):
+        if len(arguments) != 1:
+            raise sql_error("42883", f"{name}() takes one argument; use greatest() or least()")
+        (value,) = unified(arguments, name)
+        sql = f"{name}({value.ordered}){over}"
+        return Value(
+            value.form.read.format(sql) if value.form and value.form.probe else sql,
+            value.type,
+            collation=value.collation,
+        )
+    if name in _RANKINGS:
+        return Value(f"{name}({', '.join(coerced(one, INT8).sql for one in arguments)}){over}", _RANKINGS[name])
+    if name in _OF_OTHER_ROWS and arguments:
+        arguments[::2], arguments[1:2] = unified(arguments[::2], name), [coerced(one, INT8) for one in arguments[1:2]]
+        return Value(
+            f"{name}({', '.join(one.sql for one in arguments)}){over}",
+            arguments[0].type,
+            collation=arguments[0].collation,
+        )
+    if is_left_to_sqlite(name, arguments) and name.isidentifier():
+        return Value(
+            f"{name}({'DISTINCT ' * call.is_distinct}{', '.join(map(_for_sqlite, arguments))}{order}){over}", DYNAMIC
+        )
+    if role_of(name) != "aggregate":
+        raise sql_error("42809", f"there is no aggregate or window function {name}")
+    if call.is_distinct and not order and name.endswith("_agg") and arguments:  # PostgreSQL sorts to find duplicates
+        order = f" ORDER BY {arguments[0].ordered} NULLS LAST"
+    return aggregated(name, arguments, is_distinct=call.is_distinct, order=order, over=over)
+
+
+def order_clause(keys: Sequence[nodes.SortKey], scope: Scope) -> str:
+    """Return ORDER BY for keys that cannot name the columns of a result."""
+    pairs = [(scope.value(key.term), key) for key in keys]
+    return " ORDER BY " * bool(keys) + ", ".join(sort_key(one.ordered, one, key) for one, key in pairs)
+
+
+def _window(window: nodes.Window, scope: Scope) -> str:
+    unused = dict(scope.windows)
+    while window.base:
+        if (base := unused.pop(window.base, None)) is None:
+            raise sql_error("42704", f'window "{window.base}" does not exist')
+        window = nodes.Window(base.base, base.partition, window.order or base.order, window.frame or base.frame)
+    partition = " PARTITION BY " * bool(window.partition) + ", ".join(
+        scope.value(one).ordered for one in window.partition
+    )
+    order, frame = (
+        order_clause(window.order, scope),
+        [one if isinstance(one, str) else scope.value(one) for one in window.frame],
+    )
+    offsets = [one for one in frame if isinstance(one, Value)]
+    if offsets and frame[0] == "range" and len(window.order) == 1:
+        key, *distances = _as_numbers(scope.value(window.order[0].term), offsets)
+        order = " ORDER BY " + sort_key(key.ordered, key, window.order[0])
+    else:
+        distances = [coerced(one, INT8, "assignment") for one in offsets]
+    # SQLite takes no call as an offset.
+    return f"{partition}{order} {' '.join(one.upper() if isinstance(one, str) else scope.unit.computed(distances.pop(0).sql) for one in frame)}".strip()
+
+
+def _as_numbers(key: Value, offsets: list[Value]) -> list[Value]:
+    """Return the key and the offsets of RANGE as numbers that SQLite adds exactly."""
+    name = key.type.name
+    if name in (*INTEGERS, "float4", "float8"):
+        return [key, *(coerced(one, INT8 if name in INTEGERS else FLOAT8, what="the offset") for one in offsets)]
+    if name == "numeric" and key.type.modifiers and 0 <= key.type.modifiers[1] <= key.type.modifiers[0] <= 18:
+        factor = Value(literal(str(10 ** key.type.modifiers[1])), SqlType(name))
+        return [coerced(applied("trunc", [applied("*", [one, factor])]), INT8, "explicit") for one in (key, *offsets)]
+    raise unsupported(f"RANGE with an offset on the type {key.type}", "use ROWS, or order by an integer")

@@ -1,0 +1,136 @@
+"""Compiles INSERT, UPDATE and DELETE."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.operands import Value, assigned
+from quorate.sql.typed.queries import compile_common, compile_items
+from quorate.sql.typed.relations import Relation, TypedColumn
+from quorate.sql.typed.scopes import Scope, Source
+from quorate.sql.typed.sources import compile_origin, stored_table
+from quorate.sql.typed.terms import at_most_one, compile_filter
+from quorate.sqlcore import ROWID_NAMES, folded, quoted
+from quorate.sqlcore.values.types import DYNAMIC, sql_error
+
+_DEFAULT: Final = nodes.Operation("default", [])
+
+
+def compile_change(change: nodes.Change, outer: Scope) -> tuple[str, list[Value]]:
+    """Return the text of a statement, and the columns that it returns."""
+    prefix, outer = compile_common(change.common, outer)
+    table, name = stored_table(change.target, outer)
+    alias = change.target.alias or table.name
+    target = name + f" AS {quoted(alias)}" * bool(change.target.alias)
+    scope, verb = outer.inner(Source.of(table, alias, alias)), f"{change.verb} {change.resolution}".upper().strip()
+    if change.verb == "insert":
+        text = f"{verb} INTO {target} {_new_rows(change, table, outer)}"
+        text += "".join(_conflict(one, table, scope) for one in change.conflicts)
+    else:
+        origin = f" FROM {compile_origin(change.origin, scope)}" if change.origin else ""
+        where = f" WHERE {compile_filter(change.where, scope)}" if change.where else ""
+        if change.verb == "delete":
+            text = f"DELETE FROM {target}" + (f" WHERE EXISTS (SELECT 1{origin}{where})" if origin else where)
+        else:
+            seen_count = len(scope.unit.tables)
+            assignments = _assignments(change.assignments, table, scope)
+            # With FROM, SQLite computes all new values first. Otherwise a subquery would see those of earlier rows.
+            origin = origin or " FROM (SELECT 1)" * (len(scope.unit.tables) > seen_count or bool(prefix))
+            text = f"{verb} {target} SET {assignments}{origin}{where}"
+    # Here SQLite knows the table only by its own name.
+    columns = (
+        compile_items(change.returning, outer.inner(Source.of(table, alias, table.name))) if change.returning else []
+    )
+    return prefix + text + " RETURNING " * bool(columns) + ", ".join(
+        f"{one.sql} AS {quoted(one.name)}" for one in columns
+    ), columns
+
+
+def _columns(table: Relation, names: Sequence[str]) -> list[TypedColumn]:
+    columns = []
+    for name in names:
+        column = table.columns.get(folded(name))
+        if (
+            column is None
+            and folded(name) not in ROWID_NAMES
+            and any(one.type != DYNAMIC for one in table.columns.values())
+        ):
+            raise sql_error("42703", f'column "{name}" of relation "{table.name}" does not exist')
+        columns.append(column or TypedColumn(name, DYNAMIC))
+    if len({one.name for one in columns}) < len(columns):
+        raise sql_error("42701", f"a column is given more than once among {', '.join(names)}")
+    return columns
+
+
+def _listed(columns: Sequence[TypedColumn]) -> str:
+    return f"({', '.join(quoted(one.name) for one in columns)})"
+
+
+def _check_counts(values: Sequence[object], columns: Sequence[TypedColumn]) -> None:
+    if len(values) != len(columns):
+        raise sql_error("42601", f"{len(values)} values were given for the columns {_listed(columns)}")
+
+
+def _stored(terms: Sequence[nodes.Term], columns: Sequence[TypedColumn], scope: Scope) -> list[str]:
+    """Return the new values of the columns that are not generated."""
+    _check_counts(terms, columns)
+    texts = []
+    for term, column in zip(terms, columns, strict=True):
+        if not column.is_generated:
+            texts.append(column.default if term == _DEFAULT else assigned(scope.value(term), column))
+        elif term != _DEFAULT:
+            raise sql_error("428C9", f'column "{column.name}" is generated, and can only be set to DEFAULT')
+    return texts
+
+
+def _new_rows(change: nodes.Change, table: Relation, scope: Scope) -> str:
+    query, names = change.rows, change.target.column_names
+    columns = _columns(table, names) if names else list(table.columns.values())
+    if query is None:  # SQLite allows no ON CONFLICT after DEFAULT VALUES
+        query = nodes.Query(nodes.ValueRows([[_DEFAULT] * len(columns)]))
+    if query.is_bare and isinstance(query.body, nodes.ValueRows):
+        columns = columns if names else columns[: len(query.body.rows[0])]
+        texts = ", ".join(f"({', '.join(_stored(row, columns, scope))})" for row in query.body.rows)
+        return f"{_listed([one for one in columns if not one.is_generated])} VALUES {texts}"
+    rows = scope.rows(query).wrapped()
+    columns = columns if names else columns[: len(rows.columns)]
+    _check_counts(rows.columns, columns)
+    return f"{_listed(columns)} {rows.text(list(map(assigned, rows.columns, columns)))} WHERE 1"
+
+
+def _assignments(assignments: nodes.Assignments, table: Relation, scope: Scope) -> str:
+    _columns(table, [name for names, _ in assignments for name in names])
+    texts = []
+    for names, term in assignments:
+        columns = _columns(table, names)
+        if len(names) > 1 and isinstance(term, nodes.Subquery):
+            rows = at_most_one(scope.rows(term.query)).plain()
+            _check_counts(rows.columns, columns)
+            texts.append(f"{_listed(columns)} = ({rows.text(list(map(assigned, rows.columns, columns)))})")
+        else:
+            terms = term.operands if isinstance(term, nodes.Operation) and term.name == "row" else [term]
+            pairs = zip((one for one in columns if not one.is_generated), _stored(terms, columns, scope), strict=True)
+            texts += [f"{quoted(column.name)} = {value}" for column, value in pairs]
+    return ", ".join(texts)
+
+
+def _conflict(conflict: nodes.OnConflict, table: Relation, scope: Scope) -> str:
+    target = _conflict_target(conflict, table, scope)
+    if not conflict.assignments:
+        return f" ON CONFLICT {target} DO NOTHING"
+    proposed = Source.of(table, "excluded", "excluded")
+    proposed.needs_name = True
+    scope = scope.inner(proposed)
+    where = f" WHERE {compile_filter(conflict.where, scope)}" if conflict.where else ""
+    return f" ON CONFLICT {target} DO UPDATE SET {_assignments(conflict.assignments, table, scope)}{where}"
+
+
+def _conflict_target(conflict: nodes.OnConflict, table: Relation, outer: Scope) -> str:
+    if conflict.constraint:
+        if conflict.constraint not in table.conflict_targets:
+            raise sql_error("42704", f'table "{table.name}" has no immediate unique constraint "{conflict.constraint}"')
+        return table.conflict_targets[conflict.constraint]
+    scope = outer.inner(Source.of(table._replace(term_indexes=()), outer.sources[0].name, ""))
+    keys = ", ".join(one.stored or one.ordered for one in map(scope.value, conflict.keys))
+    where = f" WHERE {compile_filter(conflict.key_condition, scope)}" if conflict.key_condition else ""
+    return scope.unit.inlined(f"({keys}){where}" * bool(keys), object)

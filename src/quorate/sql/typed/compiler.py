@@ -1,0 +1,71 @@
+"""Turns a statement with PostgreSQL's meaning into one for SQLite."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.changes import compile_change
+from quorate.sql.typed.operands import Value, assigned
+from quorate.sql.typed.parser import Parser
+from quorate.sql.typed.queries import compile_query
+from quorate.sql.typed.relations import Relation, Relations, TypedColumn
+from quorate.sql.typed.scopes import MARK, Scope, Source, Unit
+from quorate.sql.typed.terms import compile_term
+from quorate.sqlcore.values.types import TEXT, UNKNOWN, SqlType
+
+
+class Compiled(NamedTuple):
+    """A statement for SQLite."""
+
+    text: str
+    columns: list[TypedColumn]
+    # The number of the parameter for each of its question marks.
+    order: list[int]
+    # See `Unit`.
+    pinned: dict[int, Any]
+
+
+def compile_expression(
+    text: str,
+    relation: Relation,
+    *,
+    target: TypedColumn | None = None,
+    row: str = "",
+    relations: Relations | None = None,
+) -> Value:
+    """Compile an expression of a definition. With a target, its text is what that column stores."""
+    term = (parser := Parser(text)).expression()
+    parser.expect_end()
+    value = Scope(Unit(relations, compile_term, compile_query), None, [Source.of(relation, relation.name, row)]).value(
+        term
+    )
+    return value if target is None else Value(assigned(value, target), target.type)
+
+
+def compile_statement(text: str, relations: Relations, rows: Mapping[str, Relation] | None = None) -> Compiled:
+    """Compile a statement of a definition. The rows are NEW and OLD of a trigger."""
+    return compile_tree(Parser(text).statement(), relations, (), (), rows)
+
+
+def compile_tree(
+    tree: nodes.Query | nodes.Change,
+    relations: Relations,
+    types: Sequence[SqlType | None],
+    values: Sequence[Any],
+    rows: Mapping[str, Relation] | None = None,
+) -> Compiled:
+    """Compile a statement for parameters of some types. See `Unit`."""
+    unit = Unit(relations, compile_term, compile_query, types, values)
+    scope = Scope(unit, None, [Source.of(relation, name, name) for name, relation in (rows or {}).items()])
+    for source in scope.sources:
+        source.needs_name = True
+    if isinstance(tree, nodes.Change):
+        text, columns = compile_change(tree, scope)
+    else:
+        columns = (found := scope.rows(tree)).columns
+        text = found.text(names=[one.name for one in columns])
+    pieces = text.split(MARK)
+    shown = [
+        TypedColumn(one.name, TEXT if one.type == UNKNOWN else one.type, None, one.collation, "") for one in columns
+    ]
+    return Compiled("?".join(pieces[::2]), shown, list(map(int, pieces[1::2])), unit.pinned)

@@ -1,0 +1,41 @@
+"""Makes a condition use the table that stands for a GIN or GiST index. The condition itself still decides."""
+
+from typing import Final
+
+from quorate.sql.typed.operands import Value
+from quorate.sql.typed.relations import TermIndex
+from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.syntax import literal
+from quorate.sqlcore import quoted
+from quorate.sqlcore.values.signatures import SIGNATURES
+
+# The operators that each kind serves when the indexed value is on their left, each with the one for the other order.
+_OPERATORS: Final = {
+    "tsvector": {"@@": "@@"},
+    "trigram": {"%": "%", "%>": "<%", "%>>": "<<%", "~~": "", "~~*": ""},
+    "array": {"@>": "<@", "&&": "&&", "<@": "@>"},
+    "jsonb": {"@>": "<@", "?": "", "?|": "", "?&": ""},
+}
+
+
+def with_term_index(condition: Value, scope: Scope) -> str:
+    """Return the text of a condition, which may be false where it would be NULL."""
+    for source in scope.sources if condition.call else ():
+        prefix = quoted(source.qualifier) + "."
+        for index in source.relation.term_indexes if source.relation else ():
+            if rows := _candidates(condition, index, prefix, scope):
+                return f"({prefix}_rowid_ IN ({rows}) AND {condition.sql})"
+    return condition.sql
+
+
+def _candidates(condition: Value, index: TermIndex, prefix: str, scope: Scope) -> str:
+    assert condition.call is not None, "the caller has checked it"
+    form, operands = condition.call
+    for operator, swapped in _OPERATORS[index.kind].items() if len(operands) == 2 else ():
+        for name, (indexed, query) in ((operator, operands), (swapped, operands[::-1])):
+            is_usable = form in SIGNATURES.get(name, ()) and prefix in indexed.sql and prefix not in query.sql
+            if is_usable and scope.unit.inlined(indexed.sql.replace(prefix, "")) == index.expression:
+                ranges = f"json_each(pg_term_ranges({literal(index.kind)}, {literal(operator)}, {query.sql})) AS quorate_range"
+                within = "term BETWEEN quorate_range.value ->> 0 AND quorate_range.value ->> 1"
+                return f'SELECT "row" FROM {ranges} CROSS JOIN {quoted(index.table)} ON {within}'
+    return ""

@@ -1,0 +1,278 @@
+"""Compiles expressions."""
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
+from quorate.sql.typed.nodes import Operation, Term
+from quorate.sql.typed.operands import Value, coerced, comparable, unified
+from quorate.sql.typed.scopes import MARK, Rows, Scope
+from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sql.typed.term_lookups import with_term_index
+from quorate.sqlcore.enums import enum_collation
+from quorate.sqlcore.values import library
+from quorate.sqlcore.values.types import BOOL, DYNAMIC, TEXT, UNKNOWN, SqlType, sql_error
+
+_COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "is", "is not")
+_BYTEWISE: Final = re.compile(r"c(\.utf-?8)?|posix|ucs_basic", re.IGNORECASE)
+_ENGLISH: Final = re.compile(r"default|unicode|(und|en([-_]\w\w)?)(-x-icu|\.utf-?8)?", re.IGNORECASE)
+# SQLite refuses a tree that is 1,000 deep, and takes a chain of operators for such a tree.
+_CHAIN_LENGTH_MAX: Final = 32
+
+
+def compile_term(term: Term, scope: Scope) -> Value:
+    """Compile an expression."""
+    return _COMPILERS[type(term)](term, scope)
+
+
+def compile_filter(term: Term, scope: Scope) -> str:
+    """Compile a condition for which NULL counts as false, so that an index of terms can narrow it."""
+    if isinstance(term, Operation) and term.name in ("and", "or"):
+        return _chained(term.name, [compile_filter(one, scope) for one in _merged(term, scope)])
+    return with_term_index(_truth(term, scope), scope)
+
+
+def _truth(term: Term, scope: Scope) -> Value:
+    value = scope.value(term)
+    return value if value.type == DYNAMIC else coerced(value, BOOL, what="a condition")
+
+
+def _chained(word: str, texts: list[str]) -> str:
+    while len(texts) > 1:
+        starts = range(0, len(texts), _CHAIN_LENGTH_MAX)
+        texts = [f"({f' {word.upper()} '.join(texts[at : at + _CHAIN_LENGTH_MAX])})" for at in starts]
+    return texts[0]
+
+
+def _merged(term: Operation, scope: Scope) -> list[Term]:
+    """Turn many alternatives that compare the same columns with values into IN. SQLite plans OR in quadratic time."""
+    if term.name != "or" or len(term.operands) <= _CHAIN_LENGTH_MAX:
+        return term.operands
+    others, lists = list[Term](), dict[object, Operation]()
+    for one in term.operands:
+        parts = one.operands if isinstance(one, Operation) and one.name == "and" else [one]
+        pairs = [part.operands for part in parts if isinstance(part, Operation) and part.name == "="]
+        shape = [
+            (a.table, a.column, scope.value(b).type)
+            for a, b in pairs
+            if isinstance(a, nodes.Reference) and _is_given(b)
+        ]
+        if len(shape) == len(parts):
+            columns, values = (Operation("row", list(side)) for side in zip(*pairs, strict=True))
+            lists.setdefault(tuple(shape), Operation("in", [columns])).operands.append(values)
+        else:
+            others.append(one)
+    return [*lists.values(), *others]
+
+
+def _is_given(term: Term) -> bool:
+    return isinstance(term.term if isinstance(term, nodes.Cast) else term, nodes.Parameter | nodes.Constant)
+
+
+def _constant(term: nodes.Constant, _scope: Scope) -> Value:
+    return Value(literal(library.encode(term.value)), library.type_of(term.value), is_nullable=term.value is None)
+
+
+def _parameter(term: nodes.Parameter, scope: Scope) -> Value:
+    if term.number >= len(scope.unit.types):
+        raise sql_error("42P02", "a definition cannot have parameters")
+    kind = scope.unit.types[term.number]
+    return Value(f"{MARK}{term.number}{MARK}", kind or UNKNOWN, is_nullable=kind is None)
+
+
+def _star(_term: nodes.Star, _scope: Scope) -> Value:
+    raise sql_error("42601", "syntax error: * cannot be a value")
+
+
+def _cast(term: nodes.Cast, scope: Scope) -> Value:
+    target, inner, collation = term.type, term.term, ""
+    if target.element == DYNAMIC:
+        if (labels := scope.unit.relations and scope.unit.relations.enums().get(term.name)) is None:
+            raise sql_error("42704", f'type "{term.name}" does not exist')
+        target, collation = (TEXT.array, "") if target.is_array else (TEXT, enum_collation(labels))
+    if target.is_array and isinstance(inner, Operation) and inner.name == "array":
+        value = _array(inner.operands, scope, target)
+    else:
+        value = scope.value(inner)
+    name = (term.name if term.type.element != DYNAMIC else "") or value.name or term.name or target.element.name
+    collation = collation or value.collation * (value.collation == "binary" and target.name == TEXT.name)
+    return coerced(value, target, "explicit")._replace(name=name, collation=collation)
+
+
+def _array(items: list[Term], scope: Scope, target: SqlType | None = None) -> Value:
+    values = [
+        _array(one.operands, scope, target) if isinstance(one, Operation) and one.name == "array" else scope.value(one)
+        for one in items
+    ]
+    is_nested = any(one.type.is_array for one in values)
+    if target is not None:
+        values = [coerced(one, target if is_nested else target.element, "explicit") for one in values]
+    if not values:
+        return Value("'{}'", UNKNOWN, is_nullable=False, name="array")
+    return applied("array_of_arrays" if is_nested else "array_of", values)._replace(is_nullable=False, name="array")
+
+
+def _collate(term: nodes.Collate, scope: Scope) -> Value:
+    value, name = scope.value(term.term), term.collation
+    if value.type.name not in (TEXT.name, "bpchar", UNKNOWN.name, DYNAMIC.name):
+        raise sql_error("42804", f"collations are not supported by type {value.type}")
+    name = "binary" if _BYTEWISE.fullmatch(name) else library.collation_of(TEXT) if _ENGLISH.fullmatch(name) else name
+    return value._replace(collation=name)
+
+
+def _case(term: nodes.Case, scope: Scope) -> Value:
+    *results, last = unified([*(scope.value(one) for _, one in term.branches), scope.value(term.otherwise)], "CASE")
+    if term.subject is None:
+        subject, *conditions = ["", *(_truth(one, scope).sql for one, _ in term.branches)]
+    else:
+        subject, *conditions = comparable(
+            [scope.value(term.subject), *(scope.value(one) for one, _ in term.branches)], "="
+        )
+    branches = "".join(f" WHEN {condition} THEN {one.sql}" for condition, one in zip(conditions, results, strict=True))
+    is_nullable = last.is_nullable or any(one.is_nullable for one in results)
+    return Value(f"(CASE {subject}{branches} ELSE {last.sql} END)", last.type, is_nullable, last.collation, name="case")
+
+
+def _subquery(term: nodes.Subquery, scope: Scope) -> Value:
+    rows = scope.rows(term.query)
+    if term.use == "exists":
+        return Value(f"EXISTS ({rows.text()})", BOOL, is_nullable=False, name="exists")
+    _check_width(rows.columns, 1)
+    (column,) = unified(rows.columns, "a subquery")
+    if term.use == "array":
+        array = aggregated("array_agg", [column.renamed("_0")])
+        return Value(
+            f"(SELECT coalesce({array.sql}, '[]') FROM ({rows.text()}))", array.type, is_nullable=False, name="array"
+        )
+    return column.renamed(f"({at_most_one(rows).text()})")._replace(is_nullable=True)
+
+
+def at_most_one(rows: Rows) -> Rows:
+    """Return a query that fails if it has several rows. SQLite would take the first."""
+    if rows.has_one_row:
+        return rows
+    outer = rows.wrapped()
+    return outer._replace(
+        after=outer.after + " HAVING pg_is_single(count(*))",
+        columns=[one.renamed(f"max({one.sql})") for one in outer.columns],
+    )
+
+
+def _check_width(values: Sequence[object], width: int) -> None:
+    if len(values) != width:
+        raise sql_error("42601", f"a row or subquery has {len(values)} columns where {width} are needed")
+
+
+def _fields(term: Term, scope: Scope) -> list[Value]:
+    """Return the values of a row, or a single one."""
+    values = [
+        scope.value(one) for one in (term.operands if isinstance(term, Operation) and term.name == "row" else [term])
+    ]
+    for place, one in enumerate(values):
+        if MARK in one.sql and '"."' in one.sql and any(table.has_expression_index for table in scope.unit.tables):
+            values[place] = one._replace(sql=scope.unit.inlined(one.sql))
+    return values
+
+
+def _compared(rows: Sequence[Sequence[Value]], operator: str) -> list[tuple[str, ...]]:
+    """Like `comparable`, for rows."""
+    for row in rows:
+        _check_width(row, len(rows[0]))
+    return list(zip(*(comparable(column, operator) for column in zip(*rows, strict=True)), strict=True))
+
+
+def _row(texts: Sequence[str]) -> str:
+    return texts[0] if len(texts) == 1 else f"({', '.join(texts)})"
+
+
+def _binary(name: str, values: list[Value]) -> Value:
+    if name in _COMPARISONS:
+        return Value(f"({f' {name.upper()} '.join(comparable(values, name))})", BOOL)
+    if name.startswith("!") and len(values) > 1:
+        return Value(f"(NOT {_binary(name[1:], values).sql})", BOOL)
+    if name in ("glob", "match"):
+        return Value(f"({values[0].sql} {name.upper()} {values[1].sql})", BOOL)
+    return applied("~" if name == "regexp" else name, values)
+
+
+def _comparison(term: Operation, scope: Scope) -> Value:
+    left, right, operator = _fields(term.operands[0], scope), term.operands[1], term.name.upper()
+    if len(left) > 1 and isinstance(right, nodes.Subquery):
+        rows = at_most_one(scope.rows(right.query)).plain()
+        first, second = _compared([left, rows.columns], term.name)
+        return Value(f"({_row(first)} {operator} ({rows.text(second)}))", BOOL)
+    others = _fields(right, scope)
+    if isinstance(right, nodes.Collate):
+        left[0] = left[0]._replace(collation=others[0].collation)
+    return Value(f"({f' {operator} '.join(map(_row, _compared([left, others], term.name)))})", BOOL)
+
+
+def _membership(term: Operation, scope: Scope) -> Value:
+    first, *others = _compared([_fields(one, scope) for one in term.operands], "=")
+    items = ", ".join(map(_row, others))
+    return Value(
+        f"({_row(first)} IN ({f'SELECT * FROM (VALUES {items})' if len(first) > 1 and items else items}))", BOOL
+    )
+
+
+def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
+    left, array = _fields(term.left, scope), None
+    is_membership = term.operator == ("<>" if term.is_all else "=")
+    if isinstance(term.right, nodes.Subquery) and term.right.use == "value":
+        rows = scope.rows(term.right.query)
+        rows = rows.plain() if is_membership else rows.wrapped()
+    else:
+        array, alias = scope.value(term.right), scope.unit.new_alias()
+        if array.type == UNKNOWN:
+            array = coerced(array, (TEXT if left[0].type in (UNKNOWN, DYNAMIC) else SqlType(left[0].type.name)).array)
+        elements = applied("unnest", [array])
+        rows = Rows(set_columns(elements, alias), after=f" FROM json_each({elements.sql}) AS {alias}")
+    if is_membership:
+        first, second = _compared([left, rows.columns], "=")
+        sql = f"({_row(first)} {'NOT ' * term.is_all}IN ({rows.text(second)}))"
+    else:
+        _check_width([*left, *rows.columns], 2)
+        test, decisive = _binary(term.operator, [*left, *rows.columns]).sql, int(not term.is_all)
+        outcome = f"CASE max(coalesce(2 * (_0 = {decisive}), 1)) WHEN 2 THEN {decisive} WHEN 1 THEN NULL ELSE {1 - decisive} END"
+        sql = f"(SELECT {outcome} FROM ({rows.text([test])}))"
+    return Value(f"iif({array.sql} IS NULL, NULL, {sql})" if array and array.is_nullable else sql, BOOL)
+
+
+def _operation(term: Operation, scope: Scope) -> Value:
+    name, operands = term.name, term.operands
+    if name in _COMPARISONS:
+        return _comparison(term, scope)
+    if name in ("and", "or"):
+        return Value(_chained(name, [_truth(one, scope).sql for one in _merged(term, scope)]), BOOL)
+    if name in ("is null", "is not null"):
+        tests = [f"({one.stored or one.sql} {name.upper()})" for one in _fields(operands[0], scope)]
+        return Value(_chained("and", tests), BOOL, is_nullable=False)
+    if name == "not":
+        return Value(f"(NOT {_truth(operands[0], scope).sql})", BOOL)
+    if name in ("in", "array"):
+        return _membership(term, scope) if name == "in" else _array(operands, scope)
+    if name in ("row", "default"):
+        raise unsupported(f"{name.upper()} in this place")
+    values = [scope.value(one) for one in operands]
+    if name == "raise":
+        return Value(f"RAISE({', '.join([values[0].sql[1:-1], *(one.sql for one in values[1:])])})", DYNAMIC)
+    while name == "subscript" and len(values) > 2 and not values[0].type.is_array:
+        values[:2] = [applied(name, values[:2])]
+    return _binary(name, values)._replace(name=values[0].name * (name in ("subscript", "array_slice")))
+
+
+_COMPILERS: Final[dict[type, Callable[[Any, Scope], Value]]] = {
+    nodes.Constant: _constant,
+    nodes.Parameter: _parameter,
+    nodes.Reference: lambda term, scope: scope.column(term),
+    nodes.Star: _star,
+    Operation: _operation,
+    nodes.Quantified: _quantified,
+    nodes.FunctionCall: compile_call,
+    nodes.Cast: _cast,
+    nodes.Collate: _collate,
+    nodes.Case: _case,
+    nodes.Subquery: _subquery,
+}
