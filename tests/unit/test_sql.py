@@ -217,3 +217,7 @@ def test_cursors_and_scripts(auto):
 def test_the_documented_program_runs(capsys):
     exec((Path(__file__).parents[2] / "docs" / "sql-tables.md").read_text().split("```")[1].removeprefix("python"), {})
     assert capsys.readouterr().out == "[('ada',)]\n"
+
+
+def test_a_statement_takes_more_parameters_than_sqlite_binds(shop):
+    assert sql.connect(shop).execute(f"SELECT 39999 IN ({'?,' * 39_999}?)", list(range(40_000))).fetchall() == [(1,)]

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
+from quorate.sql.dbapi.inlining import inlined
 from quorate.sql.errors import IntegrityError, unsupported
 from quorate.sql.plans import NUMERIC_AFFINITIES, Plan, choose_plan, read_rows
 from quorate.sql.schema import Row, Schema, Table, tables_of
@@ -98,7 +99,7 @@ class Engine:
         self.statement, cursor = statement, self.sqlite.cursor()
         cursor.exec_trace = describe
         can_cache = not (statement.scanned or statement.splits_lists)
-        rows = tuple(cursor.execute(statement.text, parameters, can_cache=can_cache))
+        rows = tuple(cursor.execute(*inlined(statement.text, parameters), can_cache=can_cache))
         # Whether `SET n = n - 1` violates UNIQUE depends on the order of the rows, so no index may change that order.
         for table, _key, old, new, is_ignoring in sorted(statement.updates, key=lambda update: update[1]):
             table.update(old, new, is_ignoring=is_ignoring)

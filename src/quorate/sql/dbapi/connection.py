@@ -68,6 +68,9 @@ class Connection(sqlite3.Connection):
     _refusal: str | None = "Base Connection.__init__ not called."
     _watch = StatementWatch()
 
+    # False if the driver rewrites statements, and calls `inlined` afterwards.
+    _inlines_parameters = True
+
     def __init__(
         self,
         engine: apsw.Connection,

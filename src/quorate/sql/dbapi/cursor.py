@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 import apsw
 
+from quorate.sql.dbapi.inlining import LONG_TEXT, exceeds_sqlite, inlined
 from quorate.sql.dbapi.parameters import ADAPTER_KEYS, ADAPTERS, bindable, kept
 from quorate.sql.dbapi.results import Outcome, SeenResult
 from quorate.sql.dbapi.rows import Converters, Description, Spool, converted, converters_of, described
@@ -137,7 +138,10 @@ class Cursor(sqlite3.Cursor):
             self._seen = self._confirm = None
             statement = self._statement = connection._statements.get(sql) or connection._statement(sql)
             connection._watch.start(sql)
-            if type(parameters) is tuple or type(parameters) is list:
+            if len(sql) > LONG_TEXT and connection._inlines_parameters:
+                text, parameters = inlined(sql, bindable(parameters))
+                statement = self._statement = statement if text is sql else Statement(connection.engine, text)
+            elif type(parameters) is tuple or type(parameters) is list:
                 for value in parameters:
                     key = ADAPTER_KEYS.get(type(value))
                     if key is None or key in ADAPTERS:
@@ -269,6 +273,9 @@ class Cursor(sqlite3.Cursor):
         """Run one statement that writes for each item. Rows that it returns are dropped."""
         connection, count = self._check(), 0
         items, values = iter(parameters), ()
+        if connection._inlines_parameters and exceeds_sqlite(sql):
+            self._rowcount = sum(Cursor.execute(self, sql, item).rowcount for item in items)
+            return self
         self._ready = None
         connection._lock.acquire()
         try:
