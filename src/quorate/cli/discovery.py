@@ -1,12 +1,14 @@
 """Commands for the service registry: list it, register any program, run Envoy."""
 
 import asyncio
+import contextlib
 import json
 import os
 import signal
 import socket
 import sys
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Annotated, Any
 
 import typer
@@ -14,7 +16,7 @@ from rich.table import Table
 
 from quorate.cli.access import Access, for_clients
 from quorate.cli.console import Console
-from quorate.cli.envoy import LOGIN_VARIABLE, Bootstrap
+from quorate.cli.envoy import FILES, LOGIN_VARIABLE, Bootstrap
 from quorate.cli.envoy_entrance import Entrance
 from quorate.cli.envoy_reports import Reports
 from quorate.cli.output import echo
@@ -90,7 +92,7 @@ def register(
 def gateway(
     access: Access,
     context: typer.Context,
-    routes: Annotated[list[str], typer.Argument(help="/PREFIX=SERVICE, such as /orders=orders /=web.")],
+    routes: Annotated[list[str], typer.Argument(help="/PREFIX=SERVICE or /PREFIX=bucket:NAME, such as /=web.")],
     listen: Annotated[str, typer.Option(help="Address for clients, ip:port.")] = "127.0.0.1:8000",
     nodes: _Nodes = "127.0.0.1:7180",
     mtls: _TLS = None,
@@ -108,6 +110,8 @@ def gateway(
     public: Annotated[list[str] | None, typer.Option(help="A prefix that needs no login; may be repeated.")] = None,
     rate: Annotated[str, typer.Option(help="Requests from each address, such as 100/s, 600/m or 1000/h.")] = "",
     user_rate: Annotated[str, typer.Option(help="Requests of each user who has logged in.")] = "",
+    cache_dir: Annotated[Path | None, typer.Option(help="Keep the files of buckets here, also over a restart.")] = None,
+    cache_mib: Annotated[int, typer.Option(help="Most space that the files of buckets may take.", min=0)] = 1_024,
 ) -> None:
     """Run Envoy as a gateway that routes requests to services by their path, with TLS, a login and rate limits."""
     address = _address(listen, "--listen")
@@ -117,16 +121,29 @@ def gateway(
     if not only_print:  # else the files may be on another machine
         entrance.check_files()
     by_prefix = _pairs(routes, "/PREFIX=SERVICE", start="/")
-    bootstrap = _bootstrap(access, nodes, mtls, list(by_prefix.values()))
-    bootstrap.route_by_path(address, by_prefix, entrance, proxies)
-    has_at = getattr(context.get_parameter_source("at"), "name", "") != "DEFAULT"
-    reports = Reports(access, "" if has_at else nodes, list(by_prefix.values()), f"{socket.gethostname()}/{address}")
+    buckets = {prefix: name.partition(":")[2] for prefix, name in by_prefix.items() if name.startswith("bucket:")}
+    names = [name for prefix, name in by_prefix.items() if prefix not in buckets]
+    bootstrap = _bootstrap(access, nodes, mtls, names)
+    files: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
+    if buckets:
+        from quorate.cli.file_server import serving_files
+
+        if only_print:
+            raise UsageError("this command serves a bucket itself, so a route to one does not work with --print")
+        if not _is_given(context, "at") and _is_given(context, "nodes"):
+            raise UsageError("a route to a bucket needs the Redis addresses of the nodes; give them with --at")
+        scratch = Path(context.with_resource(TemporaryDirectory(prefix="quorate-")))
+        bootstrap.files_socket = str(scratch / "files")
+        files = serving_files(access, buckets, bootstrap.files_socket, cache_dir or scratch, cache_mib << 20)
+    bootstrap.route_by_path(address, by_prefix | dict.fromkeys(buckets, FILES), entrance, proxies)
+    reports = Reports(access, "" if _is_given(context, "at") else nodes, names, f"{socket.gethostname()}/{address}")
     envoy = _envoy(bootstrap, only_print, grace, reports, overdue)
 
     async def run() -> int:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
-        await envoy.run_until(_set_by(signal.SIGINT, signal.SIGTERM))
-        return await envoy.stop()
+        async with files:
+            await envoy.run_until(_set_by(signal.SIGINT, signal.SIGTERM))
+            return await envoy.stop()
 
     unblock_output()
     raise typer.Exit(asyncio.run(run()))
@@ -185,6 +202,10 @@ async def _run_registered(access: Access, name: str, child: Program | None, **op
                 return 0
             await child.run_until(stop)
         return await child.stop()
+
+
+def _is_given(context: typer.Context, option: str) -> bool:
+    return getattr(context.get_parameter_source(option), "name", "") != "DEFAULT"
 
 
 def _set_by(*signals: int) -> asyncio.Event:

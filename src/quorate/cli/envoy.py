@@ -20,6 +20,7 @@ Json: TypeAlias = dict[str, Any]
 
 # With an underscore, which the name of a service cannot contain.
 _NODES: Final = "quorate_nodes"
+FILES: Final = "uploaded_files"
 _LOCAL: Final = "local_program"
 # Only requests that no instance has received are repeated.
 _RETRY_ON: Final = "connect-failure,refused-stream,reset-before-request"
@@ -127,6 +128,8 @@ class Bootstrap:
     def __init__(self, nodes: Sequence[Address], tls: tuple[str, str, str] | None) -> None:
         self._nodes, self._tls = nodes, tls
         self._listeners: list[Json] = []
+        # Where the gateway's own server for the routes to FILES listens.
+        self.files_socket = ""
         # The settings of the routers that call services.
         self._routers: list[Json] = []
         # A node that is cut off answers from an old state, so prefer those that know a leader.
@@ -241,6 +244,11 @@ class Bootstrap:
         return settings
 
     def _to_service(self, prefix: str, service: str) -> list[Json]:
+        match = {"path_separated_prefix": prefix.rstrip("/")} if prefix.rstrip("/") else {"prefix": "/"}
+        if service == FILES:
+            endpoints = [{"lb_endpoints": [{"endpoint": {"address": {"pipe": {"path": self.files_socket}}}}]}]
+            assignment = {"cluster_name": FILES, "endpoints": endpoints}
+            return self._routes(match, {"name": FILES, "load_assignment": assignment}, {})
         source = {"api_type": "REST", "transport_api_version": "V3", "cluster_names": [_NODES], "refresh_delay": "0.5s"}
         discovery = {"service_name": service, "eds_config": {"resource_api_version": "V3", "api_config_source": source}}
         ejection = {"interval": "1s", "base_ejection_time": "1s", "max_ejection_time": "30s"}
@@ -260,7 +268,6 @@ class Bootstrap:
             "retry_host_predicate": [_extension("retry.host.previous_hosts.v3.PreviousHostsPredicate")],
             "host_selection_retry_max_attempts": 10,
         }
-        match = {"path_separated_prefix": prefix.rstrip("/")} if prefix.rstrip("/") else {"prefix": "/"}
         return self._routes(match, cluster, {"retry_policy": retries})
 
     def _routes(self, match: Json, cluster: Json, action: Json) -> list[Json]:

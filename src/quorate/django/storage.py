@@ -1,11 +1,18 @@
 """The storage backend for uploaded files. They are objects in the bucket with the name of the location."""
 
-from datetime import datetime
-from typing import Any
-from urllib.parse import urljoin
+import contextlib
+import errno
+import functools
+import math
+import os
+import posixpath
+import secrets
+import time
+from datetime import datetime, timedelta
+from typing import Any, Final, TypeAlias
 
 from django.conf import settings
-from django.core.files import File
+from django.core.exceptions import SuspiciousFileOperation
 from django.core.files.storage import Storage
 from django.utils import timezone
 from django.utils.deconstruct import deconstructible
@@ -13,32 +20,16 @@ from django.utils.encoding import filepath_to_uri
 
 from quorate.api import SyncBucket
 from quorate.django.locations import locate_service
-from quorate.kernel.errors import UsageError
+from quorate.django.stored_files import StoredFile
+from quorate.kernel import parse_span
 from quorate.services import objects
+from quorate.services.objects import downloads
+from quorate.sql import shared_client
 
-
-class _StoredFile(File):
-    """A file that can be opened again after it was closed, as the fields of models expect."""
-
-    def __init__(self, bucket: SyncBucket, name: str) -> None:
-        super().__init__(bucket.open(name), name)
-        self._bucket = bucket
-
-    def open(self, mode: str | None = None) -> "_StoredFile":
-        _check_mode(mode or "rb")
-        if self.closed:
-            self.file = self._bucket.open(self.name)
-        self.seek(0)
-        return self
-
-    @property
-    def size(self) -> int:
-        return self.file.info.size_bytes
-
-
-def _check_mode(mode: str) -> None:
-    if mode != "rb":
-        raise UsageError(f"the mode must be 'rb', got {mode!r}; write with save(), and read text with io.TextIOWrapper")
+_Name: TypeAlias = str | os.PathLike[str]
+_Span: TypeAlias = float | str | timedelta
+# A process notices after this time that the signing key was deleted.
+_KEY_S: Final = 10
 
 
 @deconstructible(path="quorate.django.storage.QuorateStorage")
@@ -47,14 +38,29 @@ class QuorateStorage(Storage):
 
     Args:
         location: A URL such as "quorate://host:port/bucket". By default that of the database.
-        base_url: What `url` puts in front of a name. By default MEDIA_URL. A view of the site must serve it.
+        base_url: What `url` puts in front of a name. By default MEDIA_URL. `quorate.django.urls` serves it.
         allow_overwrite: Whether a file replaces one with the same name, instead of getting another name.
+        private: Whether files are served only at signed URLs. They are kept apart from the bucket's other files.
+        expires: How long a signed URL works.
     """
 
-    def __init__(self, location: str = "", base_url: str | None = None, *, allow_overwrite: bool = False) -> None:
+    def __init__(
+        self,
+        location: str = "",
+        base_url: str | None = None,
+        *,
+        allow_overwrite: bool = False,
+        private: bool = False,
+        expires: _Span = "1h",
+    ) -> None:
         self._location = location
         self._base_url = base_url
         self._allow_overwrite = allow_overwrite
+        self._root = downloads.PRIVATE_FOLDER if private else ""
+        self._expires_s = parse_span(expires, "expires")
+
+    # For a storage that an earlier release has pickled.
+    _root = ""
 
     @property
     def bucket(self) -> SyncBucket:
@@ -62,64 +68,111 @@ class QuorateStorage(Storage):
         location = locate_service(self._location)
         return location.client.objects(location.name)
 
-    def _open(self, name: str, mode: str = "rb") -> _StoredFile:
-        _check_mode(mode)
-        return _StoredFile(self.bucket, name)
+    @property
+    def _url_prefix(self) -> str:
+        return str(settings.MEDIA_URL if self._base_url is None else self._base_url).removesuffix("/") + "/"
 
-    def _save(self, name: str, content: Any) -> str:
-        upload = self.bucket.upload()
+    def _object_name(self, name: _Name) -> str:
+        """Return the object of a file. Earlier releases stored names such as "a//b" as they were given."""
+        given, plain = os.fspath(name), _plain(name)
+        is_old = given != plain and not self._root and _fits(given) and self.bucket.info(given) is not None
+        return given if is_old else self._root + plain
+
+    def _folder(self, name: _Name) -> str:
+        return self._root + f"{_plain(name)}/".lstrip("/")
+
+    def _has_folder(self, name: _Name) -> bool:
+        folder = self._folder(name)
+        return folder == self._root or (_fits(folder) and bool(self.bucket.page(folder, limit=1).objects))
+
+    def _open(self, name: _Name, mode: str = "rb") -> StoredFile:
+        if not _fits(found := self._object_name(name)) and "r" in mode:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
+        return StoredFile(self.bucket, found, os.fspath(name), mode)
+
+    def _save(self, name: _Name, content: Any) -> str:
+        upload, name = self.bucket.upload(), _plain(os.fspath(name).replace("\\", "/"))
         for piece in content.chunks(objects.CHUNK_BYTES):
             upload.write(piece.encode() if isinstance(piece, str) else piece)
         while True:
             try:
-                return upload.commit(name.replace("\\", "/"), overwrite=self._allow_overwrite).name
+                return upload.commit(self._root + name, overwrite=self._allow_overwrite).name.removeprefix(self._root)
             except FileExistsError:  # another process has taken the name during the upload
-                name = self.get_available_name(name)
+                name = str(self.get_available_name(name))
 
     def is_name_available(self, name: str, max_length: int | None = None) -> bool:
         """Return whether a new file may get a name."""
         return not (max_length and len(name) > max_length) and (self._allow_overwrite or not self.exists(name))
 
-    def exists(self, name: str) -> bool:
+    def exists(self, name: _Name) -> bool:
         """Return whether a file or a directory has a name."""
-        bucket = self.bucket
-        return not name or bucket.info(name) is not None or bool(bucket.page(_folder(name), limit=1).objects)
+        found = self._object_name(name)
+        return (_fits(found) and self.bucket.info(found) is not None) or self._has_folder(name)
 
-    def delete(self, name: str) -> None:
+    def delete(self, name: _Name) -> None:
         """Delete a file, if it exists."""
-        self.bucket.delete(name)
+        if _fits(found := self._object_name(name)) or not found:
+            self.bucket.delete(found)
 
-    def listdir(self, path: str) -> tuple[list[str], list[str]]:
+    def listdir(self, path: _Name) -> tuple[list[str], list[str]]:
         """Return the directories and the files in a directory."""
-        prefix, cursor, folders, files = _folder(path), None, list[str](), list[str]()
+        prefix, cursor, folders, files = self._folder(os.fspath(path).lstrip("/")), None, list[str](), list[str]()
         while True:
             page = self.bucket.page(prefix, delimiter="/", cursor=cursor)
-            folders += [folder[len(prefix) : -1] for folder in page.folders]
+            folders += [folder[len(prefix) : -1] for folder in page.folders if folder != downloads.RESERVED_FOLDER]
             files += [info.name[len(prefix) :] for info in page.objects]
             if (cursor := page.cursor) is None:
                 return folders, files
 
-    def _info(self, name: str) -> objects.ObjectInfo:
-        with self.bucket.open(name) as file:
-            return file.info
+    def _info(self, name: _Name) -> objects.ObjectInfo:
+        if not _fits(found := self._object_name(name)) or (info := self.bucket.info(found)) is None:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
+        return info
 
-    def size(self, name: str) -> int:
+    def size(self, name: _Name) -> int:
         """Return the size of a file in bytes."""
         return self._info(name).size_bytes
 
-    def get_modified_time(self, name: str) -> datetime:
+    def get_modified_time(self, name: _Name) -> datetime:
         """Return when a file was written."""
         modified_at = self._info(name).modified_at
         return modified_at if settings.USE_TZ else timezone.make_naive(modified_at)
 
-    get_created_time = get_modified_time
+    get_created_time = get_accessed_time = get_modified_time
 
-    def url(self, name: str) -> str:
-        """Return the URL at which the site serves a file."""
-        base: str = settings.MEDIA_URL if self._base_url is None else self._base_url
-        return urljoin(base.removesuffix("/") + "/", str(filepath_to_uri(name)).lstrip("/"))
+    def url(self, name: _Name | None, *, expires: _Span | None = None) -> str:
+        """Return the URL at which the site serves a file. That of a private file works for the time `expires`."""
+        given = os.fspath(name or "").replace("\\", "/").lstrip("/")
+        plain = _plain(given)
+        url = f"{self._url_prefix}{filepath_to_uri(plain)}{'/' * given.endswith('/')}"
+        if not self._root:
+            if expires is not None:
+                raise ValueError("only the URLs of a storage with private=True expire")
+            return url
+        location, span_s = (
+            locate_service(self._location),
+            parse_span(self._expires_s if expires is None else expires, "expires"),
+        )
+        key = _signing_key(location.url, location.name, time.monotonic() // _KEY_S)
+        return f"{url}?{downloads.signed_query(key, self._root + plain, math.ceil(time.time() + span_s))}"
 
 
-def _folder(path: str) -> str:
-    name = str(path).strip("/")
-    return "" if name in {"", "."} else name + "/"
+@functools.lru_cache(maxsize=64)
+def _signing_key(url: str, bucket_name: str, _period: float) -> bytes:
+    bucket = shared_client(url).objects(bucket_name)
+    if bucket.info(downloads.SIGNING_KEY) is None:
+        with contextlib.suppress(FileExistsError):
+            bucket.put(downloads.SIGNING_KEY, secrets.token_bytes(32), overwrite=False)
+    return bucket.get(downloads.SIGNING_KEY)
+
+
+def _plain(name: _Name) -> str:
+    """Return the shortest path that is equal to a name; "" for the root."""
+    plain = posixpath.normpath(name)
+    if f"{plain}/".startswith(("/", "../", downloads.RESERVED_FOLDER)):
+        raise SuspiciousFileOperation(f"the path {os.fspath(name)!r} is outside of the storage")
+    return "" if plain == "." else plain
+
+
+def _fits(name: str) -> bool:
+    return 0 < len(name.encode()) <= objects.OBJECT_NAME_BYTES_MAX

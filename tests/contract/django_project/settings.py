@@ -34,3 +34,6 @@ ALLOWED_HOSTS = ["127.0.0.1"]
 STATIC_URL = "static/"
 SECRET_KEY = "tests"
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
+MEDIA_URL = "/media/"
+STORAGE = {"BACKEND": "quorate.django.storage.QuorateStorage"}
+STORAGES = {"default": STORAGE, "bills": {**STORAGE, "OPTIONS": {"private": True}}}

@@ -3,12 +3,23 @@
 `chunks` stores and collects them. `bucket` gives them names, and `payloads` gives them to jobs and runs.
 """
 
-from quorate.services.objects.bucket import Bucket, Content, ObjectInfo, ObjectPage, ObjectReader, Upload, pieces_of
+from quorate.services.objects import downloads
+from quorate.services.objects.bucket import (
+    OBJECT_NAME_BYTES_MAX,
+    Bucket,
+    Content,
+    ObjectInfo,
+    ObjectPage,
+    ObjectReader,
+    Upload,
+    pieces_of,
+)
 from quorate.services.objects.chunks import CHUNK_BYTES
 from quorate.services.objects.payloads import Payloads
 
 __all__ = [
     "CHUNK_BYTES",
+    "OBJECT_NAME_BYTES_MAX",
     "Bucket",
     "Content",
     "ObjectInfo",
@@ -16,5 +27,6 @@ __all__ = [
     "ObjectReader",
     "Payloads",
     "Upload",
+    "downloads",
     "pieces_of",
 ]
