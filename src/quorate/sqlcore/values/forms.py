@@ -90,3 +90,16 @@ def form_of(type_name: str) -> ValueForm:
     if type_name in {"unknown", "dynamic"}:
         return ValueForm(same)
     raise sql_error("0A000", f"type {type_name} is not supported")
+
+
+VALUE_ERRORS: Final = (ArithmeticError, ValueError, TypeError, AttributeError, LookupError, RecursionError)
+"""What Python raises for a result out of range, or for a wrong form that a connection without types has stored."""
+
+
+def data_error(error: Exception) -> sqlite3.Error:
+    """Return the error of SQL for one of `VALUE_ERRORS`."""
+    if isinstance(error, ZeroDivisionError):
+        return sql_error("22012", "division by zero")
+    if isinstance(error, OverflowError):
+        return sql_error("22003", f"value out of range: {error}")
+    return sql_error("22000", f"invalid value: {error!s:.200}")

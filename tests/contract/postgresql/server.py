@@ -1,0 +1,31 @@
+"""One real PostgreSQL for each process of tests. Its databases have the order and case of ICU's en-US."""
+
+import contextlib
+import itertools
+from functools import cache
+
+from quorate.lab.processes import program
+from quorate.lab.systems.postgres import debian_places
+from quorate.sim.postgres.installation import _PORT, USER, Installation
+
+NUMBERS = itertools.count()
+
+
+@cache
+def installation():
+    program("initdb", package="postgresql", more=debian_places())
+    return Installation()
+
+
+@contextlib.contextmanager
+def new_database():
+    """Yield the URL of an empty database. Its host is the directory of a socket."""
+    server, name = installation(), f"test_{next(NUMBERS)}"
+    query = server.control.query
+    query(f"CREATE DATABASE {name} TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en-US' LOCALE 'C.UTF-8'")
+    query(f"ALTER DATABASE {name} SET deadlock_timeout = '1s'")
+    query(f"ALTER DATABASE {name} SET default_text_search_config = english")
+    try:
+        yield f"postgresql://{USER}@/{name}?host={server._directory}&port={_PORT}"
+    finally:
+        query(f"DROP DATABASE {name} WITH (FORCE)")
