@@ -49,19 +49,39 @@ class Driven(Protocol):
     def _trace(self, text: str, parameters: Any) -> None: ...
 
 
+class Companion(Protocol):
+    """State of the connection that follows its statements and transactions."""
+
+    def begin_statement(self, driver: "Driver") -> None:
+        """Raise an error if the statement must not run."""
+
+    def before_commit(self, driver: "Driver") -> None:
+        """Add steps to a transaction that has written."""
+
+    def end_transaction(self) -> None:
+        """Handle the end of a transaction, or of a statement outside of one."""
+
+    def close(self) -> None:
+        """Release everything."""
+
+    def abandon(self, *, is_final: bool) -> None:
+        """Release what the transaction has, or else everything. Any thread may call it."""
+
+
 class Driver:
     """The part of one connection, or of all connections on one transaction of the store."""
 
     def __init__(self, engine: apsw.Connection, file: DatabaseFile, session: PinnedSession) -> None:
         options = session.options
         self.tx: RowTransaction | None = None
+        self.companion: Companion | None = None
         self.level = options.level
         self.space = Workspace(engine, file, session)
         self.clock = StatementClock(session.store.presence.now, options.statement_timeout_s)
         self.calls = ReadLog()
         self._new_holder = partial(LockHolder, session, self.clock, options.idle_timeout_s)
         self._is_joined = options.is_joined
-        self._is_running = False
+        self.is_running = False
         # The running `executemany`, and whether an error of the latest write undoes exactly that write.
         self._batches: ItemBatches | None = None
         self._is_undoable = False
@@ -74,6 +94,8 @@ class Driver:
     def __del__(self) -> None:
         if self.tx is not None:
             self.abandon("the connection was dropped")
+        if self.companion is not None:
+            self.companion.abandon(is_final=True)
 
     def abandon(self, why: str) -> None:
         """Release everything without using SQLite. Any thread may call it."""
@@ -83,6 +105,8 @@ class Driver:
             if tx.holder is not None:
                 tx.holder.abandon(why)
         session.release()
+        if self.companion is not None:
+            self.companion.abandon(is_final=self._is_joined)
 
     @property
     def in_transaction(self) -> bool:
@@ -95,6 +119,11 @@ class Driver:
         """Run one statement."""
         self._flush_items()
         return self._execute(connection, statement, [parameters])
+
+    def execute_together(self, connection: Driven, statement: Statement, items: Sequence[Any]) -> Outcome:
+        """Run a statement for some items at once."""
+        self._flush_items()
+        return self._execute(connection, statement, items)
 
     def execute_many(self, connection: Driven, statement: Statement, items: Iterable[Any]) -> int:
         """Run a statement for each item, with one request for many of them. Return the number of changed rows."""
@@ -117,7 +146,7 @@ class Driver:
 
     def _execute(self, connection: Driven, statement: Statement, items: Sequence[Any]) -> Outcome:
         kind = kind_of(statement)
-        if self._is_running:  # from a function of the application
+        if self.is_running:  # from a function of the application
             if kind is not StatementKind.QUERY:
                 raise sqlite3.NotSupportedError("a function that SQL calls can only run queries on the same connection")
             return self._run_as_is(statement.text, items)
@@ -129,15 +158,17 @@ class Driver:
         connection._before_driven(is_write=kind not in (StatementKind.QUERY, StatementKind.SETTING), is_rows=is_rows)
         for parameters in items:
             connection._trace(statement.text, parameters)
+        if self.companion is not None:
+            self.companion.begin_statement(self)
         self.clock.start(is_schema_change=kind in (StatementKind.SCHEMA, StatementKind.OTHER))
-        return self.guarded(statement.text, partial(self._dispatch, connection, statement, kind, items))
+        return self.guarded(statement.shown, partial(self._dispatch, connection, statement, kind, items))
 
     def guarded(self, text: str, work: Callable[[], T]) -> T:
         """Do some work of the open transaction, if any, and deal with its errors."""
         self._check_process()
         if self.space.file.level and not (self.space.pending or self.space.engine.in_transaction):
             raise sqlite3.ProgrammingError("close the open blob first, or open it inside a transaction")
-        self._is_running, holder = True, None
+        self.is_running, holder = True, None
         try:
             if (tx := self.tx) is not None:
                 holder = tx.locks
@@ -149,7 +180,7 @@ class Driver:
                 raise
             raise replacement from replacement.__cause__
         finally:
-            self._is_running = False
+            self.is_running = False
             self.clock.stop()
             if holder is not None:
                 holder.idle_since_ns = self.clock.now()
@@ -157,6 +188,8 @@ class Driver:
                     self.abandon(why)
             if self.tx is None:
                 self.space.clear()
+                if self.companion is not None:
+                    self.companion.end_transaction()
 
     def _check_process(self) -> None:
         session, tx = self.space.session, self.tx
@@ -274,11 +307,14 @@ class Driver:
         elif tx is not None and not tx.has_turn and (statement.reads_content or tx.level != READ_COMMITTED):
             self._show_for_query(tx, text if knows_tables else "", parameters)
             if tx.level != READ_COMMITTED and statement.reads_content:
+                space.check_schema()
                 tables = (
                     space.planner.tables_of(space.engine, text, parameters) if knows_tables else (messages.DATABASE,)
                 )
                 seen = self.calls.add_query(text, parameters)
                 tx.note_result(tables, None if seen is None else partial(seen.is_repeated_by, space.engine), seen)
+        if statement.reads_content:
+            space.check_schema()
         if statement.pragma == "page_size":
             space.engine.pragma("schema_version")
         cursor = space.engine.cursor()
@@ -315,7 +351,7 @@ class Driver:
 
     def _alone(self, statement: Statement, kind: StatementKind, items: Sequence[Any]) -> Outcome:
         tx = self._begin()
-        tx.locks.statement = statement.text
+        tx.locks.statement = statement.shown
         if kind is StatementKind.SCHEMA:
             tx.level = READ_COMMITTED
         try:
@@ -350,6 +386,9 @@ class Driver:
         text = without_clauses(text) if is_locking else text
         if not (tx is not None and is_narrow and tx.maybe_lock_for(text, items[0], with_reads=bool(is_locking))):
             self.expect_pages(is_write=True)
+        self.space.check_schema()
+        if kind in (StatementKind.SCHEMA, StatementKind.OTHER):
+            self.space.note_definition()
         may_defer = kind is StatementKind.WRITE and self.space.file.has_library
         with tx.checked_statement() if tx is not None and may_defer else nullcontext():
             return self._run_as_is(text, items, counts=statement.changes_rows)
@@ -371,7 +410,7 @@ class Driver:
         """Run a statement that begins or ends a transaction, or is about a savepoint."""
         self._flush_items()
         control, tx = control_of(text), self.tx
-        if self._is_running:
+        if self.is_running:
             raise _error("a function that SQL calls cannot begin or end a transaction")
         if control.verb == "begin":
             self._on_begin(control)
@@ -446,8 +485,14 @@ class Driver:
         finally:
             self._end()
 
+    def before_commit(self) -> None:
+        """Add what a transaction that has written requires."""
+        if self.companion is not None and self.tx is not None and (self.space.log or self.tx.writes_pages):
+            self.companion.before_commit(self)
+
     def _commit(self, tx: RowTransaction) -> None:
         self.clock.stop()
+        self.before_commit()
         try:
             commits.commit(tx)
         except QuorateError as cause:
@@ -476,11 +521,15 @@ class Driver:
                     self.space.forget_schema()
                 if tx.holder is not None:
                     tx.holder.end()
+                if self.companion is not None:
+                    self.companion.end_transaction()
 
     def close(self) -> None:
         """Roll back before the connection closes."""
         self.space.pending.clear()
         self._end()
+        if self.companion is not None:
+            self.companion.close()
 
 
 def _error(text: str) -> Exception:

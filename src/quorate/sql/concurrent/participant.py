@@ -75,6 +75,7 @@ class RowParticipant:
                 self._version = self._make()
                 await self._version.prepare()
                 await pages.keys.add(self._version.write, part)
+            self._driver.before_commit()
             for step in tx.steps:
                 await step(part)
             self._part = part

@@ -368,6 +368,7 @@ class RowTransaction:
                 space.reset()
             else:
                 space.run(f"ROLLBACK TO q{number}")
+        space.definition_count += space.has_definitions
         undone, space.deferrals.modes = space.log[length:], savepoint.modes
         for result in self.results:
             if result.position > length:

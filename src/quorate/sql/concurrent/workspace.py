@@ -45,6 +45,10 @@ Stop = tuple[int, Callable[[], object]]
 """A length of the log, and what to do when a replay has reached it."""
 
 
+class SchemaChangedError(Exception):
+    """The running statement was compiled for another schema. It has had no effect."""
+
+
 class PinnedSession(Session):
     """Shows SQLite the version that the workspace has chosen. Without one, it is an ordinary session."""
 
@@ -143,6 +147,10 @@ class Workspace:
         self.uncounted = self.replayed_count = 0
         # The functions and collations that the connection has defined or replaced.
         self.own_words: set[str] = set()
+        # The tag of the schema for which the running statement was compiled, if it was.
+        self.expected_schema: bytes | None = None
+        # Whether the transaction has changed the schema, and a number that rises with each change and its undoing.
+        self.has_definitions, self.definition_count = False, 1
         self._planner: tuple[bytes, Planner] | None = None
 
     @property
@@ -165,6 +173,16 @@ class Workspace:
     def forget_schema(self) -> None:
         """Note that SQLite may have read or made another schema."""
         self._planner = None
+
+    def check_schema(self) -> None:
+        """Raise SchemaChangedError."""
+        if self.expected_schema not in (None, self.head.schema):
+            raise SchemaChangedError
+
+    def note_definition(self) -> None:
+        """Note that the connection may have changed its schema."""
+        self.has_definitions = True
+        self.definition_count += 1
 
     def finish_queries(self) -> None:
         """Read the remaining rows of open cursors ahead, so that nothing that follows affects them."""
@@ -334,6 +352,7 @@ class Workspace:
             self.reset()
         finally:
             self.session.pinned = None
+            self.definition_count, self.has_definitions = self.definition_count + self.has_definitions, False
             self.deferrals.clear()
             self.log, self.savepoints, self.defers_all = [], [], False
             self.recorder.size_bytes = self.replayed_count = 0

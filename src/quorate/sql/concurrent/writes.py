@@ -97,6 +97,7 @@ class LockingStatement:
         space, held = self._space, self._locks.held
         self._undo()
         space.move(space.head)
+        space.check_schema()
         plan = space.planner.plan(space.engine, self._text, self._items[0], has_foreign_keys=space.has_foreign_keys)
         if not plan.is_loggable:
             raise UnloggableError

@@ -13,9 +13,10 @@ from quorate.api import (
     App,
     parse_isolation,
 )
-from quorate.kernel.errors import Conflict, QuorateError
+from quorate.kernel.errors import Conflict, QuorateError, UsageError
 from quorate.sql import dbapi
 from quorate.sql.concurrent.driver import Driver
+from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions
 from quorate.sql.concurrent.workspace import PinnedSession
 from quorate.sql.databases.errors import ended, new_encoding, to_sqlite
 from quorate.sql.databases.file import DatabaseFile
@@ -44,6 +45,10 @@ class Database(dbapi.Connection):
     _is_pooled = False
     _is_in_script = False
     _driver: Driver | None
+    # For a typed connection: the types that models have for the columns of old tables, and "C" for the order of bytes
+    # in new ones.
+    _type_hints: Callable[[str, str], str | None] | None = None
+    _text_collation = ""
 
     def __init__(self, session: Session, *, cached_statements: int = 128, **options: Any) -> None:
         self.name, self._cached_statement_count = session.store.name, cached_statements
@@ -53,8 +58,26 @@ class Database(dbapi.Connection):
         engine = open_engine(self._file, cached_statements)
         if isinstance(session, PinnedSession):
             self._driver = Driver(engine, self._file, session)
+        self._file.on_library = partial(_install_functions, weakref.ref(self._driver) if self._driver else None)
         # The session waits for other writers. SQLite's own timeout only has to allow one more attempt.
         super().__init__(engine, timeout=max(session.timeout_s, 0.001), **options)
+
+    def _become_typed(self) -> None:
+        from quorate.sql.typed.driver import TypedDriver
+
+        if self._driver is None:
+            raise UsageError(
+                "this transaction already has a connection without an isolation level; "
+                'open that one with isolation="read committed", or after this one'
+            )
+        with self._using():
+            self._file.install_library()
+        self._typed = TypedDriver(weakref.proxy(self), self._driver)
+
+    def _catalog(self) -> Any:
+        """Return the current `Catalog` of a typed connection."""
+        with self._using():
+            return self._typed.catalog()
 
     @property
     def isolation(self) -> str | None:
@@ -99,6 +122,8 @@ class Database(dbapi.Connection):
         return self._app is not None and (db.is_closed or self._app.sync._inner is not db)
 
     def _translated(self, error: Exception) -> Exception:
+        if self._typed is not None and self._refusal is None:
+            error = self._typed.translated(error)
         if self._has_old_encoding(error):
             return new_encoding(is_renewed=self._renew_engine())
         failure = self._file.take_failure()
@@ -143,6 +168,7 @@ class Database(dbapi.Connection):
         settings = old.pragmas.settings | {"foreign_keys": self.engine.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, -1)}
         self.engine.close()
         self._file, self._outbox = DatabaseFile(old.session), None
+        self._file.on_library = old.on_library
         engine = open_engine(self._file, self._cached_statement_count)
         engine.set_busy_timeout(int(min(max(old.session.timeout_s * 1000, 1), 2**31 - 1)))
         for name, value in settings.items():
@@ -362,6 +388,19 @@ class Database(dbapi.Connection):
                 engine.execute(ADD)
             finally:
                 self._outbox.waiting.clear()
+
+
+def _install_functions(driven: weakref.ref[Driver] | None, engine: apsw.Connection, session: Session) -> None:
+    from quorate.sql.typed.connection_functions import ConnectionFunctions
+
+    def connect() -> Database:
+        other = PinnedSession(session.runner, session.store, session.timeout_s, DriverOptions(READ_COMMITTED))
+        return Database(other, isolation_level=None, check_same_thread=False)
+
+    driver = driven() if driven else None
+    functions = ConnectionFunctions(engine, session, driver, connect)
+    if driver is not None:
+        driver.companion = functions
 
 
 def _changes_schema(statement: Statement) -> bool:

@@ -13,6 +13,7 @@ can mean other content. So each connection shows SQLite counters of its own, whi
 import sqlite3
 import threading
 import weakref
+from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
 import apsw
@@ -71,6 +72,8 @@ class DatabaseFile(Plain):
         # The text encodings of the versions that SQLite has seen.
         self.encodings: set[bytes] = set()
         self.keeps_turn = self.has_library = False
+        # Adds the functions that depend on the connection.
+        self.on_library: Callable[[apsw.Connection, Session], None] | None = None
         self.forced: View | None = None
         # While it is a set, it gets the numbers of the blocks that are read, and each lock empties SQLite's cache.
         self.traced: set[int] | None = None
@@ -97,6 +100,8 @@ class DatabaseFile(Plain):
             from quorate.sqlcore.values import library
 
             library.install(self.engine)
+            if self.on_library is not None:
+                self.on_library(self.engine, self.session)
             self.has_library = True
 
     def fail(self, cause: BaseException, code: type[Exception], *, is_commit: bool = False) -> NoReturn:

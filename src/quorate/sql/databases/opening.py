@@ -20,7 +20,7 @@ from quorate.api import (
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, UsageError
 from quorate.sql import dbapi
-from quorate.sql.concurrent.options import DriverOptions, checked_timeout
+from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions, checked_timeout
 from quorate.sql.concurrent.participant import RowParticipant
 from quorate.sql.concurrent.workspace import PinnedSession
 from quorate.sql.databases.connection import Database
@@ -90,6 +90,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     name: str | None = None,
     *,
     isolation: str | None = None,
+    dialect: str = "sqlite",
     timeout: TimeSpan | None = None,
     statement_timeout: TimeSpan | None = None,
     idle_timeout: TimeSpan | None = None,
@@ -110,12 +111,18 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
         name: The name of the database; by default the one in the URL.
         isolation: "read committed", "repeatable read" or "serializable", with row locks as in PostgreSQL. Without
             it, a writer has the whole database.
+        dialect: "postgresql" gives values and functions the meaning that they have there, and implies an isolation
+            level. See docs/sql-postgresql.md.
         timeout: Time for which a statement waits for a lock: 30 s, or 5 s without `isolation`. A handler has no limit.
         statement_timeout: Time that a statement may take; 0 for no limit. See docs/sql-transactions.md for defaults.
         idle_timeout: Time that a transaction may stay open between statements; 0 for no limit.
         factory: A subclass of `Database`.
         cache_bytes: Sets the size of the cache that all databases of the client share. It begins as 64 MiB.
     """
+    if dialect not in ("sqlite", "postgresql"):
+        raise UsageError(f'dialect must be "sqlite" or "postgresql", got {dialect!r}')
+    if isolation is None and dialect == "postgresql":
+        isolation = READ_COMMITTED
     place = _place_of(source, name)
     is_handler = place.tx is not None and place.tx._handler_lock is not None
     if timeout is None:
@@ -141,7 +148,8 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     options: dict[str, Any] = {"detect_types": detect_types, "isolation_level": isolation_level}
     options["autocommit"] = autocommit
     if place.tx is not None:
-        return JoinedDatabase(_owner(place, place.tx, store, timeout, driven, cached_statements), isolation, **options)
+        owner = _owner(place, place.tx, store, timeout, driven, cached_statements)
+        return _in_dialect(JoinedDatabase(owner, isolation, **options), dialect)
     options["cached_statements"] = cached_statements
     if not store.is_checked:
         place.run(store.check())
@@ -151,6 +159,12 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     opened = factory(session, check_same_thread=check_same_thread, **options)
     if isinstance(source, App):
         opened._app = source
+    return _in_dialect(opened, dialect)
+
+
+def _in_dialect(opened: Database, dialect: str) -> Database:
+    if dialect == "postgresql":
+        opened._become_typed()
     return opened
 
 

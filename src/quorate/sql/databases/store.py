@@ -4,7 +4,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from quorate.client import Database, fork_count
 from quorate.sql.concurrent.plans import Planner
@@ -35,6 +35,8 @@ class Store:
         # For transactions with row locks: a version and when it was current, and the plans for a schema.
         self.latest: tuple[Head, int] = (Head(), 0)
         self.planner: tuple[bytes, Planner] | None = None
+        # For typed connections: a `TypedSchema` for each source of hints.
+        self.typed_schemas: dict[object, Any] = {}
         self.presence = Presence(self.pages, self.writers.grants)
         # All background work refers to the pages, and so keeps the store in the table of its client.
         self.pages.owner = self

@@ -65,11 +65,10 @@ class Connection(sqlite3.Connection):
     _unfinished: WeakSet[Cursor] | None = None
     # A subclass sets this to have statements run by its `execute` and `execute_many`.
     _driver: Any = None
+    # Compiles the statements for that driver, if they are to have the meaning of PostgreSQL.
+    _typed: Any = None
     _refusal: str | None = "Base Connection.__init__ not called."
     _watch = StatementWatch()
-
-    # False if the driver rewrites statements, and calls `inlined` afterwards.
-    _inlines_parameters = True
 
     def __init__(
         self,

@@ -136,9 +136,13 @@ class Cursor(sqlite3.Cursor):
                 self._abandon()
             self._rowcount = -1
             self._seen = self._confirm = None
+            if connection._typed is not None:
+                self._statement = connection._statements.get("") or connection._statement("")
+                connection._watch.start(sql)
+                return self._show(connection._typed.execute(sql, parameters))
             statement = self._statement = connection._statements.get(sql) or connection._statement(sql)
             connection._watch.start(sql)
-            if len(sql) > LONG_TEXT and connection._inlines_parameters:
+            if len(sql) > LONG_TEXT:
                 text, parameters = inlined(sql, bindable(parameters))
                 statement = self._statement = statement if text is sql else Statement(connection.engine, text)
             elif type(parameters) is tuple or type(parameters) is list:
@@ -273,7 +277,7 @@ class Cursor(sqlite3.Cursor):
         """Run one statement that writes for each item. Rows that it returns are dropped."""
         connection, count = self._check(), 0
         items, values = iter(parameters), ()
-        if connection._inlines_parameters and exceeds_sqlite(sql):
+        if exceeds_sqlite(sql):
             self._rowcount = sum(Cursor.execute(self, sql, item).rowcount for item in items)
             return self
         self._ready = None
@@ -284,6 +288,9 @@ class Cursor(sqlite3.Cursor):
             self._seen = self._confirm = None
             statement = self._statement = connection._statements.get(sql) or connection._statement(sql)
             connection._watch.start(sql)
+            if connection._typed is not None:
+                self._rowcount = connection._typed.execute_many(sql, items)
+                return self
             if connection._driver is not None:
                 self._rowcount = connection._driver.execute_many(connection, statement, map(kept, map(bindable, items)))
                 return self

@@ -46,6 +46,7 @@ class Statement:
         "kind",
         "pragma",
         "reads_content",
+        "shown",
         "text",
         "verb",
     )
@@ -53,6 +54,8 @@ class Statement:
     def __init__(self, engine: apsw.Connection, sql: str) -> None:
         check_text(engine, sql, sqlite3.ProgrammingError)
         self.text = _only_statement(sql) if ";" in sql else sql
+        # What the application has written, if `text` was compiled from that.
+        self.shown = self.text
         words = words_of(sql)
         self.verb = next(words, "")
         self.changes_rows = self.verb in _ROW_VERBS and not sql.startswith("\ufeff")  # as in sqlite3

@@ -222,7 +222,8 @@ def _window(window: nodes.Window, scope: Scope) -> str:
     else:
         distances = [coerced(one, INT8, "assignment") for one in offsets]
     # SQLite takes no call as an offset.
-    return f"{partition}{order} {' '.join(one.upper() if isinstance(one, str) else scope.unit.computed(distances.pop(0).sql) for one in frame)}".strip()
+    words = [one.upper() if isinstance(one, str) else scope.unit.computed(distances.pop(0).sql) for one in frame]
+    return " ".join([partition + order, *words]).strip()
 
 
 def _as_numbers(key: Value, offsets: list[Value]) -> list[Value]:

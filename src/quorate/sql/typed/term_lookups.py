@@ -35,7 +35,7 @@ def _candidates(condition: Value, index: TermIndex, prefix: str, scope: Scope) -
         for name, (indexed, query) in ((operator, operands), (swapped, operands[::-1])):
             is_usable = form in SIGNATURES.get(name, ()) and prefix in indexed.sql and prefix not in query.sql
             if is_usable and scope.unit.inlined(indexed.sql.replace(prefix, "")) == index.expression:
-                ranges = f"json_each(pg_term_ranges({literal(index.kind)}, {literal(operator)}, {query.sql})) AS quorate_range"
+                ranges = f"json_each(pg_term_ranges({literal(index.kind)}, {literal(operator)}, {query.sql}))"
                 within = "term BETWEEN quorate_range.value ->> 0 AND quorate_range.value ->> 1"
-                return f'SELECT "row" FROM {ranges} CROSS JOIN {quoted(index.table)} ON {within}'
+                return f'SELECT "row" FROM {ranges} AS quorate_range CROSS JOIN {quoted(index.table)} ON {within}'
     return ""

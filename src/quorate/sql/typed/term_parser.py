@@ -75,7 +75,8 @@ class TermParser(Reader, ABC):
         super().__init__(text)
         # The position or name of each value that the caller gives → the number of its `Parameter`.
         self.parameters: dict[int | str, int] = {}
-        self.position_count = 0
+        # How many values a sequence of parameters needs, and how many placeholders there are.
+        self.position_count = self.mark_count = 0
         self._is_handwritten = is_handwritten
 
     @abstractmethod
@@ -229,6 +230,7 @@ class TermParser(Reader, ABC):
 
     def _parameter(self) -> Term:
         label = self.next()[1:]
+        self.mark_count += 1
         key = int(label) - 1 if label.isdigit() else label or self.position_count
         if isinstance(key, int):
             if key < 0:

@@ -11,8 +11,8 @@ from quorate.sql.typed.operands import Value, coerced, comparable, unified
 from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.term_lookups import with_term_index
-from quorate.sqlcore.enums import enum_collation
 from quorate.sqlcore.values import library
+from quorate.sqlcore.values.enums import enum_collation
 from quorate.sqlcore.values.types import BOOL, DYNAMIC, TEXT, UNKNOWN, SqlType, sql_error
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "is", "is not")
@@ -235,7 +235,8 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
     else:
         _check_width([*left, *rows.columns], 2)
         test, decisive = _binary(term.operator, [*left, *rows.columns]).sql, int(not term.is_all)
-        outcome = f"CASE max(coalesce(2 * (_0 = {decisive}), 1)) WHEN 2 THEN {decisive} WHEN 1 THEN NULL ELSE {1 - decisive} END"
+        weight = f"max(coalesce(2 * (_0 = {decisive}), 1))"
+        outcome = f"CASE {weight} WHEN 2 THEN {decisive} WHEN 1 THEN NULL ELSE {1 - decisive} END"
         sql = f"(SELECT {outcome} FROM ({rows.text([test])}))"
     return Value(f"iif({array.sql} IS NULL, NULL, {sql})" if array and array.is_nullable else sql, BOOL)
 

@@ -1,0 +1,154 @@
+"""The advisory locks of one connection. They are locks of the store, so they outlast transactions and elections.
+
+A key has a lock for its exclusive holder, and a semaphore for those that share it. Each side takes its own and then
+looks at the other, so of two that come together at least one sees the other. Commits require all that are held.
+"""
+
+import asyncio
+import contextlib
+import math
+from collections import Counter
+from typing import Final, NamedTuple
+
+from quorate.client import Held, Lock, Transaction, fork_count
+from quorate.client.lock_cycles import set_enclosing_blocks
+from quorate.kernel import SECOND
+from quorate.kernel.errors import Conflict, LockCycle
+from quorate.sql.concurrent.limits import StatementClock
+from quorate.sql.databases.errors import deadlock, lock_timeout
+from quorate.sql.databases.sessions import Session
+
+LEASE_S: Final = 10.0
+"""How long the advisory locks of a dead process stay."""
+_SHARER_COUNT_MAX: Final = 1_000
+_LOOK_S: Final = 0.05
+
+
+class AdvisoryKey(NamedTuple):
+    """One or two numbers, and a mode."""
+
+    numbers: tuple[int, ...]
+    is_shared: bool
+
+
+class AdvisoryLocks:
+    """See the module."""
+
+    def __init__(self, session: Session) -> None:
+        self._session, self._fork_count = session, fork_count()
+        self._held: dict[AdvisoryKey, tuple[Lock, Held]] = {}
+        # How often the connection has taken a key, and the keys of the open transaction.
+        self._counts: Counter[AdvisoryKey] = Counter()
+        self._of_transaction: set[AdvisoryKey] = set()
+
+    def __bool__(self) -> bool:
+        if self._fork_count != fork_count():  # they belong to the parent
+            self._fork_count, self._held, self._counts, self._of_transaction = fork_count(), {}, Counter(), set()
+        return bool(self._held)
+
+    def check_invariants(self) -> None:
+        """Assert that exactly the wanted keys are held."""
+        assert self._held.keys() == {*+self._counts, *self._of_transaction}, "each held key has an owner"
+
+    @property
+    def has_lost_any(self) -> bool:
+        """Whether another connection may have got one of them."""
+        return bool(self) and not all(held.remaining for _, held in self._held.values())
+
+    async def require_in(self, commit: Transaction) -> None:
+        """Make a commit fail if one was lost."""
+        commit._holds += [held.hold for _, held in self._held.values()]
+
+    def take(self, key: AdvisoryKey, clock: StatementClock, *, waits: bool, is_for_transaction: bool) -> bool:
+        """Return whether a key was got."""
+        if not self or key not in self._held:
+            try:
+                self._session.runner.run(self._take_in_time(key, clock, waits=waits))
+            except LockCycle:
+                raise deadlock(f"the holder of the advisory lock {_text(key)}") from None
+            except Conflict:
+                return False
+        self._of_transaction |= {key} if is_for_transaction else set()
+        self._counts[key] += not is_for_transaction
+        return True
+
+    async def _take_in_time(self, key: AdvisoryKey, clock: StatementClock, *, waits: bool) -> None:
+        task, began = asyncio.create_task(self._take(key, waits=waits), name="take an advisory lock"), clock.now()
+        timeout_s, what = self._session.timeout_s if waits else math.inf, f"the advisory lock {_text(key)}"
+        try:
+            while not (await asyncio.wait([task], timeout=_LOOK_S))[0]:
+                clock.note_wait(int(_LOOK_S * SECOND))
+                clock.is_interrupted |= clock.is_unwanted()
+                clock.check(f"; it waited for {what}")
+                if clock.now() - began > max(timeout_s, 1) * SECOND:
+                    raise lock_timeout(f"waited {timeout_s:g} s (timeout) for {what}")
+            task.result()
+        finally:
+            task.cancel()
+
+    def _new_lock(self, key: AdvisoryKey, *, waits: bool = True) -> Lock:
+        pages = self._session.store.pages
+        name = pages.layout.prefix + f"advisory:{pages.keys.name}:{_text(key)}{':shared' * key.is_shared}".encode()
+        return (
+            pages.db.semaphore(name, _SHARER_COUNT_MAX, lease=LEASE_S)
+            if key.is_shared
+            else pages.db.lock(name, lease=LEASE_S, wait=waits)
+        )
+
+    async def _has_other_holder(self, key: AdvisoryKey) -> bool:
+        own = self._held[key][0].holder if key in self._held else None
+        holders = await self._session.store.pages.db.executor.read(
+            [b"QUORATE.HOLDERS", self._new_lock(key)._name], "linearizable"
+        )
+        return any(holder != own for holder, *_ in holders)
+
+    async def _take(self, key: AdvisoryKey, *, waits: bool) -> None:
+        set_enclosing_blocks(tuple(lock for one, (lock, _) in self._held.items() if not one.is_shared))
+        opposite = key._replace(is_shared=not key.is_shared)
+        held = await (lock := self._new_lock(key, waits=waits)).acquire()
+        try:
+            while await self._has_other_holder(opposite):
+                if not waits:
+                    await lock.release()
+                    raise Conflict("another connection holds the key")
+                if key.is_shared:  # it gives way, and queues with the exclusive ones
+                    await lock.release()
+                    async with self._new_lock(opposite):
+                        held = await (lock := self._new_lock(key)).acquire()
+                    break
+                await asyncio.sleep(_LOOK_S)
+        except (Exception, asyncio.CancelledError):
+            lock._release_later()
+            raise
+        self._held[key] = (lock, held)
+
+    def unlock(self, key: AdvisoryKey | None) -> bool:
+        """Give up a key of the connection once, or all of them. Return whether it had that key."""
+        had_it = bool(self) and key is not None and self._counts[key] > 0
+        self._counts = Counter() if key is None else self._counts - Counter([key])
+        self._release_unwanted()
+        return had_it
+
+    def end_transaction(self) -> None:
+        """Give up the keys of the transaction."""
+        if self._of_transaction and self:
+            self._of_transaction.clear()
+            self._release_unwanted()
+
+    def _release_unwanted(self) -> None:
+        for key in [one for one in self._held if not self._counts[one] and one not in self._of_transaction]:
+            lock, _ = self._held.pop(key)
+            del self._counts[key]
+            if not self._session.store.pages.db.is_closed:
+                self._session.runner.run(lock.release())
+
+    def abandon(self, *, keeps_own: bool = False) -> None:
+        """Give up all keys, or only those of the transaction, without waiting. Any thread may call it."""
+        self._counts, self._of_transaction = self._counts if keeps_own else Counter(), set()
+        for key in [one for one in self._held if not self._counts[one]] if self else ():
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._session.runner.call_soon(self._held.pop(key)[0]._release_later)
+
+
+def _text(key: AdvisoryKey) -> str:
+    return ",".join(map(str, key.numbers))

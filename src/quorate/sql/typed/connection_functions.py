@@ -1,0 +1,220 @@
+"""The functions whose results depend on the connection: clocks, random ids, sequences and advisory locks.
+
+The driver may run a write several times. Each run gets the results of the first, so that no effect happens twice.
+"""
+
+import sqlite3
+import uuid
+import weakref
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Any, Final
+
+import apsw
+
+from quorate.sql.concurrent.driver import Driver
+from quorate.sql.concurrent.new_ids import lowest_new_id
+from quorate.sql.databases.errors import ended
+from quorate.sql.databases.sessions import Session
+from quorate.sql.typed import sequences
+from quorate.sql.typed.advisory_locks import AdvisoryKey, AdvisoryLocks
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.identities import rowid_column, sequence_of
+from quorate.sql.typed.schema.texts import chosen_name
+from quorate.sql.typed.syntax import Reader
+from quorate.sqlcore import Schema, SchemaEntry, messages, quoted
+from quorate.sqlcore.values import library
+from quorate.sqlcore.values.types import sql_error
+
+ENTRIES: Final = "SELECT type, name, tbl_name, rootpage, coalesce(sql, '') FROM {}.sqlite_schema"
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+class NeedsTurnError(Exception):
+    """A statement uses the sequence of generated ids, for which its transaction needs the whole database."""
+
+
+def table_of_ids(catalog: Catalog, sequence: str) -> str | None:
+    """Return the table whose generated ids PostgreSQL would take from a sequence."""
+    tables = (catalog.describe(name) for name in catalog.names() if sequence.startswith(name[:14]))
+    keys = ((table.name, key.name) for table in tables if table and (key := rowid_column(table)))
+    return next((table for table, key in keys if chosen_name(table, [key], "seq") == sequence), None)
+
+
+class ConnectionFunctions:
+    """Those of one engine. The engine refers to them, so they refer only weakly to it and to its driver."""
+
+    def __init__(
+        self,
+        engine: apsw.Connection,
+        session: Session,
+        driver: Driver | None,
+        connect: Callable[[], sqlite3.Connection],
+    ) -> None:
+        self.locks = AdvisoryLocks(session)
+        self._engine, self._session, self._connect = (
+            engine,
+            session,
+            connect,
+        )
+        self._driver: Callable[[], Driver | None] = type(None) if driver is None else weakref.ref(driver)
+        self._wall_ns = session.store.pages.db.executor.env.clock.wall_ns
+        self._statement_ns = self._transaction_ns = 0
+        # The results of the calls in this statement, those that the current run has not used yet, and that run.
+        self._results: dict[object, list[Any]] = {}
+        self._unused: dict[object, list[Any]] = {}
+        self._run: object = None
+        # What `nextval` has last returned for each sequence.
+        self._last_values: dict[str, int] = {}
+        # It commits the steps of sequences at once, so that no transaction waits for another one's.
+        self._other: sqlite3.Connection | None = None
+        register = partial(engine.create_scalar_function, flags=apsw.SQLITE_INNOCUOUS)
+        register("pg_now", lambda: self._time(self._transaction_ns), 0, deterministic=True)
+        register(
+            "pg_statement_time", self._recorded("time", lambda: self._time(self._statement_ns)), 0, deterministic=True
+        )
+        volatile: dict[str, Callable[..., Any]] = {
+            "pg_clock_time": self._time,
+            "pg_random_uuid": lambda: uuid.uuid4().hex,  # noqa: TID251  (applications use them as secrets)
+            "pg_nextval": self._step,
+            "pg_setval": lambda name, value, is_called=1: self._step(name, value, is_called),
+            "pg_currval": self._last_value,
+            "pg_serial_sequence": self._serial_sequence,
+            "pg_database_name": lambda: session.store.name,
+            "pg_advisory": self._advisory,
+        }
+        for name, function in volatile.items():
+            register(name, self._recorded(name, partial(self._once, function)))
+
+    def _recorded(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        return function if (driver := self._driver()) is None else driver.calls.recorded(name, function)
+
+    def _once(self, function: Callable[..., Any], *values: Any) -> Any:
+        if None in values:
+            return None
+        driver, key = self._driver(), (function, values)
+        run = driver and driver.space.recorder.changes
+        if run is not self._run:
+            self._run, self._unused = run, {key: results[::-1] for key, results in self._results.items()}
+        if unused := self._unused.get(key):
+            return unused.pop()
+        result = function(*values)
+        if run is not None:
+            self._results.setdefault(key, []).append(result)
+        return result
+
+    def _time(self, wall_ns: int = 0) -> Any:
+        return library.encode(_EPOCH + timedelta(microseconds=(wall_ns or self._wall_ns()) // 1000))
+
+    # -- what the driver reports --------
+
+    def begin_statement(self, driver: Driver) -> None:
+        """See `Companion`."""
+        self._statement_ns, self._results, self._unused = self._wall_ns(), {}, {}
+        self._transaction_ns = self._transaction_ns or self._statement_ns
+        if self.locks.has_lost_any:
+            driver.abandon(why := "the connection has lost its advisory locks, because it could not renew them in time")
+            self.locks.abandon()
+            raise ended(why)
+
+    def before_commit(self, driver: Driver) -> None:
+        """See `Companion`."""
+        if self.locks and driver.tx is not None and self.locks.require_in not in driver.tx.steps:
+            driver.tx.steps.append(self.locks.require_in)
+
+    def end_transaction(self) -> None:
+        """See `Companion`."""
+        self._transaction_ns = 0
+        self.locks.end_transaction()
+
+    def close(self) -> None:
+        """See `Companion`."""
+        self.locks.unlock(None)
+        if self._other is not None:
+            self._other.close()
+
+    def abandon(self, *, is_final: bool) -> None:
+        """See `Companion`."""
+        self.locks.abandon(keeps_own=not is_final)
+
+    # -- advisory locks --------
+
+    def _advisory(self, name: str, *numbers: int) -> bool | str:
+        key, driver = AdvisoryKey(numbers, "shared" in name), self._driver()
+        if driver is None:
+            raise sql_error("0A000", "advisory locks need a connection with an isolation level")
+        if "unlock" in name:
+            return self.locks.unlock(key) if numbers else self.locks.unlock(None) or ""
+        is_got = self.locks.take(key, driver.clock, waits="try" not in name, is_for_transaction="xact" in name)
+        return is_got if "try" in name else ""
+
+    # -- sequences --------
+
+    def _run_here(self, sql: str, parameters: Any = ()) -> list[Any]:
+        rows: list[Any] = self._engine.execute(sql, parameters).fetchall()
+        return rows
+
+    def _run_apart(self, sql: str, parameters: Any = ()) -> list[Any]:
+        self._other = self._other or self._connect()
+        return self._other.execute(sql, parameters).fetchall()
+
+    def _has_locked(self, table: str) -> bool:
+        """Return whether this transaction has a table to itself, so that another connection would wait for it."""
+        driver = self._driver()
+        if driver is None or driver.tx is None or driver.tx.branch is None:
+            return driver is None or self._session.ticket is not None
+        return table not in driver.tx.branch.schema.entries or not driver.tx.branch.owned.keys().isdisjoint(
+            (table, messages.DATABASE)
+        )
+
+    def _catalog(self) -> Catalog:
+        driver = self._driver()
+        run = self._run_here if driver is None or self._engine.in_transaction else self._run_apart
+        return Catalog(map(SchemaEntry._make, run(ENTRIES.format("main"))))
+
+    def _step(self, spelled: str, *position: int) -> int:
+        """Run `nextval`, or `setval` for a value and whether it counts as used."""
+        name, run = (
+            Reader(spelled).table_name(),
+            self._run_here if self._has_locked(sequences.TABLE) else self._run_apart,
+        )
+        try:
+            value = sequences.move(run, name, *position) if position else sequences.advance(run, name)
+        except (apsw.SQLError, sqlite3.OperationalError) as error:
+            if not str(error).startswith("no such table"):
+                raise
+            value = None
+        value = self._step_ids(name, position) if value is None else value
+        if not position or position[1]:
+            self._last_values[name] = value
+        return value
+
+    def _step_ids(self, name: str, position: tuple[int, ...]) -> int:
+        if (table := table_of_ids(self._catalog(), name)) is None:
+            raise sequences.missing_sequence(name)
+        if not self._has_locked("sqlite_sequence"):
+            raise NeedsTurnError
+        value, is_called = position or (lowest_new_id(self._engine, Schema(self._engine).table(self._engine, table)), 1)
+        last_row = self._engine.last_insert_rowid()
+        sequences.set_last_id(self._run_here, table, value - (not is_called))
+        self._engine.set_last_insert_rowid(last_row)
+        return value
+
+    def _last_value(self, spelled: str) -> int:
+        if (value := self._last_values.get(Reader(spelled).table_name())) is None:
+            raise sql_error(
+                "55000", f"this connection has not called nextval({spelled}); for a generated id, use RETURNING"
+            )
+        return value
+
+    def _serial_sequence(self, table_name: str, column_name: str) -> str | None:
+        table = self._catalog().describe(Reader(table_name).table_name())
+        if table is None or (column := table.column(column_name)) is None:
+            raise sql_error("42703", f'column "{column_name}" of relation {table_name} does not exist')
+        if not column.identity:
+            return None
+        name = (
+            Reader(own).table_name() if (own := sequence_of(column)) else chosen_name(table.name, [column.name], "seq")
+        )
+        return "public." + (name if name.isidentifier() and name.islower() else quoted(name))

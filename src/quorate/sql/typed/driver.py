@@ -1,0 +1,245 @@
+"""Runs the statements of a typed connection through the driver that locks rows.
+
+A statement is compiled for the schema that the client saw last, which needs no request. If the driver then shows
+another schema, it raises SchemaChangedError before the statement has any effect, and this compiles it again.
+"""
+
+import contextlib
+import re
+import sqlite3
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import groupby, islice
+from typing import Any, Final, Protocol, TypeVar
+
+import apsw
+
+from quorate.sql.concurrent.driver import Driven, Driver
+from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.concurrent.transaction import current_head
+from quorate.sql.concurrent.workspace import SchemaChangedError
+from quorate.sql.dbapi.inlining import inlined
+from quorate.sql.dbapi.parameters import bindable
+from quorate.sql.dbapi.results import Outcome
+from quorate.sql.dbapi.statements import Statement, statements_in, words_of
+from quorate.sql.typed import nodes
+from quorate.sql.typed.connection_functions import ENTRIES, NeedsTurnError, table_of_ids
+from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse
+from quorate.sql.typed.schema.catalog import Catalog, Hints
+from quorate.sql.typed.schema.definitions import run_definition
+from quorate.sql.typed.schema.errors import translated
+from quorate.sql.typed.sequences import define_sequence
+from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlcore import SchemaEntry
+from quorate.sqlcore.values.types import SqlType, sql_error
+
+T = TypeVar("T")
+
+_COMPILED: Final = frozenset(["select", "with", "values", "insert", "replace", "update", "delete", "explain"])
+_DEFINITIONS: Final = ("create", "alter", "drop", "truncate", "comment")
+_ADVICE: Final = {
+    **dict.fromkeys(("listen", "unlisten", "notify"), "use a stream or a queue"),
+    **dict.fromkeys(("call", "do"), "write a stored procedure in Python instead"),
+    **dict.fromkeys(("grant", "revoke"), "users and their rights are those of the cluster"),
+    **dict.fromkeys(("show", "reset"), "settings are options of the connection"),
+    "copy": "use executemany, or `quorate sql --import`",
+    "lock": "use pg_advisory_xact_lock(), or BEGIN IMMEDIATE",
+    "merge": "use INSERT with ON CONFLICT",
+}
+_UNKNOWN_NAME: Final = re.compile(r"no such (function|collation)(?: sequence)?: (.*)")
+_ITEM_COUNT: Final = 1_000
+
+_Bound = tuple[tuple[SqlType | None, ...], list[Any]]
+
+
+class TypedConnection(Driven, Protocol):
+    """What this needs of the connection."""
+
+    _type_hints: Hints | None
+    _text_collation: str
+    _statements: dict[str, Statement]
+
+    def _statement(self, sql: str) -> Statement: ...
+    def _run(self, sql: str) -> None: ...
+
+
+class TypedDriver:
+    """The part of one connection, to which it refers weakly. It is also the `DefinitionSite`."""
+
+    def __init__(self, connection: TypedConnection, driver: Driver) -> None:
+        self.driver, self._connection, self._space = driver, connection, driver.space
+        # The schema with the definitions that no other connection sees.
+        self._own: TypedSchema | None = None
+
+    # -- schemas --------
+
+    def _own_number(self) -> int:
+        space = self._space
+        return space.definition_count if space.has_definitions or self._connection._has_local_tables() else 0
+
+    def _known(self) -> TypedSchema | None:
+        if number := self._own_number():
+            return self._own if self._own and self._own.number == number else None
+        shared: TypedSchema | None = self._space.session.store.typed_schemas.get(self._connection._type_hints)
+        return shared
+
+    def _shown(self, *, moves: bool = False) -> TypedSchema:
+        """Return the schema of the shown version, after a move to the one that a query would see now."""
+        tx, space, hints = self.driver.tx, self._space, self._connection._type_hints
+        if moves:
+            if tx is None:
+                space.pin(current_head(space.session))
+            elif not tx.writes_pages:
+                tx.show_current()
+        if (schema := self._known()) is None or schema.tag != space.head.schema:
+            names = ["main", "temp"] if self._connection._has_local_tables() else ["main"]
+            rows = space.engine.execute(" UNION ALL ".join(map(ENTRIES.format, names)))
+            schema = TypedSchema(space.head.schema, self._own_number(), Catalog(map(SchemaEntry._make, rows), hints))
+            if schema.number:
+                self._own = schema
+            else:
+                others = space.session.store.typed_schemas.copy().items()
+                space.session.store.typed_schemas = {key: one for key, one in others if one.tag == schema.tag} | {
+                    hints: schema
+                }
+        return schema
+
+    def _on_current(self, work: Callable[[TypedSchema], T]) -> T:
+        if self.driver.is_running:  # from a function of the application
+            return work(self._shown())
+        return self.driver.guarded("", lambda: work(self._shown(moves=True)))
+
+    def catalog(self) -> Catalog:
+        """Return the current schema."""
+        return self._on_current(lambda schema: schema.catalog)
+
+    def _prepared(self, parsed: Parsed, bound: _Bound, *, is_doubtful: bool) -> tuple[TypedSchema, Prepared]:
+        def prepare(schema: TypedSchema) -> tuple[TypedSchema, Prepared]:
+            while True:
+                try:
+                    return schema, schema.prepared(engine, parsed, *bound)
+                except NeedsEngineError as missing:
+                    schema.learn(engine, missing.args[0])
+
+        engine, known = self._space.engine, self._known()
+        # Beside local tables, the driver runs a write outside of a transaction without showing a version first.
+        if known is not None and not is_doubtful and (self.driver.tx is not None or not known.number):
+            with contextlib.suppress(NeedsEngineError, sqlite3.Error):
+                return known, known.prepared(engine, parsed, *bound)
+        return self._on_current(prepare)
+
+    def translated(self, error: Exception) -> Exception:
+        """Return PostgreSQL's error for one of SQLite."""
+        if isinstance(error, RecursionError):
+            return sql_error("54001", "the statement is nested too deeply")
+        if isinstance(error, apsw.SQLError) and (found := _UNKNOWN_NAME.fullmatch(str(error))):
+            return sql_error("42883" if found[1] == "function" else "42704", f"{found[1]} {found[2]} does not exist")
+        schema = self._known() or self._own
+        return translated(error, schema.catalog if schema else Catalog([]))
+
+    # -- statements --------
+
+    def execute(self, sql: str, parameters: Any) -> Outcome:
+        """Run a statement. Without parameters it may be several, and the result is that of the last."""
+        if isinstance(sql, str) and ";" in sql and not parameters:
+            *others, sql = [type(sql)(one) for one in statements_in(sql) if Reader(one).word] or [""]
+            for text in others:
+                deque(self.execute(text, ()).rows, 0)
+        statement = self._connection._statements.get(sql) or self._connection._statement(sql)
+        verb = statement.verb
+        if verb in _COMPILED or (not verb and statement.text and Reader(sql).word):
+            parsed = parse(sql)
+            return self._run_compiled(parsed, [parsed.bind(parameters)])
+        if verb in _DEFINITIONS or (verb == "set" and Reader(sql).has("set constraints")):
+            if parameters:
+                raise sql_error("42P02", "a definition cannot have parameters; write the values into it")
+            with self._as_one():
+                self.define(sql)
+            return Outcome((), ())
+        if verb in _ADVICE:
+            raise unsupported(verb.upper(), _ADVICE[verb])
+        return self.driver.execute(self._connection, statement, bindable(parameters))
+
+    def execute_many(self, sql: str, items: Iterable[Any]) -> int:
+        """Run a statement for each item, and return the number of changed rows."""
+        if self._connection._statement(sql).verb not in _COMPILED:
+            raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
+        parsed, rest, count = parse(sql), iter(items), 0
+        while some := list(map(parsed.bind, islice(rest, _ITEM_COUNT))):
+            # NULL has every type. As an operand it needs a text of its own, but not as the value of a column.
+            types = tuple(next(filter(None, column), None) for column in zip(*(one for one, _ in some), strict=True))
+            if parsed.is_plain_insert:
+                some = [(tuple(a or b for a, b in zip(own, types, strict=True)), values) for own, values in some]
+            for _, alike in groupby(some, lambda bound: bound[0]):
+                count += max(self._run_compiled(parsed, list(alike)).changed_count, 0)
+        return count
+
+    def _run_compiled(self, parsed: Parsed, items: list[_Bound]) -> Outcome:
+        space, is_doubtful, outer = self._space, False, self._space.expected_schema
+        while True:
+            schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
+            if len(items) > 1 and (prepared.pinned or isinstance(parsed.tree, nodes.Query)):
+                return Outcome((), (), sum(self._run_compiled(parsed, [one]).changed_count for one in items))
+            given = [[values[number] for number in prepared.order] for _, values in items]
+            statement, space.expected_schema = prepared.statement, schema.tag
+            if len(given) == 1 and (short := inlined(statement.text, given[0]))[1] is not given[0]:
+                statement, given = Statement(space.engine, short[0]), [short[1]]
+            try:
+                rows, _, count = self.driver.execute_together(self._connection, statement, given)
+                return Outcome(map(prepared.decode, rows) if prepared.decode else rows, prepared.columns, count)
+            except (SchemaChangedError, apsw.SQLError) as error:
+                if isinstance(error, apsw.SQLError) and (is_doubtful or space.head.schema == schema.tag):
+                    raise
+                is_doubtful = True
+            except NeedsTurnError:
+                with self._as_one():
+                    self.driver.guarded(parsed.text, partial(self.driver.expect_pages, is_write=True))
+                    outcome = self._run_compiled(parsed, items)
+                    return outcome._replace(rows=list(outcome.rows))
+            finally:
+                space.expected_schema = outer
+
+    @contextlib.contextmanager
+    def _as_one(self) -> Iterator[None]:
+        """Make several statements succeed or fail together, in a transaction of their own if none is open."""
+        driver, run, is_alone = self.driver, self._connection._run, self.driver.tx is None
+        run(f"BEGIN ISOLATION LEVEL {READ_COMMITTED}" if is_alone else "SAVEPOINT quorate_statement")
+        try:
+            self._connection._before_driven(is_write=True, is_rows=False)
+            yield
+        except BaseException:
+            failure = driver.tx and driver.tx.failure
+            with contextlib.suppress(sqlite3.Error):  # the transaction has ended, and the first error says why
+                for text in (
+                    ["ROLLBACK"] if is_alone else ["ROLLBACK TO quorate_statement", "RELEASE quorate_statement"]
+                ):
+                    run(text)
+            if failure is not None and driver.tx is not None:
+                driver.tx.failure = failure
+                driver.tx.roll_back_to(len(driver.tx.savepoints) - 1)
+            raise
+        run("COMMIT" if is_alone else "RELEASE quorate_statement")
+
+    # -- definitions --------
+
+    @property
+    def collation(self) -> str:
+        """See `DefinitionSite`."""
+        return self._connection._text_collation
+
+    def run(self, sql: str, parameters: Any = ()) -> list[Any]:
+        """See `DefinitionSite`."""
+        return list(self.driver.execute(self._connection, Statement(self._space.engine, sql), parameters).rows)
+
+    def define(self, text: str) -> None:
+        """Run a definition."""
+        words = list(islice(words_of(text), 2))
+        try:
+            if words[1:] == ["sequence"]:
+                define_sequence(self.run, text, lambda name: table_of_ids(self.catalog(), name))
+            else:
+                run_definition(self, text)
+        finally:
+            if words[0] != "set":
+                self._space.note_definition()

@@ -1,0 +1,147 @@
+"""Keeps parsed and compiled statements. All connections of a client share them, so each is compiled once."""
+
+import sqlite3
+from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+import apsw
+
+from quorate.sql.dbapi.statements import Statement
+from quorate.sql.typed import nodes
+from quorate.sql.typed.compiler import Compiled, compile_tree
+from quorate.sql.typed.parser import Parser
+from quorate.sql.typed.relations import Relation, TypedColumn
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.syntax import Generated, unsupported
+from quorate.sqlcore import folded, quoted
+from quorate.sqlcore.values import library
+from quorate.sqlcore.values.types import DYNAMIC, SqlType
+
+_PARSED_LENGTH_MAX: Final = 8_000
+_KEPT_LENGTH_MAX: Final = 4 << 20
+_VARIANT_COUNT_MAX: Final = 16
+
+
+class Parsed(NamedTuple):
+    """A statement as it was written."""
+
+    text: str
+    tree: nodes.Query | nodes.Change
+    # See `TermParser`.
+    keys: tuple[int | str, ...]
+    position_count: int
+    mark_count: int
+    # "explain", "explain query plan", or the empty text.
+    explanation: str
+
+    @property
+    def is_plain_insert(self) -> bool:
+        """Whether its parameters are all just the values of new rows."""
+        body = self.tree.rows.body if isinstance(self.tree, nodes.Change) and self.tree.rows else None
+        terms = [term for row in body.rows for term in row] if isinstance(body, nodes.ValueRows) else []
+        bare = (one.term if isinstance(one, nodes.Cast) else one for one in terms)
+        return sum(isinstance(one, nodes.Parameter) for one in bare) == self.mark_count
+
+    def bind(self, parameters: Any) -> tuple[tuple[SqlType | None, ...], list[Any]]:
+        """Return the types and values of the parameters as `Unit` takes them."""
+        try:
+            is_complete = isinstance(parameters, Mapping) or len(parameters) == self.position_count
+            given = [parameters[key] for key in self.keys]
+        except (LookupError, TypeError):
+            is_complete = False
+        if not is_complete:
+            wanted = (
+                ", ".join(f":{one}" for one in self.keys if isinstance(one, str))
+                or f"a sequence of {self.position_count}"
+            )
+            raise sqlite3.ProgrammingError(f"the parameters do not match the statement, which needs {wanted}")
+        return tuple([None if one is None else library.type_of(one) for one in given]), list(map(library.encode, given))
+
+
+def _parse(text: str) -> Parsed:
+    parser = Parser(text, is_handwritten=not isinstance(text, Generated))
+    explanation = parser.take("explain query plan", "explain")
+    if explanation and parser.take("analyze", "verbose", "( analyze", "( verbose", "( format", "( costs"):
+        raise unsupported("EXPLAIN with options", "leave them out")
+    return Parsed(
+        text, parser.statement(), tuple(parser.parameters), parser.position_count, parser.mark_count, explanation
+    )
+
+
+_parse_once: Final = lru_cache(1024, typed=True)(_parse)
+
+
+def parse(text: str) -> Parsed:
+    """Parse a query or a change."""
+    return _parse_once(text) if len(text) <= _PARSED_LENGTH_MAX else _parse(text)
+
+
+class Prepared:
+    """A compiled statement, and what turns its rows into the values of Python."""
+
+    def __init__(self, engine: apsw.Connection, parsed: Parsed, compiled: Compiled) -> None:
+        self.statement = Statement(engine, "EXPLAIN QUERY PLAN " * bool(parsed.explanation) + compiled.text)
+        self.statement.shown = parsed.text
+        self.order, self.pinned = compiled.order, compiled.pinned
+        self.columns: tuple[tuple[str, None], ...] = tuple((one.name, None) for one in compiled.columns)
+        decoders = [(at, decode) for at, one in enumerate(compiled.columns) if (decode := library.decoder(one.type))]
+
+        def decoded(row: Sequence[Any]) -> tuple[Any, ...]:
+            values = list(row)
+            for place, decode in decoders:
+                if (value := row[place]) is not None:
+                    values[place] = decode(value)
+            return tuple(values)
+
+        self.decode: Callable[[Any], Any] | None = decoded if decoders else None
+        if parsed.explanation:
+            names = ["QUERY PLAN"] if parsed.explanation == "explain" else ["id", "parent", "notused", "detail"]
+            self.columns, self.decode = tuple((name, None) for name in names), lambda row: row[-len(names) :]
+
+
+class NeedsEngineError(Exception):
+    """Only SQLite can tell whether a table exists, and its columns. The argument is the name."""
+
+
+class TypedSchema:
+    """One version of a schema, and the statements for it. See `Workspace.expected_schema` for its tag and number."""
+
+    def __init__(self, tag: bytes, number: int, catalog: Catalog) -> None:
+        self.tag, self.number, self.catalog, self.enums = tag, number, catalog, catalog.enums
+        self._of_engine: dict[str, Relation | None] = {}
+        self._statements: dict[object, list[Prepared]] = {}
+        self._length = 0
+
+    def relation(self, name: str) -> Relation | None:
+        """See `Relations`."""
+        if (found := self.catalog.relation(name)) is not None and found.columns:
+            return found
+        if name not in self._of_engine:
+            raise NeedsEngineError(name)
+        return self._of_engine[name]
+
+    def learn(self, engine: apsw.Connection, name: str) -> None:
+        """Ask an engine that shows this schema about a virtual or attached table."""
+        schema, _, table = name.rpartition(".")
+        rows: list[Any] = []
+        if not schema or schema in map(folded, engine.db_names()):
+            rows = engine.execute(
+                f"PRAGMA {f'{quoted(schema)}.' * bool(schema)}table_xinfo({quoted(table)})", can_cache=False
+            ).fetchall()
+        columns = {folded(row[1]): TypedColumn(row[1], DYNAMIC) for row in rows if row[6] != 1}
+        self._of_engine[name] = Relation(table, columns) if rows else None
+
+    def prepared(
+        self, engine: apsw.Connection, parsed: Parsed, types: tuple[SqlType | None, ...], values: list[Any]
+    ) -> Prepared:
+        """Return a statement for some parameters."""
+        for one in (variants := self._statements.get(key := (parsed.text, types), [])):
+            if not one.pinned or all(values[number] == value for number, value in one.pinned.items()):
+                return one
+        one = Prepared(engine, parsed, compile_tree(parsed.tree, self, types, values))
+        if self._length > _KEPT_LENGTH_MAX:
+            self._statements, self._length = {}, 0
+        self._statements[key] = [one, *variants[:_VARIANT_COUNT_MAX]]
+        self._length += len(one.statement.text) + 500
+        return one

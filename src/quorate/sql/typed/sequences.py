@@ -1,0 +1,151 @@
+"""Sequences. Each is a row of one table, so backups and copies have its position."""
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from quorate.sql.typed.syntax import Reader
+from quorate.sqlcore.values.types import sql_error
+
+TABLE: Final = "quorate_sequences"
+Run: TypeAlias = Callable[..., list[Any]]
+"""Runs a statement of SQLite with its parameters."""
+
+_BITS: Final = {"int2": 16, "int4": 32, "int8": 64}
+_NUMBERS: Final = {
+    "increment": "increment",
+    "minvalue": "lowest",
+    "maxvalue": "highest",
+    "start": "start",
+    "cache": "cache",
+}
+_HAS_ROOM: Final = "iif(increment > 0, last <= highest - increment, last >= lowest - increment)"
+_NEXT: Final = f"iif(NOT is_called, last, {_HAS_ROOM}, last + increment, increment > 0, lowest, highest)"
+
+
+class SequenceRow(NamedTuple):
+    """A row of the table."""
+
+    name: str
+    type: str = "int8"
+    increment: int = 1
+    lowest: int = 1
+    highest: int = 2**63 - 1
+    start: int = 1
+    cycles: bool = False
+    last: int = 1
+    is_called: bool = False
+
+
+_COLUMNS: Final = ", ".join(SequenceRow._fields)
+
+
+def all_sequences(run: Run) -> dict[str, SequenceRow]:
+    """Return the sequences by their names, without those of keys that are the ids of rows."""
+    exists = run("SELECT 1 FROM main.sqlite_schema WHERE name = ?", (TABLE,))
+    return {row[0]: SequenceRow(*row) for row in (run(f"SELECT * FROM {TABLE} ORDER BY name") if exists else ())}
+
+
+def advance(run: Run, name: str) -> int | None:
+    """Return the next value; None if there is no such sequence."""
+    where = f"name = ? AND (cycles OR NOT is_called OR {_HAS_ROOM})"
+    rows = run(f"UPDATE {TABLE} SET last = {_NEXT}, is_called = 1 WHERE {where} RETURNING last", (name,))
+    if not rows and name in all_sequences(run):
+        raise sql_error("2200H", f'nextval: reached the end of sequence "{name}"')
+    return int(rows[0][0]) if rows else None
+
+
+def move(run: Run, name: str, value: int, is_called: int) -> int | None:
+    """Like `advance`, for `setval`."""
+    text = f"UPDATE {TABLE} SET last = ?2, is_called = ?3 WHERE name = ?1 AND ?2 BETWEEN lowest AND highest RETURNING 1"
+    if not (rows := run(text, (name, value, is_called))) and name in all_sequences(run):
+        raise sql_error("22003", f'setval: value {value} is out of bounds for sequence "{name}"')
+    return value if rows else None
+
+
+def missing_sequence(name: str) -> Exception:
+    """Return the error for a name that no sequence has."""
+    return sql_error("42P01", f'sequence "{name}" does not exist')
+
+
+def set_last_id(run: Run, table: str, last: int) -> None:
+    """Move the sequence of a key that is the id of its row. New ids are also above all that exist."""
+    run("DELETE FROM sqlite_sequence WHERE name = ?", (table,))
+    run("INSERT INTO sqlite_sequence VALUES (?, ?)", (table, last))
+
+
+def define_sequence(run: Run, text: str, table_of: Callable[[str], str | None]) -> None:
+    """Run CREATE, ALTER or DROP SEQUENCE. The function returns the table whose ids have a name."""
+    reader, known = Reader(text), all_sequences(run)
+    verb, _ = reader.expect("create", "alter", "drop"), reader.expect("sequence")
+    is_lenient = reader.take("if not exists" if verb == "create" else "if exists")
+    for name in reader.listed(reader.table_name) if verb == "drop" else [reader.table_name()]:
+        table = None if name in known else table_of(name)
+        if (name in known or table is not None) == (verb == "create") or (table and verb == "drop"):
+            if not is_lenient:
+                raise (
+                    sql_error("42P07", f'sequence "{name}" already exists')
+                    if verb == "create"
+                    else missing_sequence(name)
+                )
+        elif table is not None:
+            _alter_ids(run, reader, name, table)
+        else:
+            row = None if verb == "drop" else _with_options(reader, known.get(name), name)
+            # A definition of the table makes this transaction write pages, so that `nextval` sees its change.
+            run(f"CREATE TABLE IF NOT EXISTS {TABLE} ({_COLUMNS}, PRIMARY KEY (name)) WITHOUT ROWID")
+            (current,) = run(f"DELETE FROM {TABLE} WHERE name = ? RETURNING last, is_called", (name,)) or [None]
+            if row is not None:
+                position = row[-2:] if current is None or "restart" in reader.words else current
+                run(f"INSERT INTO {TABLE} VALUES ({', '.join('?' * len(row))})", (*row[:-2], *position))
+
+
+def _alter_ids(run: Run, reader: Reader, name: str, table: str) -> None:
+    row = _with_options(reader, SequenceRow(name), name)
+    if row.increment != 1 or row.cycles or row.lowest != 1:
+        raise sql_error("0A000", f'"{name}" gives the ids of {table}; change it with ALTER TABLE ... ALTER COLUMN')
+    if "restart" in reader.words:
+        set_last_id(run, table, row.last - 1)
+
+
+def _options(reader: Reader) -> dict[str, Any]:
+    given: dict[str, Any] = {}
+    while reader.word:
+        word = reader.expect(
+            *_NUMBERS, "restart", "no minvalue", "no maxvalue", "no cycle", "cycle", "as", "rename to", "owned by"
+        )
+        if word in _NUMBERS or word == "restart":
+            has_number = reader.take("by", "with") or word != "restart" or (reader.word and not reader.is_name)
+            given[_NUMBERS.get(word, "last")] = reader.integer() if has_number else None
+        elif word.endswith("cycle"):
+            given["cycles"] = word == "cycle"
+        elif word.startswith("no "):
+            given[_NUMBERS[word[3:]]] = None
+        elif word == "owned by":
+            while reader.name() and reader.take("."):
+                pass
+        else:
+            given |= {"type": reader.type().name} if word == "as" else {"name": reader.name()}
+    given.pop("cache", None)
+    return given
+
+
+def _with_options(reader: Reader, old: SequenceRow | None, name: str) -> SequenceRow:
+    given = _options(reader)
+    row = (old or SequenceRow(name))._asdict() | dict.fromkeys(() if old else ("lowest", "highest", "start", "last"))
+    limit = 1 << _BITS[row["type"]] - 1
+    if "type" in given:
+        row |= {key: None for key, end in (("lowest", -limit), ("highest", limit - 1)) if row[key] == end}
+    row |= given | ({"is_called": False} if "last" in given else {})
+    if row["type"] not in _BITS or not row["increment"]:
+        raise sql_error("22023", "a sequence needs an integer type, and an INCREMENT other than zero")
+    limit, rises = 1 << _BITS[row["type"]] - 1, row["increment"] > 0
+    defaults = {"lowest": 1 if rises else -limit, "highest": limit - 1 if rises else -1}
+    row |= {key: value for key, value in defaults.items() if row[key] is None}
+    for key, source in (("start", "lowest" if rises else "highest"), ("last", "start")):
+        row[key] = row[source] if row[key] is None else row[key]
+        if not -limit <= row["lowest"] <= row[key] <= row["highest"] < limit:
+            raise sql_error(
+                "22023",
+                f'sequence "{name}" needs {row["lowest"]} <= {row[key]} <= {row["highest"]} within {row["type"]}',
+            )
+    return SequenceRow(**row)
