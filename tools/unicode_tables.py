@@ -18,7 +18,7 @@ BUFFER = ctypes.create_string_buffer(512)
 # By ICU's numbers. letters.py explains the letters.
 CATEGORIES = "-ULAAAMMMDOOSSSCOO-PPPPPOOOOPP"
 WORD_BREAKS = {1: "a", 14: "a", 2: "e", 9: "e", 21: "e", 4: ":", 5: ",", 6: "0", 7: "_", 11: ".", 15: "."}
-CASED, CASE_IGNORABLE, WORD_BREAK = 49, 50, 0x1014
+ALPHABETIC, CASED, CASE_IGNORABLE, WORD_BREAK = 0, 49, 50, 0x1014
 # What PostgreSQL's unaccent does besides the transform Latin-ASCII and the decompositions.
 REMOVED_MARKS = [*range(0x300, 0x363), *range(0x20DD, 0x20E1), *range(0x20E2, 0x20E5)]
 OTHER_PLAIN = {"Ё": "Е", "ё": "е", "℃": "°C", "℉": "°F", "℗": "(P)", "←": "←", "→": "→", "↔": "↔"}
@@ -136,6 +136,7 @@ def main():
         "simple upper": changes(cased, lambda one: chr(ICU.u_toupper_72(ord(one)))),
         "unaccent": unaccent_table(characters),
         **order_tables(characters),
+        "alphabetic": runs(lambda code: "-a"[value(code, ALPHABETIC)]),
     }
     encode = msgspec.msgpack.encode
     TARGET.write_bytes(encode({name: zlib.compress(encode(table), 9) for name, table in tables.items()}))

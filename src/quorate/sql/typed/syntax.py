@@ -30,7 +30,7 @@ _SPELLINGS: Final = {
     "numeric": "decimal dec",
     "float4": "real",
     "float8": "float double",
-    "text": "varchar nvarchar name regconfig regclass clob",
+    "text": "varchar nvarchar name regconfig jsonpath regclass clob",
     "bpchar": "char character nchar",
     "bytea": "blob",
     "timestamp": "datetime",
@@ -40,7 +40,7 @@ _SPELLINGS: Final = {
 _TYPES: Final = {one: name for name, others in _SPELLINGS.items() for one in (name, *others.split())}
 REFUSED_TYPES: Final = re.compile(
     r"(?:int[48]|num|ts|tstz|date)(?:multi)?range|hstore|geometry|geography|raster|point|line|lseg|box|path|polygon"
-    r"|circle|money|xml|bit|varbit|timetz|cidr|macaddr8?|citext|ltree|vector|jsonpath"
+    r"|circle|money|xml|bit|varbit|timetz|cidr|macaddr8?|citext|ltree|vector"
 )
 
 

@@ -57,14 +57,9 @@ _CASING: Final = Translation(partial(_property, "casing"))
 _WORD_PARTS: Final = Translation(lambda code: "-" if chr(code) in ":﹕：" else _property("word", code))
 
 
-def is_letter(character: str) -> bool:
-    """Return whether a character is a letter of any alphabet."""
-    return CATEGORIES[ord(character)] in "ULA"
-
-
 def is_alphanumeric(character: str) -> bool:
-    """Return whether a character is a letter or a digit."""
-    return CATEGORIES[ord(character)] in "ULAD"
+    """Return whether a character is a letter, a digit, or a mark such as a vowel sign."""
+    return CATEGORIES[ord(character)] == "D" or _property("alphabetic", ord(character)) == "a"
 
 
 def _with_final_sigmas(text: str) -> str:

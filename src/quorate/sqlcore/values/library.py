@@ -29,6 +29,11 @@ _MODULES: Final = (
     "times",
     "time_fields",
     "aggregates",
+    "json_builders",
+    "json_paths",
+    "search_headlines",
+    "terms",
+    "arrays",
 )
 for _module in _MODULES:
     importlib.import_module(f"{__package__}.{_module}")
