@@ -89,10 +89,10 @@ class _File:
 
     def __init__(self, pages: LocalPages) -> None:
         self.head, self.changes = Head(), Changes(0, b"")
-        self.work = self.work_max = 0
+        self.work = self.work_max = 0.0
         self._pages = pages
 
-    def spend(self, work: int = 1) -> bool:
+    def spend(self, work: float = 1) -> bool:
         self.work += work
         return self.work > self.work_max
 
@@ -167,7 +167,7 @@ class Replayer:
     def begin(self, head: Head) -> None:
         """Begin a batch on a version."""
         file, header = self._file, bytearray(head.header)
-        if head.schema != file.head.schema:
+        if head.schema != file.head.schema or head.format != file.head.format:
             self.close()
         if head.tag != file.changes.tag:  # SQLite keeps its cached pages until this counter changes
             counter = int.from_bytes(file.changes.header[_COUNTERS[0]]) + 1 & 0xFFFFFFFF
@@ -188,6 +188,10 @@ class Replayer:
             engine.config(switch, 0)
         engine.limit(apsw.SQLITE_LIMIT_LENGTH, _VALUE_BYTES_MAX)
         engine.drop_modules(None)
+        if self._file.head.format > 1:
+            from quorate.server.sql import functions
+
+            functions.install(engine, self._file.spend)
         engine.set_progress_handler(self._file.spend, _STEP_COUNT)
         engine.execute(
             "PRAGMA cell_size_check = ON; PRAGMA journal_mode = MEMORY; PRAGMA temp_store = MEMORY;"

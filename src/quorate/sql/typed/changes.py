@@ -78,9 +78,14 @@ def _stored(terms: Sequence[nodes.Term], columns: Sequence[TypedColumn], scope: 
     for term, column in zip(terms, columns, strict=True):
         if not column.is_generated:
             texts.append(column.default if term == _DEFAULT else assigned(scope.value(term), column))
-        elif term != _DEFAULT:
-            raise sql_error("428C9", f'column "{column.name}" is generated, and can only be set to DEFAULT')
+        if term != _DEFAULT:
+            _check_writable(column)
     return texts
+
+
+def _check_writable(column: TypedColumn) -> None:
+    if column.is_generated or column.is_always_identity:
+        raise sql_error("428C9", f'column "{column.name}" is generated, and can only be set to DEFAULT')
 
 
 def _new_rows(change: nodes.Change, table: Relation, scope: Scope) -> str:
@@ -90,12 +95,22 @@ def _new_rows(change: nodes.Change, table: Relation, scope: Scope) -> str:
         query = nodes.Query(nodes.ValueRows([[_DEFAULT] * len(columns)]))
     if query.is_bare and isinstance(query.body, nodes.ValueRows):
         columns = columns if names else columns[: len(query.body.rows[0])]
-        texts = ", ".join(f"({', '.join(_stored(row, columns, scope))})" for row in query.body.rows)
-        return f"{_listed([one for one in columns if not one.is_generated])} VALUES {texts}"
+        nulls = _left_out(table, columns)
+        texts = ", ".join(
+            f"({', '.join(_stored(row, columns, scope) + ['NULL'] * len(nulls))})" for row in query.body.rows
+        )
+        return f"{_listed([one for one in columns + nulls if not one.is_generated])} VALUES {texts}"
     rows = scope.rows(query).wrapped()
     columns = columns if names else columns[: len(rows.columns)]
     _check_counts(rows.columns, columns)
-    return f"{_listed(columns)} {rows.text(list(map(assigned, rows.columns, columns)))} WHERE 1"
+    for column in columns:
+        _check_writable(column)
+    nulls, values = _left_out(table, columns), list(map(assigned, rows.columns, columns))
+    return f"{_listed(columns + nulls)} {rows.text(values + ['NULL'] * len(nulls))} WHERE 1"
+
+
+def _left_out(table: Relation, given: Sequence[TypedColumn]) -> list[TypedColumn]:
+    return [one for one in table.columns.values() if one.has_old_default and one not in given]
 
 
 def _assignments(assignments: nodes.Assignments, table: Relation, scope: Scope) -> str:
@@ -131,6 +146,7 @@ def _conflict_target(conflict: nodes.OnConflict, table: Relation, outer: Scope) 
             raise sql_error("42704", f'table "{table.name}" has no immediate unique constraint "{conflict.constraint}"')
         return table.conflict_targets[conflict.constraint]
     scope = outer.inner(Source.of(table._replace(term_indexes=()), outer.sources[0].name, ""))
-    keys = ", ".join(one.stored or one.ordered for one in map(scope.value, conflict.keys))
+    keys = [scope.unit.inlined(one.stored or one.ordered, object) for one in map(scope.value, conflict.keys)]
+    listed = table.null_targets.get(frozenset(keys)) or f"({', '.join(keys)})"
     where = f" WHERE {compile_filter(conflict.key_condition, scope)}" if conflict.key_condition else ""
-    return scope.unit.inlined(f"({keys}){where}" * bool(keys), object)
+    return scope.unit.inlined((listed + where) * bool(keys), object)

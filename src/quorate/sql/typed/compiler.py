@@ -36,9 +36,8 @@ def compile_expression(
     """Compile an expression of a definition. With a target, its text is what that column stores."""
     term = (parser := Parser(text)).expression()
     parser.expect_end()
-    value = Scope(Unit(relations, compile_term, compile_query), None, [Source.of(relation, relation.name, row)]).value(
-        term
-    )
+    unit = Unit(relations or relation, compile_term, compile_query)
+    value = Scope(unit, None, [Source.of(relation, relation.name, row)]).value(term)
     return value if target is None else Value(assigned(value, target), target.type)
 
 

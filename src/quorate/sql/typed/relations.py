@@ -29,6 +29,9 @@ class TypedColumn(NamedTuple):
     # What SQLite stores if a statement says DEFAULT.
     default: str = "NULL"
     is_generated: bool = False
+    # Whether SQLite has another default, so that an INSERT has to name the column.
+    has_old_default: bool = False
+    is_always_identity: bool = False
 
 
 class TermIndex(NamedTuple):
@@ -51,12 +54,23 @@ class Relation(NamedTuple):
     has_expression_index: bool = False
     # The name of each unique constraint → what ON CONFLICT takes for it, with the parentheses.
     conflict_targets: Mapping[str, str] = {}
+    # The same for the keys of each unique index in which NULL equals NULL.
+    null_targets: Mapping[frozenset[str], str] = {}
+    # The enum types of its columns.
+    enum_types: Mapping[str, tuple[str, ...]] = {}
+
+    def relation(self, _name: str, /) -> None:
+        """See `Relations`. The expressions in its own definition see no other table."""
+
+    def enums(self) -> Mapping[str, tuple[str, ...]]:
+        """See `Relations`."""
+        return self.enum_types
 
 
 class Relations(Protocol):
     """One version of a schema."""
 
-    def relation(self, name: str) -> Relation | None:
+    def relation(self, name: str, /) -> Relation | None:
         """Return what has a folded name."""
         ...
 

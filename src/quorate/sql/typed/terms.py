@@ -118,8 +118,12 @@ def _collate(term: nodes.Collate, scope: Scope) -> Value:
     value, name = scope.value(term.term), term.collation
     if value.type.name not in (TEXT.name, "bpchar", UNKNOWN.name, DYNAMIC.name):
         raise sql_error("42804", f"collations are not supported by type {value.type}")
-    name = "binary" if _BYTEWISE.fullmatch(name) else library.collation_of(TEXT) if _ENGLISH.fullmatch(name) else name
-    return value._replace(collation=name)
+    return value._replace(collation=known_collation(name) or name)
+
+
+def known_collation(name: str) -> str:
+    """Return the collation that has the order of one of PostgreSQL, or the empty text."""
+    return "binary" if _BYTEWISE.fullmatch(name) else library.collation_of(TEXT) if _ENGLISH.fullmatch(name) else ""
 
 
 def _case(term: nodes.Case, scope: Scope) -> Value:

@@ -9,6 +9,7 @@ import apsw
 
 from quorate.sqlcore.values.casts import cast_template
 from quorate.sqlcore.values.collations import collation_of, collations, equality_key
+from quorate.sqlcore.values.enums import supply_collation
 from quorate.sqlcore.values.forms import VALUE_ERRORS, TypedValue, data_error
 from quorate.sqlcore.values.parameters import decoder, encode, type_of
 from quorate.sqlcore.values.signatures import IMPLEMENTATIONS, Implementation
@@ -29,6 +30,7 @@ _MODULES: Final = (
     "times",
     "time_fields",
     "aggregates",
+    "statements",
     "json_builders",
     "json_paths",
     "search_headlines",
@@ -71,3 +73,9 @@ def install(engine: apsw.Connection) -> None:
         create(name, _entry_point(given), flags=flags)
     for name, compare in collations().items():
         engine.create_collation(name, compare)
+    engine.collation_needed(supply_collation)
+
+
+def scalar_functions() -> dict[str, Callable[..., Any]]:
+    """Return what `install` adds for them, by their names."""
+    return {name: _entry_point(given) for name, given in IMPLEMENTATIONS.items() if given.role == "scalar"}

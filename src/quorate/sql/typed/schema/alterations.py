@@ -1,0 +1,309 @@
+"""Runs ALTER TABLE. Only a new primary key, a generated column or a type with other stored values copies the rows."""
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.sql.typed.schema import identities
+from quorate.sql.typed.schema.columns import INTEGER_BITS
+from quorate.sql.typed.schema.conversions import change_type
+from quorate.sql.typed.schema.editor import Editor
+from quorate.sql.typed.schema.errors import violation
+from quorate.sql.typed.schema.grammar import DefinitionParser
+from quorate.sql.typed.schema.indexes import add_index, drop_index, find_index, relabel_index
+from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition
+from quorate.sql.typed.schema.resolution import (
+    column_in,
+    has_key,
+    with_column,
+    with_compiled_values,
+    with_constraint,
+    with_resolved_type,
+)
+from quorate.sql.typed.schema.tables import drop_reference, rebuild, validate, without_constraint
+from quorate.sql.typed.schema.texts import columns_of, mentioned
+from quorate.sql.typed.schema.views import drop_users, refuse_dependent, rename_in_sources, users_of
+from quorate.sql.typed.syntax import unsupported
+from quorate.sqlcore import folded, messages, quoted
+from quorate.sqlcore.values.types import sql_error
+
+FILLED_ROW_COUNT_MAX: Final = 1_000
+"""In a larger table, DROP DEFAULT leaves SQLite the default of a required column, for the rows that lack the column."""
+
+
+class Alteration:
+    """The changes to one locked table."""
+
+    def __init__(self, editor: Editor, name: str) -> None:
+        self._editor, self._name = editor, editor.find(name, "table", "virtual").name
+
+    @property
+    def _table(self) -> TableDefinition:
+        return self._editor.find(self._name)
+
+    def run(self, parser: DefinitionParser) -> None:
+        """Read and run one action."""
+        parser.constraints.clear()
+        if parser.take("add"):
+            self._add(parser)
+        elif word := parser.take("drop constraint", "drop column", "drop"):
+            may_lack, name, cascades = parser.take("if exists"), parser.name(), parser.cascades()
+            parts = self._table.constraints if word == "drop constraint" else self._table.columns
+            if not may_lack or any(folded(one.name) == folded(name) for one in parts):
+                (self._drop_constraint if word == "drop constraint" else self.drop_column)(name, cascades=cascades)
+        elif parser.take("rename"):
+            self._rename(parser)
+        elif parser.take("validate constraint"):
+            constraint = self._constraint(parser.name())
+            self._editor.lock(keys=[constraint.parent + messages.REMOVALS] * bool(constraint.parent))
+            validate(self._editor, self._name, constraint)
+            self.relabel(constraint.name, is_valid=True)
+        elif parser.take("alter constraint"):
+            if not self._constraint(name := parser.name()).parent:
+                raise sql_error("42809", f'constraint "{name}" is not a foreign key')
+            self.relabel(name, **parser.timing())
+        elif parser.take("alter column", "alter"):
+            self._alter_column(parser, column_in(self._table, parser.name()))
+        elif not parser.maybe_tuning():
+            raise unsupported(f"ALTER TABLE with {parser.source(parser.place, parser.place + 4) or 'no action'}")
+
+    # -- columns --------
+
+    def _add(self, parser: DefinitionParser) -> None:
+        if not parser.maybe_constraint():
+            _, may_exist, column = parser.take("column"), parser.take("if not exists"), parser.column()
+            if may_exist and self._table.column(column.name):
+                return
+            keys = [one for one in parser.constraints if one.kind == "primary key"]
+            self._add_column(column, keys)
+            parser.constraints = [one for one in parser.constraints if one not in keys]
+        for constraint in parser.constraints:
+            self._add_constraint(constraint)
+
+    def _require_free(self, column: str) -> None:
+        if self._table.column(column):
+            raise sql_error("42701", f'column "{column}" of relation "{self._name}" already exists')
+
+    def _add_column(self, column: ColumnDefinition, keys: list[ConstraintDefinition]) -> None:
+        self._require_free(column.name)
+        editor, old = self._editor, self._table
+        column = with_compiled_values(editor, old, with_resolved_type(editor, column))
+        has_rows, is_volatile = editor.has_row(self._name), column.stored.default.startswith("(")
+        table = replace(old, columns=(*old.columns, replace(column, is_sparse=has_rows and not is_volatile)))
+        for key in keys:
+            table = with_constraint(editor, table, key)
+        if keys or column.identity or column.generated or not old.columns:
+            rebuild(editor, table)
+            return
+        if has_rows and not column.is_nullable and not column.default:
+            raise self._has_nulls(column)
+        editor.rewrite_table(table)
+        if has_rows and is_volatile:
+            self._fill(column, column.stored.default)
+
+    def _fill(self, column: ColumnDefinition, value: str) -> None:
+        self._editor.run(f"UPDATE OR ABORT {quoted(self._name)} SET {quoted(column.name)} = {value}")
+
+    def _has_nulls(self, column: ColumnDefinition) -> Exception:
+        text = f'column "{column.name}" of relation "{self._name}" contains null values'
+        return violation("23502", text, self._name, column=column.name)
+
+    def _alter_column(self, parser: DefinitionParser, column: ColumnDefinition) -> None:
+        editor = self._editor
+        if parser.take("set data type", "type"):
+            changed = with_resolved_type(editor, parser.with_type(column))
+            if changed.type.name not in INTEGER_BITS and (column.identity == "serial" or not column.is_typed):
+                changed = replace(changed, identity="")
+            change_type(editor, self._table, changed, parser.expression_text() if parser.take("using") else "")
+        elif word := parser.take("set default", "drop default"):
+            self.set_default(column, parser.expression_text() if word == "set default" else "")
+        elif parser.take("set not null"):
+            if editor.has_row(self._name, f"{quoted(column.name)} IS NULL"):
+                raise self._has_nulls(column)
+            editor.rewrite_table(with_column(self._table, replace(column, is_nullable=False)))
+        elif parser.take("drop not null"):
+            if column.identity not in ("", "serial") or column.name in self._table.primary_key:
+                raise sql_error("42P16", f'column "{column.name}" is in a primary key or has an identity')
+            editor.rewrite_table(with_column(self._table, column := replace(column, is_nullable=True)))
+            if column.stored.default and not column.default:
+                self.set_default(column, "")
+        elif parser.take("drop expression if exists", "drop expression"):
+            rebuild(
+                editor,
+                with_column(self._table, with_compiled_values(editor, self._table, replace(column, generated=""))),
+            )
+        elif not parser.maybe_tuning():
+            self._alter_identity(parser, column)
+
+    def set_default(self, column: ColumnDefinition, default: str) -> None:
+        """Replace or drop a default."""
+        editor, table = self._editor, self._table
+        if column.identity == "serial" or (column.identity and not column.is_typed):
+            self._set_identity(replace(column, identity="", default=default))
+            return
+        if column.identity or column.generated:
+            raise sql_error("42601", f'column "{column.name}" of relation "{self._name}" is generated or an identity')
+        changed = with_compiled_values(editor, table, replace(column, default=default))
+        if column.is_sparse and changed.stored.default != column.stored.default:
+            if not (changed.default or column.is_nullable) and editor.has_row(self._name, skipped=FILLED_ROW_COUNT_MAX):
+                changed = replace(column, default="")
+            else:
+                editor.rewrite_table(
+                    replace(table, constraints=tuple(one for one in table.constraints if one.is_valid))
+                )
+                self._fill(column, quoted(column.name))
+                changed = replace(changed, is_sparse=False)
+        editor.rewrite_table(with_column(table, changed))
+
+    def _alter_identity(self, parser: DefinitionParser, column: ColumnDefinition) -> None:
+        word = parser.expect("add", "drop identity if exists", "drop identity", "restart with", "restart", "set")
+        has_identity = column.identity not in ("", "serial")
+        if word == "add":
+            if column.is_typed and (column.identity or column.default or column.is_nullable):
+                raise sql_error("55000", f'column "{column.name}" must be NOT NULL, without a default or an identity')
+            self._set_identity(parser.with_generation(column))
+        elif not has_identity:
+            if not word.endswith("exists"):
+                raise sql_error("55000", f'column "{column.name}" of relation "{self._name}" is not an identity column')
+        elif word.startswith("drop"):
+            identities.drop_sequence(self._editor, column)
+            self._set_identity(replace(column, identity="", identity_options="", default=""))
+        elif word.startswith("restart"):
+            identities.restart(
+                self._editor, self._table, column, None if parser.word in (",", "", "set") else parser.integer()
+            )
+        elif when := parser.take("generated always", "generated by default"):
+            self._editor.rewrite_table(with_column(self._table, replace(column, identity=when.partition(" ")[2])))
+        else:
+            raise unsupported("a change of the options of an identity", "drop the identity, and add it again")
+        if parser.word in ("set", "restart"):
+            self._alter_identity(parser, column_in(self._table, column.name))
+
+    def _set_identity(self, column: ColumnDefinition) -> None:
+        column = with_resolved_type(self._editor, replace(column, is_typed=True))
+        rebuild(self._editor, with_column(self._table, with_compiled_values(self._editor, self._table, column)))
+
+    def drop_column(self, name: str, *, cascades: bool) -> None:
+        """Drop a column, with its constraints and indexes."""
+        editor, column = self._editor, column_in(self._table, name)
+        for other in (one for one in self._table.columns if folded(name) in mentioned(one.generated)):
+            if not cascades:
+                raise refuse_dependent(f'"{name}"', f'the column "{other.name}"')
+            self.drop_column(other.name, cascades=True)
+        drop_users(editor, self._name, column.name, cascades=cascades)
+        for child, key in list(editor.catalog.referrers(self._name)):
+            if folded(name) in map(folded, key.parent_columns):
+                drop_reference(editor, child.name, key, name, cascades=cascades)
+        for index in (one for one in self._table.all_indexes if folded(name) in columns_of(one)):
+            drop_index(editor, index.name)
+        identities.drop_sequence(editor, column)
+        old = self._table
+        table = replace(old, constraints=tuple(one for one in old.constraints if column.name not in one.columns))
+        shorter = replace(table, columns=tuple(one for one in old.columns if one.name != column.name))
+        if not shorter.columns or any(
+            column.name in one.columns and not (one.check or one.parent) for one in old.constraints
+        ):
+            rebuild(editor, shorter)
+        elif editor.has_row(self._name) or users_of(editor, self._name):
+            editor.rewrite_table(table)
+            editor.run(f"ALTER TABLE {quoted(self._name)} DROP COLUMN {quoted(name)}")
+        else:  # SQLite would parse the whole schema several times
+            editor.rewrite_table(shorter)
+
+    # -- constraints --------
+
+    def _constraint(self, name: str) -> ConstraintDefinition:
+        for one in self._table.constraints:
+            if folded(one.name) == folded(name):
+                return one
+        # The old backends make an index for a unique constraint.
+        if (
+            (index := self._editor.catalog.index(name))
+            and index in self._table.indexes
+            and index.is_unique
+            and not index.is_typed
+        ):
+            return ConstraintDefinition(index.name, "unique", index.columns, index=index)
+        raise sql_error("42704", f'constraint "{name}" of relation "{self._name}" does not exist')
+
+    def _add_constraint(self, one: ConstraintDefinition) -> None:
+        editor = self._editor
+        if one.index is not None and not one.index.parts:  # USING INDEX
+            old = find_index(editor, one.index.name)
+            if (
+                old not in self._table.indexes
+                or not old.is_unique
+                or old.condition
+                or len(old.columns) < len(old.parts)
+            ):
+                raise sql_error("42809", f'"{old.name}" is not a plain unique index of "{self._name}"')
+            one = replace(one, name=one.name or old.name, columns=old.columns, index=None)
+            if one.kind == "unique":
+                new = replace(old, name=one.name, is_deferrable=one.is_deferrable, is_deferred=one.is_deferred)
+                relabel_index(editor, old, replace(new, constraint="unique"))
+                return
+            drop_index(editor, old.name)
+        table = with_constraint(editor, self._table, one)
+        if one.index is not None:
+            add_index(editor, replace(one.index, table=self._name))
+        elif one.kind == "primary key":
+            rebuild(editor, table)
+        else:
+            if one.is_valid:
+                validate(editor, self._name, table.constraints[-1])
+            editor.rewrite_table(table)
+
+    def release_key(self, name: str, *, cascades: bool) -> None:
+        """Drop the foreign keys that need a constraint or an index."""
+        table = self._table
+        for child, key in list(self._editor.catalog.referrers(self._name)):
+            if has_key(table, key.parent_columns) and not has_key(table, key.parent_columns, without=name):
+                drop_reference(self._editor, child.name, key, name, cascades=cascades)
+
+    def _drop_constraint(self, name: str, *, cascades: bool) -> None:
+        one = self._constraint(name)
+        if one.check or one.parent:
+            self._editor.rewrite_table(without_constraint(self._table, one.name))
+            return
+        self.release_key(one.name, cascades=cascades)
+        if one.index is not None:
+            drop_index(self._editor, one.name)
+        else:
+            rebuild(self._editor, without_constraint(self._table, one.name))
+
+    def relabel(self, constraint: str, /, **fields: Any) -> None:
+        """Change fields of a constraint that no row depends on."""
+        old, table = self._constraint(constraint), self._table
+        if (new := replace(old, **fields)).name != old.name and any(one.name == new.name for one in table.constraints):
+            raise sql_error("42710", f'constraint "{new.name}" for relation "{self._name}" already exists')
+        if old.index is not None:
+            relabel_index(self._editor, old.index, replace(old.index, name=new.name, comment=new.comment))
+        else:
+            self._editor.rewrite_table(
+                replace(table, constraints=tuple(new if one == old else one for one in table.constraints))
+            )
+
+    # -- names --------
+
+    def _rename(self, parser: DefinitionParser) -> None:
+        editor, what = self._editor, parser.take("to", "constraint", "column")
+        old = self._name if what == "to" else (parser.name(), parser.expect("to"))[0]
+        new, head = parser.name(), f"ALTER TABLE {quoted(self._name)} RENAME"
+        if what == "constraint":
+            self.relabel(old, name=new)
+            return
+        users = users_of(editor, self._name)
+        if (table := editor.find(self._name, "table", "virtual")).kind == "table":
+            editor.rewrite_table(table)  # constraints keep the names that they were given
+        is_case_only = old != new and folded(old) == folded(new)
+        if what != "to":
+            if not is_case_only:
+                self._require_free(new)
+            editor.run(f"{head} {quoted(column_in(table, old).name)} TO {quoted(new)}")
+            editor.settle(self._name)
+        elif is_case_only:
+            editor.run(f"{head} TO quorate_renamed; ALTER TABLE quorate_renamed RENAME TO {quoted(new)}")
+        else:
+            editor.require_free(new)
+            editor.run(f"{head} TO {quoted(new)}")
+        rename_in_sources(editor, users, old, new)

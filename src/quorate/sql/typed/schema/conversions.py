@@ -1,0 +1,178 @@
+"""Gives the columns of a locked table other types."""
+
+import sqlite3
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.compiler import compile_expression
+from quorate.sql.typed.schema.catalog import IS_JSON_CHECK
+from quorate.sql.typed.schema.columns import INTEGER_BITS, relation_of, typed_column
+from quorate.sql.typed.schema.editor import Editor
+from quorate.sql.typed.schema.grammar import DefinitionParser
+from quorate.sql.typed.schema.identities import with_identities
+from quorate.sql.typed.schema.index_texts import index_statements
+from quorate.sql.typed.schema.indexes import add_index, drop_index
+from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
+from quorate.sql.typed.schema.resolution import (
+    column_in,
+    require_comparable,
+    with_column,
+    with_compiled_check,
+    with_compiled_values,
+)
+from quorate.sql.typed.schema.stored import read_view
+from quorate.sql.typed.schema.tables import rebuild, validate
+from quorate.sql.typed.schema.texts import columns_of, mentioned
+from quorate.sql.typed.schema.views import recompile_users, users_of
+from quorate.sql.typed.syntax import unsupported
+from quorate.sqlcore import folded, messages, quoted
+from quorate.sqlcore.values.types import DYNAMIC
+
+
+def _is_wider(old: ColumnDefinition, new: ColumnDefinition) -> bool:
+    """Return whether each stored value and each entry of an index stays right."""
+    before, after = old.type, new.type
+    if (
+        not old.is_typed
+        or old.stored.collation != new.stored.collation
+        or (new.enum and (not old.enum or {*old.labels} - {*new.labels}))
+    ):
+        return False
+    if before.name in INTEGER_BITS:
+        return INTEGER_BITS[before.name] <= INTEGER_BITS.get(after.name, 0)
+    if before.name != after.name or old.stored.declared != new.stored.declared:
+        return False
+    if after.element.name in ("text", "numeric") and before.modifiers:
+        return not after.modifiers or (
+            after.modifiers >= before.modifiers and after.modifiers[1:] == before.modifiers[1:]
+        )
+    return before == after
+
+
+def _is_only_cast(using: str, column: ColumnDefinition) -> bool:
+    term = DefinitionParser(using).expression()
+    term = term.term if isinstance(term, nodes.Cast) and term.type == column.type else term
+    return isinstance(term, nodes.Reference) and folded(term.column) == folded(column.name)
+
+
+def keeps_form(old: ColumnDefinition, new: ColumnDefinition) -> bool:
+    """Return whether an expression of SQLite finds the same kind of values in both columns."""
+    if old.type.name in INTEGER_BITS or old.type.name.startswith("json"):
+        return new.type.name in INTEGER_BITS if old.type.name in INTEGER_BITS else new.type.name.startswith("json")
+    return old.type.name == new.type.name and (typed_column(old).form is None) == (typed_column(new).form is None)
+
+
+def untyped_user(editor: Editor, table: TableDefinition, column: str) -> str:
+    """Return the name of something whose expressions take the stored values of a column as they are, if any."""
+    names = [
+        one.name
+        for one in table.constraints
+        if one.check and not one.is_typed and column in one.columns and not IS_JSON_CHECK(one.check)
+    ]
+    names += [one.name for one in table.columns if not one.is_typed and folded(column) in mentioned(one.generated)]
+    names += [
+        one.name
+        for one in table.indexes
+        if not one.is_typed and folded(column) in mentioned(one.condition, *(part.expression for part in one.parts))
+    ]
+    names += [one.name for one in users_of(editor, table.name, column) if not read_view(one.sql).is_typed]
+    return names[0] if names else ""
+
+
+def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition, using: str = "") -> None:
+    """Run ALTER COLUMN TYPE."""
+    old, using = column_in(table, column.name), using or quoted(column.name)
+    table = with_typed_expressions(table, {folded(old.name)}) if not keeps_form(old, column) else table
+    if not keeps_form(old, column) and (user := untyped_user(editor, table, old.name)):
+        raise unsupported(
+            f'this change of "{old.name}", which "{user}" uses without types',
+            "drop that, and define it again afterwards",
+        )
+    is_copied = not (_is_wider(old, column) and _is_only_cast(using, column))
+    value = compile_expression(using, relation_of(table), target=typed_column(column), relations=editor.catalog).sql
+    keys = [(table, one) for one in table.constraints if one.parent and old.name in one.columns]
+    keys += [
+        pair for pair in editor.catalog.referrers(table.name) if folded(old.name) in map(folded, pair[1].parent_columns)
+    ]
+    convert(editor, with_column(table, column), {column.name: value}, is_copied=is_copied)
+    for child, key in keys if is_copied else ():
+        editor.lock(child.name, keys=[key.parent + messages.REMOVALS])
+        require_comparable(editor.find(child.name), key, editor.find(key.parent))
+        if key.is_valid:
+            validate(editor, child.name, key)
+
+
+def with_typed_expressions(table: TableDefinition, columns: set[str]) -> TableDefinition:
+    """Mark the checks and indexes of some columns as typed, where their texts are valid in PostgreSQL too."""
+    relation = relation_of(table)
+
+    def is_valid(*texts: str) -> bool:
+        try:
+            for text in filter(None, texts):
+                if compile_expression(text, relation).type == DYNAMIC:
+                    return False
+        except sqlite3.Error:
+            return False
+        # These have another meaning in SQLite, for example because LIKE ignores the case.
+        words = {word for text in texts for word in DefinitionParser(text).words}
+        return bool(columns & mentioned(*texts)) and words.isdisjoint(
+            ("like", "glob", "regexp", "collate", "cast", "->", "->>")
+        )
+
+    return replace(
+        table,
+        constraints=tuple(
+            replace(one, is_typed=one.is_typed or (not IS_JSON_CHECK(one.check) and is_valid(one.check)))
+            for one in table.constraints
+        ),
+        indexes=tuple(
+            replace(
+                one,
+                is_typed=one.is_typed
+                or is_valid(
+                    one.condition, *(part.value + " COLLATE binary" * bool(part.collation) for part in one.parts)
+                ),
+            )
+            for one in table.indexes
+        ),
+    )
+
+
+def convert(editor: Editor, table: TableDefinition, values: Mapping[str, str], *, is_copied: bool) -> None:
+    """Store a definition in which some columns are changed, and compile again what uses them."""
+    editor.settle(table.name)
+    old, changed = editor.find(table.name), {*map(folded, values)}
+    for column in table.columns:
+        if column.is_typed and (column.name in values or changed & mentioned(column.generated)):
+            compiled = with_compiled_values(editor, table, column)
+            if not is_copied and column.is_sparse:
+                compiled = replace(compiled, stored=column.stored)
+            table = with_column(table, compiled)
+    constraints = []
+    for one in table.constraints:
+        if not one.check or changed.isdisjoint(map(folded, one.columns)):
+            constraints.append(one)
+        elif one.is_typed or not IS_JSON_CHECK(one.check):
+            constraints.append(with_compiled_check(table, one) if one.is_typed else one)
+    table = replace(table, constraints=tuple(constraints))
+    indexes = [one for one in table.all_indexes if one.is_typed and changed & columns_of(one)]
+    if not is_copied:
+        indexes = [
+            one
+            for one in indexes
+            if index_statements(one, relation_of(old)) != index_statements(one, relation_of(table))
+        ]
+    for index in indexes:
+        drop_index(editor, index.name)
+    if is_copied:
+        rebuild(editor, table, {name: sql for name, sql in values.items() if not column_in(table, name).generated})
+    else:
+        editor.rewrite_table(with_identities(editor, table))
+    for index in indexes:
+        add_index(editor, index)
+    for name in values:
+        before, after = (typed_column(column_in(one, name)) for one in (old, table))
+        if (before.type.name, *before[2:5]) != (after.type.name, *after[2:5]):
+            recompile_users(editor, table.name, name)

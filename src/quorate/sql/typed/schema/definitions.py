@@ -1,0 +1,174 @@
+"""Runs CREATE, ALTER, DROP, TRUNCATE, COMMENT and SET CONSTRAINTS for a typed connection."""
+
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.sql.concurrent.deferrals import ALL, reference_name
+from quorate.sql.typed.schema import indexes, named, tables, views
+from quorate.sql.typed.schema.alterations import Alteration
+from quorate.sql.typed.schema.editor import DefinitionSite, Editor
+from quorate.sql.typed.schema.grammar import DefinitionParser
+from quorate.sql.typed.schema.resolution import column_in, with_column
+from quorate.sql.typed.schema.texts import with_note
+from quorate.sql.typed.schema.upgrade import run_upgrade
+from quorate.sql.typed.syntax import unsupported
+from quorate.sqlcore import folded, quoted
+from quorate.sqlcore.values.types import sql_error
+
+_NAMED: Final = ("type", "collation", "extension")
+
+
+def run_definition(site: DefinitionSite, text: str) -> None:
+    """Run one statement. After an error, the caller rolls back to its savepoint."""
+    parser = DefinitionParser(text)
+    if parser.has("create virtual table"):
+        site.run(text)
+        return
+    runners = {"create": _create, "alter": _alter, "drop": _drop, "truncate": tables.truncate}
+    runners |= {"comment on": _comment, "set constraints": _set_constraints}
+    runners = {"alter database upgrade": lambda editor, _: run_upgrade(editor)} | runners
+    runners[parser.expect(*runners)](Editor(site, text), parser)
+    parser.expect_end()
+
+
+def _refusal(parser: DefinitionParser) -> Exception:
+    if parser.word in ("function", "procedure", "aggregate"):
+        return unsupported("a stored procedure or function", "use a trigger with BEGIN and END, or `create_function`")
+    return unsupported(
+        parser.source(0, parser.place + 1 + (parser.word in ("materialized", "constraint", "text"))).upper()
+    )
+
+
+def _create(editor: Editor, parser: DefinitionParser) -> None:
+    replaces, is_temporary = (
+        bool(parser.take("or replace")),
+        bool(parser.take("temp", "temporary", "local temporary", "global temporary")),
+    )
+    if parser.take("table", "unlogged table"):
+        tables.create_table(editor, parser, is_temporary=is_temporary)
+    elif kind := parser.take("index", "unique index"):
+        indexes.create_index(editor, parser, is_unique=kind != "index")
+    elif parser.take("view"):
+        views.create_view(editor, parser, replaces=replaces, is_temporary=is_temporary)
+    elif parser.take("trigger"):
+        views.create_trigger(editor, parser, is_temporary=is_temporary)
+    elif kind := parser.take(*_NAMED):
+        named.create_named(editor, parser, kind)
+    elif not parser.take("schema if not exists public"):
+        raise _refusal(parser)
+
+
+def _lock_owners(editor: Editor, names: list[str], kind: str = "") -> None:
+    """Lock some tables, or those of some indexes or triggers."""
+    keys = {*map(folded, names)}
+    for _ in range(1 if editor.tx.writes_pages else 2):  # the first lock may show a later schema
+        found = (one for one in editor.catalog.entries if folded(one.name) in keys)
+        editor.lock(*(one.table for one in found if (one.kind == "trigger") == (kind == "trigger")))
+
+
+def _alter(editor: Editor, parser: DefinitionParser) -> None:
+    if not (kind := parser.take("table", "index", "type")):
+        raise _refusal(parser)
+    if kind == "type":
+        named.alter_type(editor, parser)
+        return
+    may_lack, _, name = parser.take("if exists"), parser.take("only"), parser.table_name()
+    _lock_owners(editor, [name])
+    if kind == "index" and (owners := [table for table, _ in editor.catalog.constraints_named(name)]):
+        editor.lock(owners[0])
+        Alteration(editor, owners[0]).relabel(name, name=parser.expect("rename to") and parser.name())
+    elif may_lack and folded(name) not in editor.catalog.by_name:
+        parser.place = parser.words.index("")
+    elif kind == "table":
+        parser.listed(partial(Alteration(editor, name).run, parser))
+    elif (index := indexes.find_index(editor, name)) and not parser.maybe_tuning():
+        indexes.relabel_index(editor, index, replace(index, name=parser.expect("rename to") and parser.name()))
+
+
+def _drop(editor: Editor, parser: DefinitionParser) -> None:
+    if not (kind := parser.take("table", "index", "view", "trigger", *_NAMED)):
+        if "exists" not in parser.words[2:5] or parser.word in ("schema", "database"):
+            raise _refusal(parser)
+        parser.place = parser.words.index("")  # nothing of that kind can exist
+        return
+    _, may_lack, names = parser.take("concurrently"), parser.take("if exists"), parser.listed(parser.table_name)
+    table, cascades = parser.table_name() if kind == "trigger" and parser.take("on") else "", parser.cascades()
+    _lock_owners(editor, names, kind)
+    if kind == "trigger":
+        existing = {
+            folded(one.name)
+            for one in editor.catalog.entries
+            if one.kind == kind and folded(table) in ("", folded(one.table))
+        }
+    else:
+        existing = {*map(folded, editor.catalog.named(kind) if kind in _NAMED else editor.catalog.by_name)}
+    if not may_lack and (missing := [name for name in names if folded(name) not in existing]):
+        raise sql_error("42P01" if kind in ("table", "view") else "42704", f'{kind} "{missing[0]}" does not exist')
+    names = [name for name in dict.fromkeys(names) if folded(name) in existing]
+    if kind == "table":
+        tables.drop_tables(editor, names, cascades=cascades)
+    elif kind == "view":
+        views.drop_views(editor, names, cascades=cascades)
+    else:
+        for name in names:
+            _drop_one(editor, kind, name, cascades=cascades)
+
+
+def _drop_one(editor: Editor, kind: str, name: str, *, cascades: bool) -> None:
+    if kind == "trigger":
+        editor.run(f"DROP TRIGGER {quoted(name)}")
+    elif kind in _NAMED:
+        named.drop_named(editor, kind, name, cascades=cascades)
+    elif (index := indexes.find_index(editor, name)).constraint:
+        raise sql_error("2BP01", f'cannot drop index "{name}" because a constraint requires it; drop the constraint')
+    else:
+        if index.is_unique:
+            Alteration(editor, index.table).release_key(index.name, cascades=cascades)
+        indexes.drop_index(editor, index.name)
+
+
+def _comment(editor: Editor, parser: DefinitionParser) -> None:
+    if not (kind := parser.take("table", "view", "column", "index", "constraint")):
+        raise _refusal(parser)
+    parser.take("public .")
+    name = part = parser.name()
+    if kind == "column" and parser.expect("."):
+        part = parser.name()
+    elif kind == "constraint" and parser.expect("on"):
+        name = parser.table_name()
+    text = "" if parser.expect("is null", "is") == "is null" else parser.string()
+    editor.lock()
+    if kind == "constraint":
+        Alteration(editor, name).relabel(part, comment=text)
+    elif kind == "index":
+        indexes.relabel_index(editor, index := indexes.find_index(editor, name), replace(index, comment=text))
+    else:
+        table = editor.find(name, "table", "view")
+        table = (
+            with_column(table, replace(column_in(table, part), comment=text))
+            if kind == "column"
+            else replace(table, comment=text)
+        )
+        if table.kind == "view":
+            editor.rewrite(table.name, with_note(editor.catalog.by_name[folded(name)].sql, table.name, table))
+        else:
+            editor.rewrite_table(table)
+
+
+def _set_constraints(editor: Editor, parser: DefinitionParser) -> None:
+    names = [] if parser.take("all") else parser.listed(parser.table_name)
+    is_deferred, space = parser.expect("deferred", "immediate") == "deferred", editor.tx.space
+    modes = dict(space.deferrals.modes) if names else {ALL: is_deferred}
+    for name in names:
+        if not (found := editor.catalog.constraints_named(name)):
+            raise sql_error("42704", f'constraint "{name}" does not exist')
+        for table, one in found:
+            if is_deferred and not one.is_deferrable:
+                raise sql_error("42809", f'constraint "{name}" is not deferrable')
+            modes[reference_name(table, one.columns) if one.parent else one.name] = is_deferred
+    editor.guarded(partial(editor.tx.set_constraints, modes))
+    # SQLite can only defer all foreign keys. The transaction then checks the others after each statement.
+    if is_deferred and editor.catalog.has_deferrable_reference:
+        editor.site.run("PRAGMA defer_foreign_keys = ON")

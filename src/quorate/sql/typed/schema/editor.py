@@ -1,0 +1,191 @@
+"""Changes the stored schema for one definition, with locks on the tables that it concerns.
+
+SQLite can alter little. But where the stored rows stay valid, the text of a definition may simply be replaced
+(sqlite.org/lang_altertable.html, section 8). That takes the same time for a table of any size.
+"""
+
+import sqlite3
+from collections.abc import Callable, Iterable
+from functools import cached_property
+from typing import Any, Final, Protocol, TypeVar
+
+import apsw
+
+from quorate.sql.concurrent.driver import Driver
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.model import TableDefinition
+from quorate.sql.typed.schema.stored import read_table, table_text
+from quorate.sql.typed.schema.texts import with_note
+from quorate.sqlcore import DEFERS, TYPED_MARK, SchemaEntry, Tokens, folded, messages, quoted
+from quorate.sqlcore.values.types import sql_error
+
+T = TypeVar("T")
+
+_ENTRIES: Final = "SELECT type, name, tbl_name, rootpage, coalesce(sql, '') FROM {}.sqlite_schema"
+
+
+class DefinitionSite(Protocol):
+    """What definitions need of a typed connection."""
+
+    @property
+    def collation(self) -> str:
+        """That of new text columns which name none."""
+        ...
+
+    def define(self, text: str) -> None:
+        """Run a definition of a sequence."""
+        ...
+
+    @property
+    def driver(self) -> Driver:
+        """It has an open transaction, and a savepoint that an error rolls back to."""
+        ...
+
+    def run(self, sql: str, parameters: Any = ()) -> list[Any]:
+        """Run a statement of SQLite, with the locks that the driver finds for it."""
+        ...
+
+    def catalog(self) -> Catalog:
+        """Return the current schema."""
+        ...
+
+
+class Editor:
+    """See the module. Its statements run without triggers and foreign keys, and take no locks of their own."""
+
+    def __init__(self, site: DefinitionSite, text: str) -> None:
+        assert site.driver.tx is not None, "the caller has begun one"
+        self.site, self.tx, self.engine = site, site.driver.tx, site.driver.space.engine
+        first = site.catalog()
+        self._text, self._hints = text, first.hints
+        self._catalog: Catalog | None = first
+
+    def guarded(self, work: Callable[[], T]) -> T:
+        """Do some work within the limits of the connection."""
+        self.site.driver.clock.start(is_schema_change=True)
+        return self.site.driver.guarded(self._text, work)
+
+    def query(self, sql: str, parameters: Any = ()) -> list[Any]:
+        """Run a statement that leaves the schema as it is."""
+        return self.guarded(lambda: self.engine.execute(sql, parameters, can_cache=False).fetchall())
+
+    def run(self, sql: str, parameters: Any = ()) -> list[Any]:
+        """Run any statement."""
+        assert self.tx.writes_pages, "`lock` comes first"
+        self._catalog = None
+        self.tx.space.note_definition()
+        with self.tx.space.without_effects():
+            return self.query(sql, parameters)
+
+    def run_with(self, switch: int, sql: str, parameters: Any = ()) -> None:
+        """Run a statement while an option of SQLite is on."""
+        before = self.engine.config(switch, -1)
+        self.engine.config(switch, 1)
+        try:
+            self.run(sql, parameters)
+        finally:
+            self.engine.config(switch, before)
+
+    @property
+    def catalog(self) -> Catalog:
+        """The schema with the changes so far."""
+        if self._catalog is None:
+            schemas = ["main"] if self.engine.db_filename("temp") is None else ["main", "temp"]
+            rows = self.query(" UNION ALL ".join(map(_ENTRIES.format, schemas)))
+            self._catalog = Catalog(map(SchemaEntry._make, rows), self._hints)
+        return self._catalog
+
+    def schema_of(self, name: str) -> str:
+        """Return "temp" or "main"."""
+        has_any = self.engine.db_filename("temp") is not None
+        return "temp" if has_any and self.query("SELECT 1 FROM temp.sqlite_schema WHERE name = ?", (name,)) else "main"
+
+    # -- locks --------
+
+    def lock(self, *tables: str, keys: Iterable[str] = ()) -> None:
+        """Wait for the writers of some tables, and keep others out. The first call may show a later schema."""
+        tx, space = self.tx, self.tx.space
+        if self.engine.pragma("query_only"):
+            raise sql_error("25006", "attempt to write a readonly database")
+        names = [entry.name for name in tables if (entry := self.catalog.by_name.get(folded(name)))]
+        wanted = dict.fromkeys([*names, *(name + messages.REFERENCES for name in names), *keys], messages.WRITE)
+        if is_first := not tx.writes_pages:
+            self._catalog = None
+            if not space.head.size_bytes:  # fails while nodes may still return to a release without format 2
+                self.guarded(lambda: tx.locks.ask(messages.LockRequest()))
+        self.guarded(lambda: tx.lock_for_definition(wanted))
+        if is_first and len(names) < len(tables):
+            self.lock(*tables)
+
+    def find(self, name: str, *kinds: str) -> TableDefinition:
+        """Return a table, or something of the given kinds."""
+        if (table := self.catalog.describe(name)) is None:
+            raise sql_error("42P01", f'relation "{name}" does not exist')
+        if table.kind not in (kinds := kinds or ("table",)):
+            raise sql_error("42809", f'"{name}" is not an ordinary {kinds[0]}')
+        return table
+
+    def require_free(self, name: str) -> None:
+        """Raise an error if a table, view or index has a name."""
+        if folded(name) in self.catalog.by_name:
+            raise sql_error("42P07", f'relation "{name}" already exists')
+
+    # -- the format --------
+
+    @cached_property
+    def has_library(self) -> bool:
+        """Whether the database has format 2. An empty one gets it now."""
+        [(mark,)] = self.query("PRAGMA main.application_id")
+        if not mark and all(one.table.startswith(("sqlite_", "quorate_sequence")) for one in self.catalog.entries):
+            self.run(f"PRAGMA main.application_id = {TYPED_MARK}")
+            return True
+        return bool(mark == TYPED_MARK)
+
+    def storable(self, definition: str) -> str:
+        """Return a definition, unless other clients of this database may lack its functions or collations."""
+        tokens = Tokens("" if self.has_library else definition)
+        for place in range(len(tokens)):
+            word = tokens.name(place) if tokens[place - 1] == "collate" else tokens[place] * (tokens[place + 1] == "(")
+            if word.startswith(("pg_", DEFERS)):
+                raise _needs_upgrade(word)
+        return definition
+
+    # -- changes in place --------
+
+    def rewrite(self, old_name: str, definition: str, *, name: str = "", kind: str = "") -> None:
+        """Replace the text of a definition, and for an index also its name."""
+        schema, kind = self.schema_of(old_name), kind or self.catalog.by_name[folded(old_name)].kind
+        [(version,)] = self.query(f"PRAGMA {schema}.schema_version")
+        update = f"UPDATE {schema}.sqlite_schema SET name = ?, sql = ? WHERE name = ? AND type = ?"
+        self.run_with(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, update, (name or old_name, definition, old_name, kind))
+        # The query makes SQLite read the schema again. After `writable_schema = RESET`, a rollback would not.
+        self.run(f"PRAGMA {schema}.schema_version = {version + 1}; SELECT 1 FROM {schema}.sqlite_schema LIMIT 0")
+
+    def rewrite_table(self, table: TableDefinition) -> None:
+        """Replace the definition of a table whose rows and native keys stay as they are."""
+        self.settle(table.name)
+        text = self.storable(table_text(table))
+        if f"CREATE TABLE {text}" != self.catalog.by_name[folded(table.name)].sql:
+            self.rewrite(table.name, f"CREATE TABLE {text}")
+
+    def settle(self, name: str) -> None:
+        """Bring the notes of a table and its indexes up to date, if SQLite has renamed a column."""
+        entries = self.catalog.by_name
+        if read_table(entries[folded(name)].sql)[1]:
+            table = self.find(name)
+            for index in table.all_indexes:
+                if (text := with_note(old := entries[folded(index.name)].sql, index.name, index)) != old:
+                    self.rewrite(index.name, text)
+            self.rewrite(table.name, f"CREATE TABLE {table_text(table)}")
+
+    def has_row(self, table: str, condition: str = "1", *, skipped: int = 0) -> bool:
+        """Return whether more than some number of rows satisfy a condition."""
+        return bool(self.query(f"SELECT 1 FROM {quoted(table)} WHERE {condition} LIMIT 1 OFFSET {skipped}"))
+
+
+def _needs_upgrade(word: str) -> sqlite3.Error:
+    return sql_error(
+        "55000",
+        f"this definition needs {word}, which a database of SQL format 1 cannot store; when all its clients have this "
+        "version, run `manage.py quorate_upgrade` in a Django project, or else `quorate sql URL --upgrade`",
+    )

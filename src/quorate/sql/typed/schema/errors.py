@@ -1,0 +1,86 @@
+"""Gives the violations of constraints the codes, names and messages that they have in PostgreSQL."""
+
+import re
+import sqlite3
+from types import SimpleNamespace
+from typing import Final, TypeVar
+
+import apsw
+
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.columns import FITS
+from quorate.sql.typed.schema.index_texts import NULLS_PREFIX, WRONG_BOUNDS
+from quorate.sqlcore import with_code
+from quorate.sqlcore.values.types import sql_error
+
+E = TypeVar("E", bound=BaseException)
+
+_OF_SQLITE: Final = re.compile(r"(UNIQUE|NOT NULL|CHECK|FOREIGN KEY) constraint failed(?:: )?(.*)", re.DOTALL)
+_OF_TRIGGER: Final = re.compile(r'\w+ key value violates (unique|exclusion) constraint "(.*)"', re.DOTALL)
+
+
+def violation(sqlstate: str, text: str, table: str = "", *, constraint: str = "", column: str = "") -> sqlite3.Error:
+    """Return an error that names what was violated, also as psycopg does in `diag`."""
+    error = sql_error(sqlstate, text)
+    names = {"table_name": table or None, "constraint_name": constraint or None, "column_name": column or None}
+    vars(error).update(names, diag=SimpleNamespace(sqlstate=sqlstate, message_primary=text, **names))
+    return error
+
+
+def translated(error: E, catalog: Catalog) -> E | Exception:
+    """Return PostgreSQL's error for a violated constraint. Any other error is returned as it is."""
+    if not isinstance(error, apsw.ConstraintError | sqlite3.IntegrityError) or getattr(error, "sqlstate", None):
+        return error
+    code = getattr(error, "extendedresult", None) or getattr(error, "sqlite_errorcode", apsw.SQLITE_CONSTRAINT)
+    return with_code(error_for(str(error), catalog), code)
+
+
+def error_for(text: str, catalog: Catalog) -> sqlite3.Error:
+    """Return the error for a message of SQLite or of a trigger."""
+    if found := _OF_TRIGGER.fullmatch(text):
+        index, sqlstate = catalog.index(found[2]), "23505" if found[1] == "unique" else "23P01"
+        return violation(sqlstate, text, index.table if index else "", constraint=found[2])
+    if (found := _OF_SQLITE.fullmatch(text)) is None:
+        return violation("22000" if text == WRONG_BOUNDS else "23000", text)
+    kind, detail = found.groups()
+    if kind == "FOREIGN KEY":
+        return violation("23503", "an insert, update or delete violates foreign key constraint")
+    if kind == "NOT NULL":
+        table, _, column = detail.rpartition(".")
+        text = f'null value in column "{column}" of relation "{table}" violates not-null constraint'
+        return violation("23502", text, table, column=column)
+    return _duplicate(detail, catalog) if kind == "UNIQUE" else _failed_check(detail, catalog)
+
+
+def _duplicate(detail: str, catalog: Catalog) -> sqlite3.Error:
+    """SQLite names an index that has expressions, and otherwise the columns."""
+    if detail.startswith("index '"):
+        name = detail[7:-1].replace("''", "'").removeprefix(NULLS_PREFIX)
+        table_name, key = index.table if (index := catalog.index(name)) else "", ""
+    else:
+        table_name = detail.partition(", ")[0].rpartition(".")[0]
+        key, name = detail.replace(f"{table_name}.", ""), detail
+        if (table := catalog.describe(table_name)) is not None:
+            keys = [(one.name, one.columns) for one in table.constraints if one.kind in ("primary key", "unique")]
+            keys += [(one.name, one.columns) for one in table.indexes if one.is_unique]
+            name = " or ".join(one for one, columns in keys if ", ".join(columns) == key) or name
+    text = (
+        f'duplicate key value violates unique constraint "{name}"'
+        + f"\nDETAIL:  Key ({key}) already exists." * bool(key)
+    )
+    return violation("23505", text, table_name, constraint=name)
+
+
+def _failed_check(detail: str, catalog: Catalog) -> sqlite3.Error:
+    if detail.startswith(FITS):
+        kind = detail.removeprefix(FITS)
+        if "char(" in kind:
+            return violation("22001", f"value too long for type {kind}")
+        is_number = re.fullmatch(r"int\d|numeric\(.*\)", kind)
+        return violation("22003" if is_number else "22P02", f"invalid input value for {kind}")
+    tables = filter(None, (catalog.describe(one.name) for one in catalog.mentioning(detail, "table")))
+    found = ((table.name, one.name) for table in tables for one in table.constraints if detail in (one.name, one.check))
+    table, name = next(found, ("", detail))
+    return violation(
+        "23514", f'new row for relation "{table}" violates check constraint "{name}"', table, constraint=name
+    )

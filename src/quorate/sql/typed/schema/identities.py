@@ -1,0 +1,108 @@
+"""Identity and serial columns. One that is the primary key is the rowid; any other has a sequence as its default."""
+
+import re
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.sql.typed.schema.columns import INTEGER_BITS
+from quorate.sql.typed.schema.editor import Editor
+from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
+from quorate.sql.typed.schema.resolution import with_column, with_compiled_values
+from quorate.sql.typed.schema.texts import chosen_name
+from quorate.sql.typed.syntax import Reader, literal
+from quorate.sqlcore import folded, quoted
+from quorate.sqlcore.values.types import sql_error
+
+# The options that ids of rows can follow.
+_PLAIN: Final = re.compile(
+    r"(?:\s*+(?:start(?: with)? ([1-9]\d*+)|increment(?: by)? 1\b|minvalue 1\b"
+    r"|maxvalue (?:32767|2147483647|9223372036854775807)\b|cache \d++|no \w++))*+\s*",
+    re.IGNORECASE,
+)
+
+
+def rowid_column(table: TableDefinition) -> ColumnDefinition | None:
+    """Return the column that is the rowid."""
+    column = table.column(table.primary_key[0]) if len(table.primary_key) == 1 else None
+    return column if column and column.identity and folded(column.stored.declared) == "integer" else None
+
+
+def sequence_of(column: ColumnDefinition) -> str:
+    """Return the sequence that a column owns as SQL, or the empty text."""
+    reader = Reader(column.default if column.identity else "")
+    return reader.string() if reader.take("nextval (") else ""
+
+
+def first_id(column: ColumnDefinition) -> int:
+    """Return where the ids of a rowid begin."""
+    found = _PLAIN.fullmatch(column.identity_options)
+    return int(found[1] or 1) if found else 1
+
+
+def last_id(editor: Editor, table: str) -> int:
+    """Return the highest id that a table with AUTOINCREMENT has ever had."""
+    if "sqlite_sequence" not in editor.catalog.by_name or editor.schema_of(table) == "temp":
+        return 0
+    return int(editor.query("SELECT max(seq) FROM main.sqlite_sequence WHERE name = ?", (table,))[0][0] or 0)
+
+
+def set_last_id(editor: Editor, table: TableDefinition, value: int) -> None:
+    """Make new rows continue after an id, or else after the highest one that exists."""
+    if any("autoincrement" in folded(one.stored) for one in table.constraints if one.kind == "primary key"):
+        ids = f"{editor.schema_of(table.name)}.sqlite_sequence"
+        editor.run(f"DELETE FROM {ids} WHERE name = ?", (table.name,))
+        if value > 0:
+            editor.run(f"INSERT INTO {ids} VALUES (?, ?)", (table.name, value))
+
+
+def restart(editor: Editor, table: TableDefinition, column: ColumnDefinition, value: int | None = None) -> None:
+    """Set the next value of a column; by default to its first one."""
+    if sequence := sequence_of(column):
+        editor.site.define(f"ALTER SEQUENCE {sequence} RESTART {'' if value is None else value}")
+    else:
+        set_last_id(editor, table, (first_id(column) if value is None else value) - 1)
+
+
+def drop_sequence(editor: Editor, column: ColumnDefinition) -> None:
+    """Drop the sequence that a column owns."""
+    if sequence := sequence_of(column):
+        editor.site.define(f"DROP SEQUENCE IF EXISTS {sequence}")
+
+
+def with_identities(editor: Editor, table: TableDefinition) -> TableDefinition:
+    """Decide for each such column where its values come from, and create its sequence if it needs one."""
+    for column in table.columns:
+        is_key = table.primary_key == (column.name,) and "rowid" not in table.stored
+        if not column.is_typed:
+            table = with_column(table, replace(column, identity=column.identity * is_key))
+        elif column.identity:
+            table = with_column(table, _with_source(editor, table, column, is_key=is_key))
+    key = table.column(table.primary_key[0]) if len(table.primary_key) == 1 else None
+    if key is None or not key.is_typed:
+        return table
+    part = f"({quoted(key.name)}{' AUTOINCREMENT' * bool(rowid_column(table))})"
+    constraints = (
+        replace(one, stored=part + one.stored.rpartition(")")[2]) if one.kind == "primary key" else one
+        for one in table.constraints
+    )
+    return replace(table, constraints=tuple(constraints))
+
+
+def _with_source(editor: Editor, table: TableDefinition, column: ColumnDefinition, *, is_key: bool) -> ColumnDefinition:
+    if column.type.name not in INTEGER_BITS:
+        raise sql_error("22023", f'the identity column "{column.name}" must be smallint, integer or bigint')
+    if column.default and not sequence_of(column):
+        raise sql_error("42601", f'the column "{column.name}" has both a default and an identity')
+    column = replace(column, is_nullable=False)
+    if is_key and _PLAIN.fullmatch(column.identity_options):
+        drop_sequence(editor, column)
+        return replace(column, default="", stored=replace(column.stored, declared="integer", default=""))
+    if column.default:
+        return column
+    name = quoted(chosen_name(table.name, [column.name], "seq"))
+    editor.site.define(f"CREATE SEQUENCE {name} AS {column.type} {column.identity_options}")
+    if column.stored.declared == "integer":
+        editor.site.define(f"ALTER SEQUENCE {name} RESTART {last_id(editor, table.name) + 1}")
+    column = replace(column, default=f"nextval({literal(name)})", stored=replace(column.stored, declared="int"))
+    return with_compiled_values(editor, table, column)

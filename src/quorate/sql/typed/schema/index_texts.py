@@ -1,0 +1,194 @@
+"""The statements of SQLite for an index. The first has its name and its note; the others add what SQLite lacks.
+
+NULLS NOT DISTINCT      a second unique index, which has a placeholder for NULL
+GIN and GiST            a table of terms for each part, and triggers that keep it current
+EXCLUDE and DEFERRABLE  triggers; see `sqlcore/exclusions.py`
+"""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.compiler import compile_expression
+from quorate.sql.typed.relations import Relation, TermIndex, TypedColumn
+from quorate.sql.typed.schema.grammar import DefinitionParser
+from quorate.sql.typed.schema.model import IndexDefinition, IndexPart
+from quorate.sql.typed.schema.texts import mentioned, noted
+from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sqlcore import DEFERS, EXCLUSION_PREFIX, TERMS_PREFIX, folded, quoted
+from quorate.sqlcore.values import library
+from quorate.sqlcore.values.types import BOOL, DYNAMIC, UNKNOWN, sql_error
+
+NULLS_PREFIX: Final = "quorate_nulls_"
+HELPER: Final = re.compile(r"quorate_(?:nulls|(?:terms|exclude|bounds)_[^_]+)_(.*)", re.DOTALL)
+"""The name of a table, index or trigger that belongs to an index."""
+WRONG_BOUNDS: Final = "range lower bound must be less than or equal to range upper bound"
+_CLASSES: Final = re.compile(
+    r"(?:(?:gin|gist)_trgm|(?:text|varchar|bpchar)(?:_pattern)?|jsonb(?:_path)?|array|tsvector|range|inet"
+    r"|(?:gist_)?(?:int[248]|float[48]|numeric|bool|date|time|timestamp|timestamptz|interval|uuid|bytea|text|enum)"
+    r"(?:_minmax|_minmax_multi|_bloom)?)_ops"
+)
+_RANGES: Final = {"tstzrange": "timestamptz", "tsrange": "timestamp", "numrange": "numeric"}
+_DISCRETE_RANGES: Final = {"daterange": "date", "int4range": "int4", "int8range": "int8"}
+
+
+def condition_sql(text: str, relation: Relation, row: str = "") -> str:
+    """Compile an expression that has to be a truth value."""
+    if (value := compile_expression(text, relation, row=row)).type == UNKNOWN:
+        return condition_sql(f"CAST({text} AS bool)", relation, row)
+    if value.type not in (BOOL, DYNAMIC):
+        raise sql_error("42804", f"the condition {text} must have the type boolean, not {value.type}")
+    return value.sql
+
+
+def term_indexes(index: IndexDefinition, relation: Relation) -> Iterator[tuple[IndexPart, TermIndex]]:
+    """Yield the parts that have terms. These cover all rows, even if the index has a condition."""
+    for number, part in enumerate(index.parts if index.method in ("gin", "gist") and not index.constraint else ()):
+        value = compile_expression(part.value, relation)
+        kind = "trigram" if "trgm" in part.operator_class else "array" if value.type.is_array else value.type.name
+        if kind == "trigram" and value.type.name not in ("text", "bpchar"):
+            raise sql_error("42804", f'operator class "{part.operator_class}" does not accept the type {value.type}')
+        if kind in ("tsvector", "trigram", "array", "jsonb"):
+            yield part, TermIndex(f"{TERMS_PREFIX}{number}_{index.name}", value.sql, kind)
+
+
+def _key(part: IndexPart, relation: Relation, *, needs_equality: bool, has_nulls: bool = False) -> str:
+    """Return what SQLite indexes for a part."""
+    column = relation.columns.get(folded(part.column))
+    value = compile_expression(part.value + f" COLLATE {quoted(part.collation)}" * bool(part.collation), relation)
+    if value.type.name == "json":
+        raise sql_error("42704", "the type json has no equality and no order; use jsonb")
+    text, collation = value.ordered, library.collation_of(value.type)
+    if column is not None and not part.collation and (not needs_equality or _stores_one_form(column)):
+        text, collation = quoted(column.name), column.stored_collation
+    if "pattern" in part.operator_class:
+        text, collation = f"({value.sql}) COLLATE binary", "binary"
+    placeholder = "0" if value.type.name == "bytea" else "x''"
+    return f"ifnull({text}, {placeholder}) COLLATE {quoted(collation)}" if has_nulls else text
+
+
+def _stores_one_form(column: TypedColumn) -> bool:
+    """Return whether SQLite takes two stored values for equal if PostgreSQL does."""
+    if column.form is not None:
+        return bool(column.form.probe) or column.type.name != "jsonb"
+    element = column.type.element
+    return column.stored_collation != "binary" or str(element) not in ("numeric", "interval", "jsonb", "bpchar")
+
+
+def null_target(index: IndexDefinition, relation: Relation) -> tuple[frozenset[str], str]:
+    """Return the keys of an index with NULLS NOT DISTINCT, and the list of those of its second index."""
+    items = ", ".join(_key(one, relation, needs_equality=True, has_nulls=True) for one in index.parts)
+    return frozenset(_key(one, relation, needs_equality=True) for one in index.parts), f"({items})"
+
+
+def index_statements(index: IndexDefinition, relation: Relation) -> list[str]:
+    """Return the statements that create and fill an index. A query among them finds rows that violate it."""
+    for part in index.parts:
+        if part.operator_class and not _CLASSES.fullmatch(part.operator_class):
+            raise unsupported(f"the operator class {part.operator_class}")
+    if index.is_unique and index.method != "btree":
+        raise unsupported(f"a unique index of the method {index.method}")
+    terms, is_checked = list(term_indexes(index, relation)), index.is_deferrable or index.constraint == "exclude"
+    parts = [one for one in index.parts if one.operator in ("", "=") and one not in dict(terms)]
+    has_nulls, table = index.is_unique and not index.are_nulls_distinct, quoted(relation.name)
+    where = f" WHERE {condition_sql(index.condition, relation)}" if index.condition else ""
+    keys = [
+        _key(one, relation, needs_equality=index.is_unique or is_checked, has_nulls=has_nulls and is_checked)
+        for one in parts
+    ]
+    # Even an empty index makes VACUUM keep the rowids, which terms refer to.
+    items = ", ".join(key + " DESC" * one.is_descending for key, one in zip(keys, parts, strict=True)) or "0 + 0"
+    head = f"CREATE {'UNIQUE ' * (index.is_unique and not is_checked)}INDEX {noted(index.name, index)} ON {table}"
+    statements = [f"{head} ({items}){where if keys or is_checked else ' WHERE 0'}"]
+    if is_checked:
+        statements += _exclusion_statements(index, relation, keys, where)
+    elif has_nulls:
+        items = null_target(index, relation)[1]
+        statements.append(f"CREATE UNIQUE INDEX {quoted(NULLS_PREFIX + index.name)} ON {table} {items}{where}")
+    return statements + [text for part, one in terms for text in _term_statements(part, one, relation)]
+
+
+def _term_statements(part: IndexPart, index: TermIndex, relation: Relation) -> Iterator[str]:
+    def terms_of(row: str) -> str:
+        value = compile_expression(part.value, relation, row=row).sql
+        return f"json_each(pg_terms('{index.kind}', {value})) AS terms"
+
+    name, table = quoted(index.table), quoted(relation.name)
+    old, new = terms_of("old"), terms_of("new")
+    yield f"CREATE TABLE {name} (term text, row int, PRIMARY KEY (term, row)) WITHOUT ROWID"
+    yield f"INSERT INTO {name} SELECT terms.value, new._rowid_ FROM {table} AS new, {new} ORDER BY 1, 2"
+    # REPLACE deletes a row without running triggers. The terms that it leaves do no harm.
+    add = f"INSERT INTO {name} SELECT terms.value, new._rowid_ FROM {new} WHERE 1 ON CONFLICT DO NOTHING"
+    remove = f"DELETE FROM {name} WHERE row = old._rowid_ AND term IN (SELECT terms.value FROM {old}"
+    kept = f"SELECT terms.value FROM {new} WHERE new._rowid_ = old._rowid_"
+    watched = ["_rowid_", *(quoted(one.name) for key, one in relation.columns.items() if key in mentioned(part.value))]
+    is_changed = " OR ".join(f"new.{one} IS NOT old.{one} COLLATE binary" for one in watched)
+    for event, body in {
+        "insert": f"BEGIN {add}",
+        "delete": f"BEGIN {remove})",
+        "update": f"WHEN {is_changed} BEGIN {remove} EXCEPT {kept}); {add}",
+    }.items():
+        trigger = quoted(index.table.replace(TERMS_PREFIX, TERMS_PREFIX + event, 1))
+        yield f"CREATE TRIGGER {trigger} AFTER {event.upper()} ON {table} {body}; END"
+
+
+def violation_text(index: IndexDefinition) -> str:
+    """Return PostgreSQL's message."""
+    what = "duplicate key value violates unique" if index.is_unique else "conflicting key value violates exclusion"
+    return f'{what} constraint "{index.name}"'
+
+
+def _exclusion_statements(index: IndexDefinition, relation: Relation, keys: list[str], where: str) -> Iterator[str]:
+    """Two rows are compared as the subqueries `a` and `b`, whose columns are named `a0`, `b0` and so on."""
+    values, tests = list(keys), [f"a{number} = b{number}" for number in range(len(keys))]
+    pair, wrong_bounds, table = dict[str, TypedColumn](), list[str](), quoted(relation.name)
+    for part in (one for one in index.parts if one.operator not in ("", "=")):
+        if part.operator not in ("<>", "!=", "&&"):
+            raise unsupported(f"the operator {part.operator} in an exclusion constraint", "it can have =, <> and &&")
+        operands, test, wrong = _overlap(part) or ([part.value], f"a{{0}} {part.operator} b{{0}}", "")
+        first = len(values)
+        for value in (compile_expression(one, relation) for one in operands):
+            pair |= {name: TypedColumn(name, value.type) for name in (f"a{len(values)}", f"b{len(values)}")}
+            values.append(value.sql)
+        tests.append(f"({condition_sql(test.format(first, first + 1), Relation('', pair))})")
+        wrong_bounds += [f"({wrong}) AND ({index.condition or 'true'})"] * bool(wrong)
+    sides = ", ".join(
+        f"(SELECT _rowid_ AS {side}, {', '.join(f'{one} AS {side}{n}' for n, one in enumerate(values))}"
+        f" FROM {table}{where})"
+        for side in "ab"
+    )
+    conflicts, message = f"FROM {sides} WHERE a <> b AND {' AND '.join(tests)}", literal(violation_text(index))
+    unless = f" WHERE NOT {DEFERS}({literal(index.name)}, new._rowid_, {index.is_deferred:d})" * index.is_deferrable
+    rules = [
+        (EXCLUSION_PREFIX, f"EXISTS (SELECT 1 {conflicts} AND a = new._rowid_)", f"RAISE(ABORT, {message}){unless}")
+    ]
+    if wrong := " OR ".join(wrong_bounds):
+        yield f"SELECT '{WRONG_BOUNDS}' FROM {table} WHERE {condition_sql(wrong, relation)} LIMIT 1"
+        rules.append(
+            ("quorate_bounds_insert_", condition_sql(wrong, relation, "new"), f"RAISE(ABORT, '{WRONG_BOUNDS}')")
+        )
+    yield f"SELECT {message} {conflicts} LIMIT 1"
+    for prefix, when, action in rules:
+        for event in ("insert", "update"):
+            name = quoted(prefix.replace("insert", event) + index.name)
+            yield f"CREATE TRIGGER {name} AFTER {event.upper()} ON {table} WHEN {when} BEGIN SELECT {action}; END"
+
+
+def _overlap(part: IndexPart) -> tuple[list[str], str, str] | None:
+    """For a range, return its bounds, the test whether two overlap, and the test whether its bounds are reversed."""
+    call = (parser := DefinitionParser(part.value)).expression()
+    if part.operator != "&&" or not isinstance(call, nodes.FunctionCall) or call.name not in _RANGES | _DISCRETE_RANGES:
+        return None
+    parser.place = parser.words.index(call.name) + 1
+    arguments = parser.enclosed(parser.expression_text)
+    found = re.fullmatch(r"'([\[(][\])])'(?:::text)?", "".join(arguments[2:]) or "'[)'")
+    if found is None or len(arguments) < 2:
+        raise unsupported(part.expression, "give two bounds, and optionally a constant such as '[)'")
+    low, high = (f"CAST({one} AS {(_RANGES | _DISCRETE_RANGES)[call.name]})" for one in arguments[:2])
+    bounds, before = [low, high], "<=" if found[1] == "[]" else "<"
+    if call.name in _DISCRETE_RANGES:
+        bounds, before = [low + " + 1" * ("(" in found[1]), high + " + 1" * ("]" in found[1])], "<"
+    # NULL is no bound. A range that does not begin before its own end is empty.
+    test = " AND ".join(f"coalesce({one}{{0}} {before} {other}{{1}}, true)" for one, other in ("ab", "ba", "aa", "bb"))
+    return bounds, test, f"{low} > {high}"

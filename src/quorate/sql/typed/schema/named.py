@@ -1,0 +1,136 @@
+"""Enum types, collations and extensions. Each is stored as a view without rows, whose note has its definition."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.sql.typed.schema.alterations import Alteration
+from quorate.sql.typed.schema.conversions import change_type
+from quorate.sql.typed.schema.editor import Editor
+from quorate.sql.typed.schema.grammar import DefinitionParser
+from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition
+from quorate.sql.typed.schema.resolution import collation_named
+from quorate.sql.typed.schema.texts import INTERNAL, noted
+from quorate.sql.typed.schema.views import refuse_dependent
+from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sqlcore import quoted
+from quorate.sqlcore.values.types import sql_error
+
+EXTENSIONS: Final = ("bloom", "btree_gin", "btree_gist", "pg_trgm", "pgcrypto", "plpgsql", "unaccent", "uuid-ossp")
+"""What exists of these is always there, so creating one changes no statement."""
+
+
+def _view(kind: str, name: str) -> str:
+    return f"{INTERNAL}{kind}_{name}"
+
+
+def _store(editor: Editor, kind: str, one: NamedDefinition) -> None:
+    if one.name in editor.catalog.named(kind):
+        raise sql_error("42710", f'{kind} "{one.name}" already exists')
+    if len({*one.values}) < len(one.values):
+        raise sql_error("42710", f'the type "{one.name}" already has that label')
+    editor.run(editor.storable(f"CREATE VIEW {noted(_view(kind, one.name), one)} AS SELECT 1 WHERE 0"))
+
+
+def _remove(editor: Editor, kind: str, name: str) -> NamedDefinition:
+    if (found := editor.catalog.named(kind).get(name)) is None:
+        raise sql_error("42704", f'{kind} "{name}" does not exist')
+    editor.run(f"DROP VIEW {quoted(_view(kind, name))}")
+    return found
+
+
+def create_named(editor: Editor, parser: DefinitionParser, kind: str) -> None:
+    """Run CREATE TYPE, COLLATION or EXTENSION."""
+    may_exist, name, values = parser.take("if not exists"), parser.table_name(), list[str]()
+    if kind == "type":
+        if not parser.take("as enum"):
+            raise unsupported("a type that is not an enum, such as a range or composite type,")
+        values = [] if parser.take("( )") else parser.enclosed(parser.string)
+    elif kind == "collation":
+        collation_named(locale := _locale(parser))
+        values = [locale]
+    elif name not in EXTENSIONS:
+        raise unsupported(f"the extension {name}", f"available are {', '.join(EXTENSIONS)}")
+    else:
+        while word := parser.take("with", "cascade", "schema", "version"):
+            parser.place += word in ("schema", "version") and bool(parser.word)
+    editor.lock()
+    if not (may_exist and name in editor.catalog.named(kind)):
+        _store(editor, kind, NamedDefinition(name, tuple(values)))
+
+
+def _locale(parser: DefinitionParser) -> str:
+    def read_option() -> tuple[str, str]:
+        name, _ = parser.name(), parser.expect("=")
+        return name, parser.string() if parser.is_string else parser.name()
+
+    options = {"locale": parser.table_name()} if parser.take("from") else dict(parser.enclosed(read_option))
+    if options.get("deterministic", "true") != "true" or "rules" in options:
+        raise unsupported("a collation that has rules or is not deterministic", "to ignore case, index lower(column)")
+    return options.get("locale", options.get("lc_collate", ""))
+
+
+def _columns(editor: Editor, kind: str, name: str) -> Iterator[tuple[str, ColumnDefinition]]:
+    """Lock and yield the tables that use a type or collation, with each such column."""
+    for table in [editor.find(one.name, "table", "virtual") for one in editor.catalog.mentioning(name, "table")]:
+        for column in table.columns:
+            if name == {"type": column.enum, "collation": column.collation}.get(kind):
+                editor.lock(table.name)
+                yield table.name, column
+
+
+def drop_named(editor: Editor, kind: str, name: str, *, cascades: bool) -> None:
+    """Drop a type, a collation or an extension."""
+    _remove(editor, kind, name)
+    for table, column in _columns(editor, kind, name):
+        if not cascades:
+            raise refuse_dependent(f'the {kind} "{name}"', f'the column "{column.name}" of "{table}"')
+        Alteration(editor, table).drop_column(column.name, cascades=True)
+
+
+def alter_type(editor: Editor, parser: DefinitionParser) -> None:
+    """Run ALTER TYPE. Columns store the labels, so only RENAME VALUE changes rows."""
+    editor.lock()
+    old = _remove(editor, "type", parser.table_name())
+    name, labels, before, after = old.name, list(old.values), "", ""
+
+    def read_place() -> int:
+        if (label := parser.string()) not in labels:
+            raise sql_error("22023", f'"{label}" is not an existing enum label')
+        return labels.index(label)
+
+    action = parser.expect("rename to", "rename value", "add value if not exists", "add value")
+    if action == "rename to":
+        name = parser.name()
+    elif action == "rename value":
+        place, _ = read_place(), parser.expect("to")
+        before, labels[place] = literal(labels[place]), parser.string()
+        after = literal(labels[place])
+    else:
+        added, side = parser.string(), parser.take("before", "after")
+        place = read_place() + (side == "after") if side else len(labels)
+        labels[place:place] = [added] * (action == "add value" or added not in labels)
+    _store(editor, "type", NamedDefinition(name, tuple(labels)))
+    for table_name, column in _columns(editor, "type", old.name):
+        table, using = editor.find(table_name), quoted(column.name)
+        if before:
+            others = [
+                one for one in editor.catalog.mentioning(table_name, "index", "view", "trigger") if before in one.sql
+            ]
+            if others or any(before in one.check for one in table.constraints):
+                raise unsupported(f"renaming the label {before}, which a check, index, view or trigger has,")
+            using = (
+                f"array_replace({using}, {before}, {after})"
+                if column.type.is_array
+                else f"CASE {using} WHEN {before} THEN {after} ELSE {using} END"
+            )
+        default = (column.stored.default if column.default and not column.type.is_array else column.default).replace(
+            before, after
+        )
+        change_type(
+            editor,
+            table,
+            replace(column, enum=name, labels=tuple(labels), default=default),
+            using,
+        )

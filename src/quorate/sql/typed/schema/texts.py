@@ -1,0 +1,104 @@
+"""Names in source texts, and notes: comments in stored definitions with what SQLite has no place for.
+
+A note follows the name of what it describes. SQLite keeps it there when any connection alters the table.
+"""
+
+import re
+from collections.abc import Container, Iterator, Mapping, Sequence
+from itertools import count
+from typing import Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.sql.typed.schema.model import IndexDefinition, Part
+from quorate.sql.typed.syntax import Reader
+from quorate.sqlcore import Tokens, folded, quoted
+
+P = TypeVar("P", bound=Part)
+
+INTERNAL: Final = "quorate_"
+_NOTE: Final = re.compile(r"\s*/\*pg (\{.*?\})\*/")
+_NAME_BYTES_MAX: Final = 63
+
+
+def noted(name: str, part: Part) -> str:
+    """Return a name as SQL, with a note."""
+    note = msgspec.json.encode(part).decode().replace("*/", r"*\/")
+    return f"{quoted(name)} /*pg {note}*/"
+
+
+def note_after(tokens: Tokens, place: int, kind: type[P]) -> P | None:
+    """Return the note of the name at a place."""
+    found = _NOTE.match(tokens.text(place + 1, place + 2))
+    return None if found is None else msgspec.json.decode(found[1], type=kind)
+
+
+def name_place(tokens: Tokens) -> int:
+    """Return where a stored definition has its name. SQLite stores neither TEMP, IF NOT EXISTS nor a schema."""
+    return 3 if tokens[1] in ("unique", "virtual") else 2
+
+
+def with_note(definition: str, name: str, part: Part) -> str:
+    """Return a stored definition with another name and note."""
+    place = name_place(tokens := Tokens(definition))
+    rest = _NOTE.sub("", tokens.texts[place + 1], 1) + tokens.text(place + 2)
+    return f"{tokens.text(0, place)} {noted(name, part)}{rest}"
+
+
+def _names(reader: Reader) -> Iterator[tuple[int, str]]:
+    """Yield the names that may be those of columns or tables, with their places."""
+    while reader.word:
+        place, words = reader.place, reader.words
+        if not reader.is_name:
+            reader.next()
+            continue
+        name = folded(reader.name())
+        is_other = words[place - 1] in ("::", "as", "collate") or words[place - 2 : place] == ["extract", "("]
+        if words[place - 1] == "into" or not (is_other or reader.word == "(" or reader.is_string):
+            yield place, name
+
+
+def mentioned(*texts: str) -> set[str]:
+    """Return the folded names in some source texts, except those of functions and types."""
+    return {name for text in texts if text for _, name in _names(Reader(text))}
+
+
+def renamed(text: str, names: Mapping[str, str], only: Container[int] | None = None) -> str:
+    """Replace folded names in a source text, or only some of their occurrences, which are numbered from 0."""
+    reader, start, pieces = Reader(text), 0, []
+    for number, (place, name) in enumerate([one for one in _names(reader) if one[1] in names]):
+        if only is None or number in only:
+            pieces += [reader.source(start, place), quoted(names[name])]
+            start = place + 1
+    return " ".join([*pieces, reader.source(start)]).strip()
+
+
+def columns_of(index: IndexDefinition) -> set[str]:
+    """Return the folded names that an index depends on."""
+    return mentioned(index.condition, *(part.value for part in index.parts)).union(map(folded, index.include))
+
+
+def with_renamed_columns(index: IndexDefinition, names: Mapping[str, str]) -> IndexDefinition:
+    """Replace folded names in an index."""
+    parts = tuple(
+        replace(one, column=names.get(folded(one.column), one.column), expression=renamed(one.expression, names))
+        for one in index.parts
+    )
+    include = tuple(names.get(folded(one), one) for one in index.include)
+    return replace(index, parts=parts, include=include, condition=renamed(index.condition, names))
+
+
+def chosen_name(table: str, columns: Sequence[str], kind: str, taken: Container[str] = ()) -> str:
+    """Return the name that PostgreSQL gives to a constraint, an index or a sequence. `taken` has folded names."""
+    end = {"primary key": "pkey", "unique": "key", "foreign key": "fkey", "exclude": "excl"}.get(kind, kind)
+    middle = "" if end == "pkey" or (end == "check" and len(columns) > 1) else "_".join(columns)
+
+    def numbered(number: int) -> str:
+        parts = [table, middle, f"{end}{number or ''}"]
+        while len((name := "_".join(filter(None, parts))).encode()) > _NAME_BYTES_MAX:
+            longer = int(len(parts[1]) >= len(parts[0]))
+            parts[longer] = parts[longer][:-1]
+        return name
+
+    return next(name for name in map(numbered, count()) if folded(name) not in taken)

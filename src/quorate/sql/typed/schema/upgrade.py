@@ -1,0 +1,100 @@
+"""Gives an existing database SQL format 2, and its columns the storage and the checks of typed definitions."""
+
+import re
+import sqlite3
+from typing import Any, Final
+
+import apsw
+from msgspec.structs import replace
+
+from quorate.sql.typed.compiler import compile_expression
+from quorate.sql.typed.relations import Relation
+from quorate.sql.typed.schema.columns import INTEGER_BITS, OF_SQLITE, laid_out, typed_column
+from quorate.sql.typed.schema.conversions import convert, keeps_form, untyped_user, with_typed_expressions
+from quorate.sql.typed.schema.editor import Editor
+from quorate.sql.typed.schema.errors import translated
+from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
+from quorate.sql.typed.schema.resolution import with_column, with_resolved_type
+from quorate.sql.typed.syntax import Reader, literal
+from quorate.sqlcore import TYPED_MARK, Schema, folded, messages, quoted
+from quorate.sqlcore.values.types import DYNAMIC, SqlType, sql_error
+
+_NOW: Final = re.compile(
+    r"\(*(?:current_(?:timestamp|date|time)|strftime\('%Y-%m-%d %H:%M:%f', 'now'\))\)*", re.IGNORECASE
+)
+# Only a model tells what a column with such a declaration has.
+_AMBIGUOUS: Final = re.compile(r"char\(\d+\)|.*int.*|decimal|numeric|float|datetime|timestamp|json", re.IGNORECASE)
+
+
+def upgrade(connection: Any) -> list[str]:
+    """Upgrade the database of a typed connection, wholly or not at all. Return the tables that have changed.
+
+    Writers wait meanwhile. A column whose type is in doubt stays as it is, and a later call with hints can change it.
+    """
+    query = "SELECT name, sql FROM sqlite_schema WHERE type = 'table'"
+    before = {*map(tuple, connection.execute(query))}
+    connection.execute("ALTER DATABASE UPGRADE")
+    return sorted(name for name, _ in {*map(tuple, connection.execute(query))} - before if name != "sqlite_sequence")
+
+
+def run_upgrade(editor: Editor) -> None:
+    """Run the statement of `upgrade`."""
+    editor.lock(keys=[messages.DATABASE])
+    if (mark := editor.query("PRAGMA main.application_id")[0][0]) not in (0, TYPED_MARK):
+        raise sql_error(
+            "55000", f"SQL format 2 needs the application_id, which is {mark}; set it to 0 if nothing reads it"
+        )
+    if not mark:
+        editor.run(f"PRAGMA main.application_id = {TYPED_MARK}")
+    schema = Schema(editor.engine)
+    for name in editor.catalog.names():
+        if schema.stored_table(name) and not schema.owner_of(name):
+            try:
+                _upgrade_table(editor, editor.find(name))
+            except (sqlite3.DataError, sqlite3.IntegrityError, apsw.ConstraintError) as cause:
+                error = translated(cause, editor.catalog)
+                text = f'nothing was upgraded, because a row of "{name}" does not fit: {error}'
+                raise sql_error(getattr(error, "sqlstate", "22000"), text) from None
+
+
+def _upgrade_table(editor: Editor, old: TableDefinition) -> None:
+    candidate, values, table = with_typed_expressions(old, {folded(one.name) for one in old.columns}), {}, old
+    keys = {name for one in old.constraints if one.parent for name in one.columns}
+    keys |= {name for _, one in editor.catalog.referrers(old.name) for name in one.parent_columns}
+    for column in old.columns:
+        new = laid_out(column, has_library=True) if column.is_typed else _typed(editor, old.name, column)
+        if new is None or (column.is_typed and new.stored.collation == column.stored.collation):
+            continue
+        if keeps_form(column, new) or not (column.name in keys or untyped_user(editor, candidate, column.name)):
+            table = with_column(table, new)
+            values[column.name] = compile_expression(quoted(column.name), _source(column), target=typed_column(new)).sql
+    if values:
+        table = replace(table, is_typed=all(one.is_typed for one in table.columns))
+        convert(editor, with_typed_expressions(table, {*map(folded, values)}), values, is_copied=True)
+
+
+def _source(column: ColumnDefinition) -> Relation:
+    """Nothing has checked the values of an untyped column, so each is converted."""
+    typed = typed_column(column)
+    kind = typed.type if column.is_typed else SqlType(typed.type.name) if typed.form else DYNAMIC
+    return Relation("", {folded(column.name): typed._replace(type=kind)})
+
+
+def _typed(editor: Editor, table: str, column: ColumnDefinition) -> ColumnDefinition | None:
+    """Return an untyped column as a typed definition would have it; None if that is not known."""
+    hint, stored = editor.catalog.hints(table, column.name), column.stored
+    kind, collation = Reader(hint).type() if hint else DYNAMIC, stored.collation * (stored.collation != "binary")
+    if column.type.element == DYNAMIC or column.generated or (not hint and _AMBIGUOUS.fullmatch(stored.declared)):
+        return None
+    if collation and (collation not in OF_SQLITE or column.type.name != "text"):
+        return None
+    kind, default = kind if {kind.name, column.type.name} <= {*INTEGER_BITS} else column.type, column.default
+    if _NOW.fullmatch(default) and kind.name.startswith(("time", "date")):
+        default = "now()"
+    elif default and default == stored.default:
+        if re.match(r"\(*(?:current_|\w+\()", folded(default)):
+            return None
+        text = compile_expression(f"CAST(CAST({quoted(column.name)} AS {kind}) AS text)", _source(column)).sql
+        [(value,)] = editor.query(f"SELECT {text} FROM (SELECT {default} AS {quoted(column.name)})")
+        default = "" if value is None else literal(value)
+    return with_resolved_type(editor, replace(column, type=kind, default=default, collation=collation, is_typed=True))

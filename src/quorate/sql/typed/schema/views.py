@@ -1,0 +1,220 @@
+"""Typed views and triggers. Their notes have their sources, so that they can follow the changes of their tables."""
+
+import contextlib
+import sqlite3
+from collections.abc import Callable
+from itertools import combinations, islice
+from typing import Final
+
+import apsw
+from msgspec.structs import replace
+
+from quorate.sql.typed.compiler import compile_statement
+from quorate.sql.typed.relations import TypedColumn
+from quorate.sql.typed.schema.columns import relation_of
+from quorate.sql.typed.schema.editor import Editor
+from quorate.sql.typed.schema.grammar import DefinitionParser
+from quorate.sql.typed.schema.index_texts import HELPER
+from quorate.sql.typed.schema.model import ColumnDefinition, StoredColumn, TableDefinition, listed
+from quorate.sql.typed.schema.stored import read_view
+from quorate.sql.typed.schema.texts import mentioned, noted, renamed, with_note
+from quorate.sql.typed.syntax import Generated, unsupported
+from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
+from quorate.sqlcore.values.enums import labels_of
+from quorate.sqlcore.values.types import TEXT, UNKNOWN, sql_error
+
+_ATTEMPT_COUNT_MAX: Final = 64
+
+
+def compiled_query(editor: Editor, query: str, names: tuple[str, ...]) -> tuple[str, tuple[ColumnDefinition, ...]]:
+    """Return a query for SQLite, and its columns. The first ones get the given names."""
+    compiled = compile_statement(Generated(query), editor.catalog)
+    if len(names) > len(compiled.columns):
+        raise sql_error("42601", "there are more column names than columns")
+    names += tuple(one.name for one in compiled.columns[len(names) :])
+    if len({*map(folded, names)}) < len(names):
+        raise sql_error("42701", "a column is specified more than once")
+    return compiled.text, tuple(map(_shown, names, compiled.columns))
+
+
+def _shown(name: str, column: TypedColumn) -> ColumnDefinition:
+    kind, stored = TEXT if column.type == UNKNOWN else column.type, StoredColumn("text", column.stored_collation)
+    return ColumnDefinition(
+        name, kind, is_bytewise=column.collation == "binary", labels=labels_of(column.collation), stored=stored
+    )
+
+
+def _view_text(editor: Editor, view: TableDefinition) -> str:
+    text, columns = compiled_query(editor, view.query, tuple(one.name for one in view.columns))
+    return f"{noted(view.name, replace(view, columns=columns))} {listed(one.name for one in columns)} AS {text}"
+
+
+def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_temporary: bool) -> None:
+    """Run CREATE VIEW."""
+    may_exist, name = parser.take("if not exists"), parser.table_name()
+    columns = tuple(map(ColumnDefinition, parser.names() if parser.word == "(" else ()))
+    _, start, _ = parser.expect("as"), parser.place, parser.query()
+    editor.lock()
+    if may_exist and folded(name) in editor.catalog.by_name:
+        return
+    text = editor.storable(_view_text(editor, TableDefinition(name, "view", columns, query=parser.source(start))))
+    if replaces and folded(name) in editor.catalog.by_name:
+        old = editor.find(name, "view")
+        before, after = (
+            [(one.name, one.type) for one in view.columns] for view in (old, read_view(f"CREATE VIEW {text}"))
+        )
+        if old.is_typed and after[: len(before)] != before:
+            raise sql_error(
+                "42P16", f'the columns of the view "{name}" cannot be dropped, renamed or given other types'
+            )
+        editor.rewrite(old.name, f"CREATE VIEW {text}")
+    else:
+        editor.require_free(name)
+        editor.run(f"CREATE {'TEMP ' * is_temporary}VIEW {text}")
+    editor.query(f"SELECT * FROM {quoted(name)} LIMIT 0")
+
+
+def _trigger_text(editor: Editor, trigger: TableDefinition) -> str:
+    parser = DefinitionParser(trigger.query)
+    if "begin" not in parser.words:
+        raise unsupported(
+            "a trigger with a stored procedure", "write its statements between BEGIN and END, as in SQLite"
+        )
+    while not parser.take("on"):
+        parser.next()
+    head, table = parser.source(0), editor.find(parser.table_name(), "table", "view")
+    rows, pieces = dict.fromkeys(("old", "new"), relation_of(table)), [head, quoted(table.name)]
+    parser.take("for each row")
+    if parser.take("when"):
+        query = Generated(f"SELECT 1 WHERE {parser.expression_text()}")
+        pieces.append(f"WHEN ({compile_statement(query, editor.catalog, rows=rows).text})")
+    pieces.append(parser.expect("begin").upper())
+    while not parser.take("end"):
+        start = parser.place
+        while parser.next() != ";":
+            pass
+        pieces.append(compile_statement(Generated(parser.source(start)), editor.catalog, rows=rows).text + ";")
+    parser.expect_end()
+    return " ".join([noted(trigger.name, trigger), *pieces, "END"])
+
+
+def create_trigger(editor: Editor, parser: DefinitionParser, *, is_temporary: bool) -> None:
+    """Run CREATE TRIGGER, in the syntax of SQLite."""
+    may_exist, name, start = parser.take("if not exists"), parser.table_name(), parser.place
+    while not parser.take("on"):
+        parser.next()
+    editor.lock(parser.table_name())
+    parser.place = parser.words.index("")
+    text = editor.storable(_trigger_text(editor, TableDefinition(name, "trigger", query=parser.source(start))))
+    editor.run(f"CREATE {'TEMP ' * is_temporary}TRIGGER {may_exist} {text}")
+
+
+def users_of(editor: Editor, table: str, column: str = "") -> list[SchemaEntry]:
+    """Return the application's views and triggers that name a table, and may use a column of it."""
+    found = []
+    for entry in editor.catalog.mentioning(table, "view", "trigger"):
+        names = {*map((tokens := Tokens(entry.sql)).name, range(3, len(tokens)))}
+        if folded(table) in names and not HELPER.fullmatch(entry.name):
+            if entry.kind == "trigger":
+                found += [entry] * (not column or folded(column) in names)
+            elif _is_read_by(editor, entry.name, table, column):
+                found.append(entry)
+    return found
+
+
+def _is_read_by(editor: Editor, view: str, table: str, column: str) -> bool:
+    from apsw.ext import query_info
+
+    before = editor.engine.authorizer
+    try:
+        actions = query_info(editor.engine, f"SELECT * FROM {quoted(view)}", actions=True).actions or ()
+    except apsw.SQLError:  # it needs what this connection lacks
+        return True
+    finally:
+        editor.engine.authorizer = before
+    if column:
+        return any((one.table_name, one.column_name) == (table, column) for one in actions)
+    return view != table and any(
+        folded(table) in map(folded, (one.table_name or "", one.trigger_or_view or "")) for one in actions
+    )
+
+
+def refuse_dependent(what: str, dependent: str) -> sqlite3.Error:
+    """Return the error for a DROP without CASCADE."""
+    return sql_error("2BP01", f"cannot drop {what} because {dependent} depends on it; CASCADE drops that too")
+
+
+def drop_users(editor: Editor, table: str, column: str = "", *, cascades: bool) -> None:
+    """Drop the views that use a table or column, and the triggers that use the column."""
+    for entry in users_of(editor, table, column):
+        if entry.kind == "view" or (column and folded(entry.table) == folded(table) and _uses_row(entry.sql, column)):
+            if not cascades:
+                raise refuse_dependent(f'"{column or table}"', f'the {entry.kind} "{entry.name}"')
+            if entry.kind == "view":
+                drop_users(editor, entry.name, cascades=True)
+            editor.run(f"DROP {entry.kind} IF EXISTS {quoted(entry.name)}")
+
+
+def drop_views(editor: Editor, names: list[str], *, cascades: bool) -> None:
+    """Drop views, which may use each other."""
+    names = [editor.find(name, "view").name for name in names]
+    users = {one.name for name in names for one in users_of(editor, name) if one.kind == "view"}
+    for name in names:
+        drop_users(editor, name, cascades=cascades or users <= {*names})
+        editor.run(f"DROP VIEW IF EXISTS {quoted(name)}")
+
+
+def _uses_row(trigger: str, column: str) -> bool:
+    names = [*map((tokens := Tokens(trigger)).name, range(len(tokens)))]
+    return any(names[at : at + 3] == [row, ".", folded(column)] for at in range(len(names)) for row in ("old", "new"))
+
+
+def _compiler_of(entry: SchemaEntry) -> Callable[[Editor, TableDefinition], str]:
+    return _view_text if entry.kind == "view" else _trigger_text
+
+
+def recompile_users(editor: Editor, table: str, column: str = "") -> None:
+    """Compile the typed views and triggers again that use a changed column."""
+    for entry in users_of(editor, table, column):
+        if not (old := read_view(entry.sql)).is_typed:
+            continue
+        try:
+            text = editor.storable(f"CREATE {entry.kind.upper()} {_compiler_of(entry)(editor, old)}")
+        except (sqlite3.ProgrammingError, sqlite3.DataError) as cause:
+            raise unsupported(
+                f'this change of a column that the {entry.kind} "{entry.name}" uses', str(cause)
+            ) from None
+        if "*" in Tokens(old.query).words and _read_names(text) != _read_names(entry.sql):
+            raise unsupported(
+                f'this change of a column that the {entry.kind} "{entry.name}" uses', "its * has other columns now"
+            )
+        if text != entry.sql:
+            editor.lock(entry.table)
+            editor.rewrite(entry.name, text, kind=entry.kind)
+            if entry.kind == "view":
+                recompile_users(editor, entry.name)
+
+
+def _read_names(definition: str) -> set[str]:
+    tokens = Tokens(definition)
+    return {tokens.name(place + 1) for place, word in enumerate(tokens.words) if word == "."}
+
+
+def rename_in_sources(editor: Editor, users: list[SchemaEntry], old: str, new: str) -> None:
+    """Follow SQLite, which has renamed a table or column in the compiled texts of some views and triggers.
+
+    Other tables may have a column of that name. So this looks for the most occurrences with which a source compiles.
+    """
+    names = {(one.kind, one.name) for one in users}
+    for entry in [one for one in editor.catalog.entries if (one.kind, one.name) in names and one not in users]:
+        if not (user := read_view(entry.sql)).is_typed or folded(old) not in mentioned(user.query):
+            continue
+        count = [*map((tokens := Tokens(user.query)).name, range(len(tokens)))].count(folded(old))
+        choices = (some for size in range(count, 0, -1) for some in combinations(range(count), size))
+        for some in islice(choices, _ATTEMPT_COUNT_MAX):
+            with contextlib.suppress(sqlite3.ProgrammingError):
+                _compiler_of(entry)(
+                    editor, changed := replace(user, query=renamed(user.query, {folded(old): new}, some))
+                )
+                editor.rewrite(entry.name, with_note(entry.sql, entry.name, changed), kind=entry.kind)
+                break
