@@ -24,6 +24,11 @@ def worker(
     idle: Annotated[
         float, typer.Option(min=1, max=86_400, help="Seconds after which a process that is not needed stops.")
     ] = 60,
+    max_jobs: Annotated[int, typer.Option(min=0, help="Replace a process after this many jobs, steps and events.")] = 0,
+    max_memory: Annotated[int, typer.Option(min=0, help="Replace a process that uses more than this many MiB.")] = 0,
+    steps: Annotated[
+        list[str] | None, typer.Option(help="Also run the steps that name these workers; may be repeated.")
+    ] = None,
 ) -> None:
     """Run the queue workers, workflows, schedules, consumers and actors of an application."""
     from quorate.api import WorkerOptions, run_workers
@@ -32,5 +37,17 @@ def worker(
     unblock_output()
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     logging.getLogger("quorate").setLevel(logging.INFO)
-    options = WorkerOptions(target, processes, grace, url, tuple(only or ()), reload, min_processes, idle)
+    options = WorkerOptions(
+        target,
+        processes,
+        grace,
+        url,
+        tuple(only or ()),
+        reload,
+        min_processes,
+        idle,
+        max_jobs,
+        max_memory,
+        tuple(steps or ()),
+    )
     raise typer.Exit(run_workers(options))

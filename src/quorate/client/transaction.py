@@ -88,6 +88,8 @@ class Transaction:
         # Whether its owner can cope with a commit whose replies are lost. Then a part may send it, with this function.
         self._may_be_carried = False
         self._carrier: Callable[[list[bytes]], Awaitable[Any]] | None = None
+        # Functions that the worker calls after it has committed the transaction of a handler.
+        self._after_commit: tuple[Callable[[], object], ...] = ()
         self._has_ended = self._is_applied = self._is_left = False
         # The end of the block does not repeat a commit that has failed: it may have happened.
         self._has_tried = False

@@ -58,14 +58,15 @@ class Location:
         db = self.client
         return int(json.loads(db._loop.run(db._inner.executor.admin([b"STATUS"])))["counters"].get("groups", 1))
 
-    def queue_name(self, name: str) -> str:
+    def queue_name(self, name: str, *, prefix: str = "") -> str:
         """Return the full name of a queue: NAME:QUEUE, with a number if that puts it into the group of the database.
 
-        A commit cannot span Raft groups. Their number never changes, so neither does this name.
+        A commit cannot span Raft groups. Their number never changes, so neither does this name. `prefix` is what a
+        service will put before it.
         """
         first, count = f"{self.name}:{name}", self._group_count
         names = itertools.chain([first], (f"{first}#{number}" for number in itertools.count(1)))
-        return next(one for one in names if _place_of(one, count) == _place_of(self.name, count))
+        return next(one for one in names if _place_of(prefix + one, count) == _place_of(self.name, count))
 
     def can_commit_queues_of(self, other: "Location") -> bool:
         """Return whether a transaction of this database can put jobs into the queues of a location."""

@@ -1,6 +1,7 @@
 """`Env` on a real machine: clocks, sockets, files. Only this package uses the operating system directly."""
 
 from quorate.runtime.certificates import Certificates, following_context
+from quorate.runtime.children import keep_from_children, kill_children, separate_children
 from quorate.runtime.clock import RealClock
 from quorate.runtime.crowded_clock import CrowdedClock
 from quorate.runtime.directory import (
@@ -44,6 +45,8 @@ __all__ = [
     "free_address",
     "input_lines",
     "is_directory_in_use",
+    "keep_from_children",
+    "kill_children",
     "loadable_pem",
     "lock_directory",
     "make_certificates",
@@ -61,6 +64,7 @@ __all__ = [
     "report_ready",
     "reserve_files",
     "run",
+    "separate_children",
     "server_context",
     "shared_files",
     "sync_directory",

@@ -10,6 +10,7 @@ from typing import cast
 
 from quorate.env import Address, Endpoint, Listener
 from quorate.runtime.certificates import NodeContext
+from quorate.runtime.children import keep_from_children
 
 DATAGRAM_BYTES_MAX = 65_507
 HANDSHAKE_COUNT_MAX = 128
@@ -160,12 +161,15 @@ class RealStreams:
             )
         except OSError as cause:
             raise _with_address(cause, address) from cause
+        for listening in server.sockets:
+            keep_from_children(listening.fileno())
         return RealListener(server)
 
 
 def _no_delay(transport: asyncio.BaseTransport) -> None:
     raw = transport.get_extra_info("socket")
     if raw is not None and raw.family in (socket.AF_INET, socket.AF_INET6):
+        keep_from_children(raw.fileno())
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 

@@ -10,7 +10,7 @@ from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.payloads import decode_for_display
-    from quorate.services import backlog, objects, wide_rows, workflows
+    from quorate.services import attempts, backlog, objects, wide_rows, workflows
     from quorate.services.actors.actor import Actor, CallCycle
     from quorate.services.cache import Cached
     from quorate.services.cells import Cells, CustomerTransaction
@@ -20,10 +20,11 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.flags import FlagRule, Flags
     from quorate.services.idempotency import IdempotencyMiddleware
     from quorate.services.once import InDoubt, KeyReused
+    from quorate.services.queues.handlers import check_handler, payload_type, result_type
     from quorate.services.queues.lookup import NOT_RETURNED, JobFailed, JobInfo, JobPage, stored_job, stored_jobs
     from quorate.services.queues.queue import Counts, FailedJob, Limit, Queue
     from quorate.services.queues.schedules import Plan
-    from quorate.services.queues.worker import Drop, Job, Worker, check_handler, payload_type, result_type, running_job
+    from quorate.services.queues.worker import Drop, Job, Worker, running_job
     from quorate.services.rates import ClusterRate
     from quorate.services.registry.catalog import Catalog
     from quorate.services.registry.health import health_check
@@ -109,6 +110,7 @@ __all__ = [
     "Worker",
     "Workflow",
     "WorkflowWorker",
+    "attempts",
     "backlog",
     "check_handler",
     "check_label",

@@ -7,45 +7,62 @@ of its event loop. The wrapper changes nothing for callers outside of the work.
 
 import asyncio
 import concurrent.futures
-import contextvars
 import logging
+import os
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Final
 
-from quorate.services.running import raise_instead_of_exit
+from quorate.client import Transaction
+from quorate.services.attempts import WorkAttempt, latest
+from quorate.services.running import _threads, raise_instead_of_exit, run_function
 from quorate.services.stopping import Threads, worker_threads
 
 log = logging.getLogger("quorate.workers")
 
-_current: Final[contextvars.ContextVar["ExecutorCalls | None"]] = contextvars.ContextVar("calls", default=None)
+# Calls of one attempt that run at the same time. That is what asyncio allows a whole program on a large machine.
+_THREAD_COUNT_MAX: Final = 32
 _Run = Callable[..., "asyncio.Future[Any]"]
 
 
-class ExecutorCalls:
+class ExecutorCalls(WorkAttempt):
     """A block around one attempt. If that fails or is cancelled, the block ends only after the calls that still run.
 
     An attempt that succeeds is neither repeated nor handed on, so it may leave threads behind.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
-        self._loop = loop or asyncio.get_running_loop()
-        self._threads = worker_threads.get()
+    _own_pool: concurrent.futures.Executor | None = None
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop | None = None, work: object = None, timeout_s: float | None = None
+    ) -> None:
+        super().__init__(loop or asyncio.get_running_loop(), work)
+        self._threads = threads = worker_threads.get()
+        self.overseer = None if threads is None else threads.overseer
         # Each is done when its function has returned, or can no longer start.
         self._ends: dict[asyncio.Future[None], None] = {}
-        self._is_open = False
+        if timeout_s is not None:
+            self.ends_at = self.loop.time() + timeout_s
 
     async def __aenter__(self) -> None:
-        own = getattr(self._loop, "__dict__", None)
+        own = getattr(self.loop, "__dict__", None)
         if own is not None and not isinstance(own.get("run_in_executor"), _Wrapper):
-            own["run_in_executor"] = _Wrapper(self._loop)
-        self._is_open = True
-        _current.set(self)
+            wrapper = _Wrapper(self.loop)
+            own.update(run_in_executor=wrapper, set_default_executor=wrapper.set_default)
+        self.is_open = True
+        latest.set(self)
+        if self.overseer is not None:
+            self.overseer.on_begin(self)
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _trace: object) -> None:
-        self._is_open = False
-        if self._ends and kind is not GeneratorExit:
-            await self._close(kind)
+        self.is_open = False
+        try:
+            if self._ends and kind is not GeneratorExit:
+                await self._close(kind)
+        finally:
+            self.work = self._own_pool = None  # a job and its attempt would refer to each other
+            if self.overseer is not None:
+                self.overseer.on_end(self)
         if error is not None:
             raise_instead_of_exit(error)
 
@@ -56,7 +73,7 @@ class ExecutorCalls:
                 self._end(end)
             return
         notice = "an attempt has failed or was cancelled, but keeps its work until %d of its threads have ended"
-        warning = self._loop.call_later(1, lambda: log.warning(notice, len(self._ends)))
+        warning = self.loop.call_later(1, lambda: log.warning(notice, len(self._ends)))
         try:
             await Threads().outlast(asyncio.gather(*self._ends))
         finally:
@@ -65,7 +82,15 @@ class ExecutorCalls:
     def _end(self, end: asyncio.Future[None]) -> None:
         if end in self._ends:
             del self._ends[end]
-            end.set_result(None)
+            if not end.cancelled():
+                end.set_result(None)
+
+    def _pool(self) -> concurrent.futures.Executor:
+        """Return an executor in which a call never waits for those of other attempts."""
+        if not self._ends:
+            return _threads(os.getpid())
+        self._own_pool = self._own_pool or concurrent.futures.ThreadPoolExecutor(_THREAD_COUNT_MAX, "handler")
+        return self._own_pool
 
     def _start(self, run: _Run, executor: Any, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
         # Unlike the future of the loop, this one cannot be cancelled once the function runs.
@@ -75,7 +100,7 @@ class ExecutorCalls:
             if not call.set_running_or_notify_cancel():
                 return None
             try:
-                return function(*args)
+                return self.call(function, *args)
             finally:
                 call.set_result(None)
 
@@ -88,11 +113,15 @@ class ExecutorCalls:
             if call.cancel() or call.done():
                 self._end(end)
             else:
-                call.add_done_callback(lambda _: self._loop.call_soon_threadsafe(self._end, end))
+                call.add_done_callback(lambda _: self.loop.call_soon_threadsafe(self._end, end))
 
-        # The default executor is not accessible, and another one may have to pickle the function.
-        result = run(None, guarded) if executor is None else run(SimpleNamespace(submit=submit), function, *args)
-        self._ends[end := self._loop.create_future()] = None
+        if executor is None or type(executor) is concurrent.futures.ThreadPoolExecutor:
+            result = run(executor, guarded)
+        else:  # it may have to pickle the function
+            result = run(SimpleNamespace(submit=submit), function, *args)
+        self._ends[end := self.loop.create_future()] = None
+        self.note_wait(result)
+        self.note_wait(end)
         if self._threads is not None:
             self._threads.add(end)
         result.add_done_callback(on_result)
@@ -105,9 +134,30 @@ class _Wrapper:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._run: _Run = loop.run_in_executor
+        self._set_default = loop.set_default_executor
+        # Whether the program has chosen a default executor, perhaps for its size or its initializer.
+        default = getattr(loop, "_default_executor", None)
+        self._has_default = getattr(default, "_thread_name_prefix", "asyncio") != "asyncio"
+
+    def set_default(self, executor: concurrent.futures.ThreadPoolExecutor) -> None:
+        self._set_default(executor)
+        self._has_default = True
 
     def __call__(self, executor: Any, func: Callable[..., Any], *args: Any) -> Any:
-        calls = _current.get()
-        if calls is None or not calls._is_open or calls._loop is not self._loop:
+        calls = latest.get()
+        if not isinstance(calls, ExecutorCalls) or not calls.is_open or calls.loop is not self._loop:
             return self._run(executor, func, *args)
+        if executor is None and not self._has_default:
+            executor = calls._pool()
         return calls._start(self._run, executor, func, args)
+
+
+async def run_after_commit(tx: Transaction, timeout_s: float | None) -> None:
+    """Call what has waited for the commit of a handler. The work is done, so an error is only logged."""
+    functions, tx._after_commit = tx._after_commit, ()
+    for function in functions:
+        try:
+            async with asyncio.timeout(timeout_s), ExecutorCalls(timeout_s=timeout_s):
+                await run_function(function)
+        except Exception:
+            log.exception("%r has failed after the commit", function)

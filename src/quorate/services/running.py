@@ -1,6 +1,7 @@
 """What the workers of all services share: waiting through outages, and calling functions of the user."""
 
 import asyncio
+import concurrent.futures.thread
 import contextvars
 import functools
 import inspect
@@ -32,6 +33,7 @@ from quorate.kernel.errors import (
     Unreachable,
     UsageError,
 )
+from quorate.services.attempts import latest
 from quorate.services.stopping import worker_threads
 
 OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
@@ -132,12 +134,16 @@ async def run_function(function: Callable[..., Any], /, *args: object, **options
         except SystemExit as error:
             raise_instead_of_exit(error)
             raise
+    if attempt := latest.get():
+        call = functools.partial(attempt.call, call)
     context = contextvars.copy_context()
     context.run(_waiting_loop.set, asyncio.get_running_loop())
     enter = functools.partial(set_enclosing_blocks, enclosing_blocks())
     # In an empty context, so that `ExecutorCalls` does not count the thread a second time.
     loop, pool = asyncio.get_running_loop(), _threads(os.getpid())
     running = contextvars.Context().run(lambda: loop.run_in_executor(pool, context.run, _call, enter, call))
+    if attempt:
+        attempt.note_wait(running)
     threads = worker_threads.get()
     result = await (running if threads is None else threads.outlast(running))
     return await result if inspect.isawaitable(result) else result
@@ -146,6 +152,8 @@ async def run_function(function: Callable[..., Any], /, *args: object, **options
 @functools.cache
 def _threads(_process_id: int) -> ThreadPoolExecutor:
     """Return the pool of a process. The threads of its parent do not exist after fork()."""
+    # Before Python 3.12.7, a child of such a thread would wait for itself at its end, and exit with an error.
+    os.register_at_fork(after_in_child=getattr(concurrent.futures.thread, "_threads_queues", {}).clear)
     return ThreadPoolExecutor(_THREAD_COUNT_MAX, "handler")
 
 

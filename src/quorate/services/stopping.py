@@ -13,6 +13,7 @@ from abc import ABC, abstractmethod
 from typing import Any, Final, TypeVar
 
 from quorate.client import CLOSE_GRACE_S, Database
+from quorate.services.attempts import OVERSEER, Overseer
 from quorate.services.registry.sigterm import DelayedSigterm, repeat_sigterm
 from quorate.services.values import Span, to_seconds
 
@@ -29,7 +30,8 @@ LEAVE_S_MAX: Final = 2.0
 class Threads:
     """The threads in which one worker runs functions of the user."""
 
-    def __init__(self) -> None:
+    def __init__(self, overseer: Overseer | None = None) -> None:
+        self.overseer = overseer
         self._running: dict[asyncio.Future[Any], None] = {}
 
     def __len__(self) -> int:
@@ -72,7 +74,7 @@ class Stoppable(ABC):
 
     def __init__(self, db: Database, title: str) -> None:
         self.title = title
-        self.threads = Threads()
+        self.threads = Threads(db.extensions.get(OVERSEER))
         self.db = db
         self._ending: asyncio.Task[None] | None = None
         self._has_progressed = False

@@ -3,7 +3,7 @@
 from quorate.sql.asynchronous import AsyncDatabase, open_async
 from quorate.sql.connection import Connection, Cursor
 from quorate.sql.database_script import DatabaseScript, Shell, reported
-from quorate.sql.databases import Database, drop, names, open, parse_url, shared_client  # noqa: A004
+from quorate.sql.databases import Database, drop, joined_sources, names, open, parse_url, shared_client  # noqa: A004
 from quorate.sql.errors import (
     CommitUnknown,
     DatabaseError,
@@ -28,6 +28,7 @@ from quorate.sql.text import split_statements
 
 apilevel, threadsafety, paramstyle = "2.0", 1, "qmark"
 connect = Connection
+_joined_sources = joined_sources  # for the backend of Django
 
 __all__ = [
     "OUTPUT_FORMATS",

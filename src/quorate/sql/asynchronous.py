@@ -9,9 +9,11 @@ from typing import Any, cast
 from quorate.api import BorrowedDatabase, BorrowedLoop, SyncRangeKeyspace, SyncRangeTransaction, SyncTransaction
 from quorate.client import Database, InnerTransaction, RangeKeyspace, RangeTransaction, Transaction
 from quorate.kernel.errors import Refused, UsageError
-from quorate.services import Client
+from quorate.services import Client, run_function
 from quorate.sql import databases, dbapi
 from quorate.sql.databases.joined_connection import JoinedDatabase
+from quorate.sql.databases.joined_sources import joined_attempt
+from quorate.sql.databases.opening import joined_place
 
 
 class AsyncDatabase(dbapi.AsyncConnection):
@@ -107,5 +109,10 @@ async def open_async(
         raise UsageError(
             "a database needs a client, its db.ranges(…), a transaction such as job.tx, or a URL; "
             f"got {type(source).__name__}"
+        )
+    if attempt := joined_attempt.get():
+        place = await run_function(joined_place, attempt, source, name)
+        return await open_async(
+            attempt.tx.tx_in(place.keyspace) if place.keyspace else attempt.tx, place.name, **options
         )
     return await AsyncDatabase.opened(functools.partial(databases.open, source, name, **options))

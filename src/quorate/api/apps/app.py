@@ -44,6 +44,7 @@ class App:
         # By kind and name: functions that start workers, and functions that return the block of an actor host.
         self._workers: dict[tuple[str, str], Callable[[Client], Any]] = {}
         self._hosts: dict[tuple[str, str], Callable[..., AbstractAsyncContextManager[object]]] = {}
+        self._has_fixed_port = False
 
     @property
     def db(self) -> Client:
@@ -96,6 +97,7 @@ class App:
         def host(kind: type[Actor], db: Client, **overrides: Any) -> AbstractAsyncContextManager[object]:
             return db.host_actors(kind, **{"sigterm": False, **options, **overrides})
 
+        self._has_fixed_port |= bool(options.get("port"))
         for kind in kinds:
             if not isinstance(kind, type) or not issubclass(kind, Actor):
                 raise UsageError(f"expected a subclass of Actor, got {kind!r}")

@@ -12,6 +12,7 @@ from typing import Any, Final
 from quorate.api.apps.forwarding import ForwardingExecutor
 from quorate.api.asynchronous import connect, open_, parse_url
 from quorate.api.blocking.database import BorrowedDatabase, SyncDatabase
+from quorate.client import abandon
 from quorate.kernel.errors import UsageError
 from quorate.services import Client, refuse_in_workflow
 
@@ -104,6 +105,12 @@ class Connection:
             yield
         finally:
             self._bound, self._views = previous, {}
+
+    def leave_parent(self) -> None:
+        """Connect again at the next use, in the child of a worker process."""
+        if self.directory is None:
+            abandon(self._bound, self._views)
+            self._bound, self._views, self._lock = None, {}, threading.Lock()
 
     def close(self) -> None:
         """Close the client that the first use has opened, if there is one."""

@@ -4,6 +4,7 @@ Each process leads a process group. So Ctrl-C reaches only the supervisor, and t
 with its process. A process learns from the end of its socket that the supervisor is gone.
 
 A process that is no longer needed gets a byte through that socket. It then finishes its work without a time limit.
+One that has to be replaced (`overseer.py`) sends a second line and does the same, while its successor already starts.
 """
 
 import asyncio
@@ -34,6 +35,8 @@ KILL_AFTER_S: Final = 5.0
 _BACKOFF_S_MIN: Final = 0.25
 _BACKOFF_S_MAX: Final = 30.0
 _POLL_S: Final = 1.0
+# For each of `--processes`, this many replaced ones may finish their work beside it.
+_REPLACED_COUNT_MAX: Final = 2
 
 
 class WorkerOptions(msgspec.Struct, frozen=True):
@@ -48,6 +51,11 @@ class WorkerOptions(msgspec.Struct, frozen=True):
     # With a number, `process_count` is the maximum, and the backlog decides.
     process_count_min: int | None = None
     idle_s: float = 60.0
+    # A process is replaced when it reaches one of these; 0 for no limit.
+    job_count_max: int = 0
+    memory_mib_max: int = 0
+    # The names of `step(workers=…)` that it runs, beside those in `only`.
+    steps: tuple[str, ...] = ()
 
     @property
     def is_scaling(self) -> bool:
@@ -75,6 +83,8 @@ class Report(msgspec.Struct):
     code: str = "ERR"
     details: str = ""
     workload: Workload | None = None
+    # Whether a second process could not start beside it, because it has an embedded store or a fixed port.
+    is_exclusive: bool = False
 
 
 @dataclass(eq=False)
@@ -84,9 +94,12 @@ class _Slot:
     keeper: asyncio.Task[None] = field(init=False)
     retired: asyncio.Event = field(default_factory=asyncio.Event)
     is_ready: bool = False
+    is_replaced: bool = False
 
 
 class _Supervisor:
+    _tasks: asyncio.TaskGroup
+
     def __init__(self, options: WorkerOptions) -> None:
         self._options = options
         self._processes: dict[asyncio.subprocess.Process, None] = {}
@@ -105,6 +118,7 @@ class _Supervisor:
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._on_signal)
         async with asyncio.TaskGroup() as tasks:
+            self._tasks = tasks
             watcher = tasks.create_task(self._watch(SourceFiles(Path.cwd()))) if self._options.is_reloading else None
             while not self._is_stopping:
                 self._ending.clear()
@@ -137,7 +151,9 @@ class _Supervisor:
             async for backlogs in readings:
                 count_min = max(options.process_count_min or 0, bool(self._workload.anchor))
                 # Retired processes count against the maximum, but a long job must not keep new work waiting.
-                retired_count = sum(slot.retired.is_set() and not slot.keeper.done() for slot in self._slots)
+                retired_count = sum(
+                    slot.retired.is_set() and not (slot.is_replaced or slot.keeper.done()) for slot in self._slots
+                )
                 rule = Scaling(count_min, max(1, options.process_count - retired_count), options.idle_s)
                 ready_count = sum(slot.is_ready and not slot.retired.is_set() for slot in self._slots)
                 count = len(needed_at)
@@ -218,6 +234,9 @@ class _Supervisor:
             if slot.retired.is_set():
                 log.info("%s", ending)
                 return
+            if slot.is_replaced:
+                slot.is_replaced = False
+                continue
             if not report.is_ready:
                 is_new, self._failure = report != self._failure, report
                 if is_new and report.details:
@@ -256,7 +275,9 @@ class _Supervisor:
                 _send(process, signal.SIGTERM)
             reading = asyncio.create_task(self._read_report(reader, process.pid, slot))
             retiring = asyncio.create_task(_retire(slot, writer))
+            replacing = asyncio.create_task(self._replace(reading, reader, process.pid, slot))
             status = await process.wait()
+            replacing.cancel()
             retiring.cancel()
             del self._processes[process]
             with contextlib.suppress(OSError):
@@ -266,6 +287,26 @@ class _Supervisor:
         how = f"was ended by signal {-status}" if status < 0 else f"has exited with status {status}"
         report = report or Report(f"a process {how} while it started")
         return report, f"process {process.pid} " + (how if report.is_ready else f"did not start: {report.text}")
+
+    async def _replace(
+        self, reading: asyncio.Task[Report | None], reader: asyncio.StreamReader, process_id: int, slot: _Slot
+    ) -> None:
+        """Wait until a process asks for a successor, and start that one as early as possible."""
+        if not (report := await asyncio.shield(reading)):
+            return
+        with contextlib.suppress(OSError):
+            if reason := (await reader.readline()).decode().strip():
+                log.info("process %d finishes its work and is replaced, because %s", process_id, reason)
+                slot.is_replaced = True
+        while slot.is_replaced and not (report.is_exclusive or self._ending.is_set() or slot.retired.is_set()):
+            count = sum(not one.retired.is_set() for one in self._slots)
+            if (
+                sum(not one.keeper.done() for one in self._slots)
+                < (1 + _REPLACED_COUNT_MAX) * self._options.process_count
+            ):
+                slot.retired.set()
+                self._resize(self._tasks, count)
+            await asyncio.sleep(_BACKOFF_S_MIN)
 
     async def _read_report(self, reader: asyncio.StreamReader, process_id: int, slot: _Slot) -> Report | None:
         if not (line := await reader.readline()).endswith(b"\n"):
@@ -306,4 +347,6 @@ def run_workers(options: WorkerOptions) -> int:
         raise UsageError(f"the app must be given as module:attribute, such as shop.tasks:app, got {options.target!r}")
     if not 0 <= (count_min := options.process_count_min or 0) <= options.process_count:
         raise UsageError(f"--min-processes must be from 0 to --processes ({options.process_count}), got {count_min}")
+    if (lowest := min(options.job_count_max, options.memory_mib_max)) < 0:
+        raise UsageError(f"--max-jobs and --max-memory must not be negative, got {lowest}")
     return asyncio.run(_Supervisor(options).run())

@@ -13,16 +13,18 @@ import sys
 import threading
 import time
 import traceback
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from quorate.api.apps.app import App
+from quorate.api.apps.overseer import Overseer
 from quorate.api.apps.supervisor import KILL_AFTER_S, Report, WorkerOptions, Workload
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
-from quorate.runtime import drain_output, new_loop, unblock_output
-from quorate.services import Client, backlog
+from quorate.runtime import drain_output, keep_from_children, new_loop, separate_children, unblock_output
+from quorate.services import Client, attempts, backlog
 
 # The grace time of a process that is no longer needed. Nothing waits for it, so its jobs need not be interrupted.
 _UNLIMITED: Final = "3650d"
@@ -53,6 +55,12 @@ def _load(target: str) -> App:
     return app
 
 
+def _names(app: App, options: WorkerOptions) -> list[str]:
+    """Return what this process runs. Steps that name their workers run only where that is asked for."""
+    names = [*(options.only or (name for kind, name in app._select() if kind != "steps")), *options.steps]
+    return [name for _, name in app._select(names)] if names else []
+
+
 def _prepare(options: WorkerOptions) -> App:
     app = _load(options.target)
     if not logging.getLogger().handlers:  # else the app has configured it
@@ -64,7 +72,7 @@ def _prepare(options: WorkerOptions) -> App:
             f"the app has an embedded store, which only one process can use, but --processes is "
             f"{options.process_count}; run `quorate up` and give the app its URL, or pass --url"
         )
-    if not app._select(options.only):
+    if not _names(app, options):
         raise UsageError(f"{options.target} declares nothing to run; its module must import those with the handlers")
     return app
 
@@ -80,19 +88,33 @@ async def _describe(app: App, db: Client, options: WorkerOptions) -> Workload:
 
 
 async def _follow_supervisor(
-    app: App, db: Client, options: WorkerOptions, supervisor: socket.socket, retired: Future[None]
+    app: App, db: Client, options: WorkerOptions, supervisor: socket.socket, retired: Future[str]
 ) -> None:
     """Report the start. When the process is no longer needed, finish its work, and then end it."""
     workload = await _describe(app, db, options) if options.is_scaling else None
-    text = ", ".join(name for _, name in app._select(options.only))
-    _report(supervisor, Report(text, is_ready=True, workload=workload))
-    await asyncio.shield(asyncio.wrap_future(retired))
+    is_exclusive = app._connection.directory is not None or app._has_fixed_port
+    text = ", ".join(_names(app, options))
+    _report(supervisor, Report(text, is_ready=True, workload=workload, is_exclusive=is_exclusive))
+    if reason := await asyncio.shield(asyncio.wrap_future(retired)):
+        with contextlib.suppress(OSError):
+            supervisor.sendall(f"{reason}\n".encode())
     await db.stop_workers(_UNLIMITED)
+    _stop(supervisor)
+
+
+def _retire(retired: Future[str], reason: str) -> None:
+    with contextlib.suppress(InvalidStateError):
+        retired.set_result(reason)
+
+
+def _stop(supervisor: socket.socket) -> None:
     with contextlib.suppress(OSError):
         supervisor.shutdown(socket.SHUT_RD)  # `_outlive` does the rest
 
 
-async def _serve(app: App, options: WorkerOptions, supervisor: socket.socket, retired: Future[None]) -> None:
+async def _serve(
+    app: App, options: WorkerOptions, supervisor: socket.socket, retired: Future[str], overseer: Overseer
+) -> None:
     stop = asyncio.Event()
     async with app.open() as db:
         try:
@@ -103,7 +125,9 @@ async def _serve(app: App, options: WorkerOptions, supervisor: socket.socket, re
         # managers send it to the supervisor and to its processes.
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
-        async with app.work(only=options.only, grace=options.grace_s):
+        db.extensions[attempts.OVERSEER] = overseer
+        db.spawn(overseer.run(), "oversee the attempts")
+        async with app.work(only=_names(app, options), grace=options.grace_s):
             db.spawn(_follow_supervisor(app, db, options, supervisor, retired), "report to the supervisor")
             await stop.wait()
 
@@ -113,11 +137,11 @@ def _report(supervisor: socket.socket, report: Report) -> None:
         supervisor.sendall(msgspec.json.encode(report) + b"\n")
 
 
-def _outlive(supervisor: socket.socket, grace_s: float, retired: Future[None]) -> None:
+def _outlive(supervisor: socket.socket, grace_s: float, retired: Future[str]) -> None:
     """Wait until the supervisor is gone, and then do what it would have done to stop this process."""
     with contextlib.suppress(OSError):
         while supervisor.recv(1):
-            retired.set_result(None)
+            _retire(retired, "")
     os.kill(os.getpid(), signal.SIGTERM)
     time.sleep(grace_s + KILL_AFTER_S)
     os.killpg(0, signal.SIGKILL)
@@ -141,14 +165,22 @@ def main() -> int:
             stream.reconfigure(line_buffering=True, write_through=False)
     unblock_output()
     atexit.register(_end_children, os.getppid())  # before those of the app, so it runs after them
-    retired = Future[None]()
+    retired = Future[str]()
     threading.Thread(
         target=_outlive, args=(supervisor, options.grace_s, retired), name="supervisor", daemon=True
     ).start()
+    overseer = Overseer(options, partial(_retire, retired), partial(_stop, supervisor))
+    keep_from_children(supervisor.fileno())
+    separate_children()
     try:
         app = _prepare(options)
+        os.register_at_fork(after_in_child=app._connection.leave_parent)
         with asyncio.Runner(loop_factory=new_loop) as runner:
-            runner.run(_serve(app, options, supervisor, retired))
+            runner.run(_serve(app, options, supervisor, retired, overseer))
+            if overseer.has_abandoned:  # an ordinary exit would wait for the threads
+                atexit._run_exitfuncs()
+                drain_output()
+                os._exit(0)
     except _ImportFailed as error:
         _report(supervisor, Report(str(error), details="".join(traceback.format_exception(error.__cause__))))
     except (QuorateError, OSError) as error:

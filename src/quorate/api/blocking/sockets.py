@@ -14,6 +14,7 @@ import hiredis
 
 from quorate.client import NO_REPLY, RemoteExecutor, Route, cluster_id_in, encode_request, new_reader
 from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable
+from quorate.runtime import keep_from_children
 
 log = logging.getLogger("quorate.client")
 
@@ -61,6 +62,7 @@ class Socket:
         self._timeout_s = timeout_s
         self._tls_errors = None if route.tls is None else _TLSErrors(route.tls, route.address.host)
         self._socket = socket.create_connection(route.address, timeout_s)
+        keep_from_children(self._socket.fileno())
         try:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if route.tls is not None:

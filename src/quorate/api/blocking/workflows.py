@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 from quorate.api.blocking.bridge import BorrowedLoop, Twin, blocking
 from quorate.api.blocking.store import SyncTransaction
+from quorate.client import SqlConnection
 from quorate.kernel.errors import UsageError
 from quorate.services import Run, Span, workflows
 
@@ -23,6 +24,21 @@ class SyncRun(Twin[Run[T]]):
     def result(self, *, timeout: Span | None = None) -> T:
         """Wait until the run has ended, and return its result. Raise Failed, Paused or TimeoutError."""
         return self._loop.run(self._inner.result(timeout=timeout))
+
+    def signal_in(
+        self,
+        tx: SyncTransaction | SqlConnection,
+        name: str,
+        value: object = True,  # noqa: FBT002
+        *,
+        key: str | None = None,
+    ) -> None:
+        """Like `signal`, when a transaction is applied. If the run has ended, none of the transaction is applied."""
+        send: Any = self._loop.run(self._inner._sender(name, value, key, None))
+        if isinstance(tx, SyncTransaction):
+            tx._loop.run(send(tx._inner))
+        else:  # a connection cannot be used from the event loop
+            getattr(tx, "_inner", tx)._join(send)
 
     info = blocking(Run.info)
     status = blocking(Run.status)

@@ -107,6 +107,13 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
                 return not cursor.execute("PRAGMA foreign_keys").fetchone()[0]
         return bool(super().disable_constraint_checking())
 
+    def _join(self, step: Any) -> None:
+        """Add the commands of a service to the open transaction, as in `start_in(connection, …)`."""
+        self.ensure_connection()
+        self.validate_no_broken_transaction()
+        with self.wrap_database_errors:
+            self.connection._join(step)
+
     def _forget_tasks(self) -> None:
         self.uncommitted_tasks.clear()
         self._task_counts.clear()

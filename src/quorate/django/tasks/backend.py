@@ -12,8 +12,9 @@ from django.utils.crypto import get_random_string
 
 from quorate.django.db.base import DatabaseWrapper
 from quorate.django.locations import Location, locate_service
-from quorate.django.tasks.framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, normalize_json, signals
-from quorate.django.tasks.records import Call, Progress, find_task, progress_key, read_progress, to_result
+from quorate.django.tasks.framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, signals
+from quorate.django.tasks.records import Call, Progress, find_task, read_progress, to_result
+from quorate.django.tasks.values import to_plain
 from quorate.kernel.errors import UsageError
 from quorate.services import Queue, to_seconds
 
@@ -24,6 +25,9 @@ _DEFAULTS: Final[dict[str, Any]] = {
     "KEEP_RESULTS": "7d",
     "CONCURRENCY": 8,
     "LEASE": 15,
+    "TIMEOUT": None,
+    "SCHEDULES": {},
+    "WORKFLOWS": (),
 }
 # The id of a result is random characters, "-" and the name of the queue. Django promises fewer than 64 characters.
 _RANDOM_COUNT: Final = 22
@@ -88,23 +92,29 @@ class QuorateBackend(BaseTaskBackend):
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Put a task. Inside a transaction, it is put if and when that commits."""
-        self.validate_task(task)
-        find_task(task.module_path)
-        call = Call(
-            id=f"{get_random_string(_RANDOM_COUNT)}-{task.queue_name}",
-            path=task.module_path,
-            args=normalize_json(args),
-            kwargs=normalize_json(kwargs),
-            queue_name=task.queue_name,
-            priority=int(task.priority),
-            run_after=task.run_after and task.run_after.timestamp(),
-            enqueued_at=time.time(),
-        )
+        call = self.call_of(task, args, kwargs)
         progress = Progress.of(call)
         result = to_result(progress, "READY", self.alias)
         self._put(call, progress)
         signals.task_enqueued.send(type(self), task_result=result)
         return result
+
+    def call_of(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+        """Return the payload of a new job."""
+        self.validate_task(task)
+        find_task(task.module_path)
+        exact: dict[str, str] = {}
+        return Call(
+            id=f"{get_random_string(_RANDOM_COUNT)}-{task.queue_name}",
+            path=task.module_path,
+            args=[to_plain(task, str(at), value, exact) for at, value in enumerate(args)],
+            kwargs={word: to_plain(task, f"={word}", value, exact) for word, value in kwargs.items()},
+            exact=exact,
+            queue_name=task.queue_name,
+            priority=int(task.priority),
+            run_after=task.run_after and task.run_after.timestamp(),
+            enqueued_at=time.time(),
+        )
 
     def _put(self, call: Call, progress: Progress) -> None:
         location = self.location
@@ -114,9 +124,7 @@ class QuorateBackend(BaseTaskBackend):
         transactions = _open_transactions()
         for connection in transactions:
             if isinstance(connection, DatabaseWrapper) and connection.location.can_commit_queues_of(location):
-                connection.validate_no_broken_transaction()
-                with connection.wrap_database_errors:
-                    queue.put_in(connection.connection, call, **options)
+                queue.put_in(connection, call, **options)
                 connection.uncommitted_tasks.append((call.id, progress))
                 return
         if blocks := [one for one in transactions if one.in_atomic_block]:  # no commit can include both
@@ -141,7 +149,7 @@ class QuorateBackend(BaseTaskBackend):
         queue = location.client.queue(location.queue_name(queue_name))
         # In this order, because a worker stores the outcome before the job ends.
         job = None if (job_id := queue.id_of(result_id)) is None else queue.job(job_id)
-        progress = read_progress(location.client.get(progress_key(queue._inner, result_id)))
+        progress = queue._loop.run(read_progress(queue._inner, result_id))
         if progress is not None and progress.outcome and (job is None or progress.outcome == "SUCCESSFUL"):
             return progress, progress.outcome
         if job is None:

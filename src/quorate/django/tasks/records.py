@@ -5,18 +5,23 @@ transaction, and the queue alone knows whether a task waits or runs. Workers add
 """
 
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from django.conf import settings
 from django.utils.module_loading import import_string
 
+from quorate.client import Transaction
 from quorate.django.tasks.framework import InvalidTask, base
-from quorate.services import Queue, decode, encode
+from quorate.django.tasks.values import RESULT, from_plain
+from quorate.services import Queue, decode, objects
 from quorate.store import queue_messages
 
+# Release b6904740 has written no larger progress.
+_INLINE_BYTES_MAX: Final = 4 << 20
 
-class Call(msgspec.Struct, kw_only=True):
+
+class Call(msgspec.Struct, kw_only=True, omit_defaults=True):
     """A task with its arguments. Times are seconds since 1970."""
 
     id: str
@@ -27,6 +32,8 @@ class Call(msgspec.Struct, kw_only=True):
     priority: int
     run_after: float | None
     enqueued_at: float
+    # See `values.py`.
+    exact: dict[str, str] = {}
 
 
 class Progress(msgspec.Struct, kw_only=True):
@@ -36,6 +43,7 @@ class Progress(msgspec.Struct, kw_only=True):
     # "SUCCESSFUL" or "FAILED" after the last attempt; before that, "".
     outcome: str = ""
     value: bytes = b"null"
+    exact: dict[str, str] = {}
     worker_ids: list[str] = []
     # The path of the class, and the traceback.
     errors: list[tuple[str, str]] = []
@@ -46,7 +54,13 @@ class Progress(msgspec.Struct, kw_only=True):
     @classmethod
     def of(cls, call: Call) -> "Progress":
         """Return the progress of a call that has not started."""
-        return cls(call=encode(call, "the arguments of the task"))
+        return cls(call=objects.encode_large(call, "the arguments of the task"))
+
+    def store_in(self, tx: Transaction, queue: Queue, result_id: str, keep_s: float) -> None:
+        """Write it with a transaction."""
+        if len(data := msgspec.msgpack.encode(self)) > _INLINE_BYTES_MAX:
+            data = queue.payloads.store(tx, data, keep_ms=round(keep_s * 1000))
+        tx.put(progress_key(queue, result_id), data, ttl=keep_s)
 
 
 def progress_key(queue: Queue, result_id: str) -> bytes:
@@ -54,9 +68,11 @@ def progress_key(queue: Queue, result_id: str) -> bytes:
     return b"%bdjango:%b" % (queue_messages.parts_prefix(queue.key), result_id.encode())
 
 
-def read_progress(data: bytes | None) -> Progress | None:
-    """Return the content of a key, if it exists."""
-    return None if data is None else msgspec.msgpack.decode(data, type=Progress)
+async def read_progress(queue: Queue, result_id: str) -> Progress | None:
+    """Return the progress of a task, if it has started."""
+    if (data := await queue.db.get(progress_key(queue, result_id))) is None:
+        return None
+    return msgspec.msgpack.decode(await queue.payloads.load(data, "the result of the task"), type=Progress)
 
 
 def find_task(path: str) -> Any:
@@ -94,5 +110,6 @@ def to_result(progress: Progress, status: str, backend: str) -> Any:
         errors=[base.TaskError(exception_class_path=path, traceback=text) for path, text in progress.errors],
         worker_ids=list(progress.worker_ids),
     )
-    object.__setattr__(result, "_return_value", decode(progress.value, Any, "the result of the task"))
+    value = decode(progress.value, Any, "the result of the task")
+    object.__setattr__(result, "_return_value", from_plain(task, RESULT, value, progress.exact))
     return result

@@ -1,22 +1,28 @@
 """Runs tasks as the jobs of a `quorate.App`. Each attempt has a thread, also that of an `async def` task."""
 
+import asyncio
 import contextlib
+import functools
 import os
 import socket
 import time
 import traceback
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Final, TypeVar
 
-import msgspec
 from django.db import close_old_connections, reset_queries
+from django.utils.module_loading import import_string
 
-from quorate.api import App, AppQueue, SyncJob
+from quorate.api import App, AppQueue, BorrowedLoop
 from quorate.django.tasks.backend import QuorateBackend
-from quorate.django.tasks.framework import InvalidTask, base, normalize_json, signals, task_backends
+from quorate.django.tasks.framework import InvalidTask, base, signals, task_backends
 from quorate.django.tasks.records import Call, Progress, progress_key, read_progress, to_result
-from quorate.kernel.errors import Fenced, UsageError
-from quorate.services import OUTAGES, RETRY_S, Drop, encode, is_final
+from quorate.django.tasks.schedules import declare_schedules
+from quorate.django.tasks.values import RESULT, from_plain, to_plain
+from quorate.kernel.errors import Conflict, Fenced, UsageError
+from quorate.services import OUTAGES, RETRY_S, Drop, Job, attempts, is_final, objects, run_function
+
+T = TypeVar("T")
 
 _ERROR_COUNT_MAX: Final = 20
 _TRACEBACK_COUNT_MAX: Final = 50_000
@@ -35,93 +41,148 @@ def create_app(alias: str, queue_names: Sequence[str] = ()) -> App:
     app = App(location.cluster, **location.options)
     for name in names:
         _declare(app.queue(location.queue_name(name), **backend.queue_options), backend)
+    declare_schedules(app, backend, names)
+    if not queue_names or "default" in names:
+        app.workflows(*map(_find_workflow, backend.options["WORKFLOWS"]), lease=backend.options["LEASE"])
     return app
 
 
+def _find_workflow(path: str) -> Any:
+    try:
+        return import_string(path)
+    except (ImportError, AttributeError) as cause:
+        raise UsageError(f"WORKFLOWS must be a list of dotted paths, got {path!r}: {cause}") from None
+
+
 def _declare(queue: AppQueue, backend: QuorateBackend) -> None:
-    @queue.worker(concurrency=backend.options["CONCURRENCY"], lease=backend.options["LEASE"])
-    def run(job: SyncJob[Call]) -> None:
-        try:
-            _Attempt(queue, backend, job).run()
-        finally:
-            # As at the end of a request.
-            reset_queries()
-            close_old_connections()
+    options = backend.options
+
+    @queue.worker(concurrency=options["CONCURRENCY"], lease=options["LEASE"], timeout=options["TIMEOUT"])
+    async def run(job: Job[Call]) -> None:
+        await _Attempt(queue, backend, job).run()
 
 
 class _Attempt:
-    """One delivery of a job. It stores its outcome before the job ends, so a successful task is not repeated."""
+    """One delivery of a job. Its outcome is stored with its rows, or else before the job ends."""
 
-    def __init__(self, queue: AppQueue, backend: QuorateBackend, job: SyncJob[Call]) -> None:
-        self._db = queue.app.sync
+    def __init__(self, queue: AppQueue, backend: QuorateBackend, job: Job[Call]) -> None:
+        self._queue, self._db = queue, queue.db
+        self._loop = BorrowedLoop(asyncio.get_running_loop())
         self._backend = backend
         self._job = job
-        self._key = progress_key(queue, job.payload.id)
-        self._progress = self._load() or Progress.of(job.payload)
+        self._progress = Progress.of(job.payload)
+        self._worker_id = f"{socket.gethostname()[:50]}:{os.getpid()}"
 
-    def run(self) -> None:
+    async def run(self) -> None:
+        try:
+            await self._begin(is_first=True)
+        except Conflict:
+            own = self._progress
+            stored = await self._patiently(lambda: read_progress(self._queue, self._job.payload.id))
+            self._progress = stored or Progress.of(self._job.payload)
+            if self._progress.outcome == "SUCCESSFUL":
+                return
+            if stored != own and not self._job._is_repeated:  # they are equal if only the reply was lost
+                await self._begin(is_first=False)
+        self._job._on_failure = functools.partial(run_function, _like_a_request, self._fail_after)
+        await run_function(_like_a_request, self._run_task)
+
+    async def _begin(self, *, is_first: bool) -> None:
         progress = self._progress
-        if progress.outcome == "SUCCESSFUL":
-            return
         progress.outcome, progress.last_attempted_at = "", time.time()
         progress.started_at = progress.started_at or progress.last_attempted_at
-        progress.worker_ids.append(f"{socket.gethostname()[:50]}:{os.getpid()}")
-        self._save()
+        progress.worker_ids.append(self._worker_id)
+        await self._save(is_first=is_first)
+
+    @property
+    def _is_over(self) -> bool:
+        """Whether the worker has given up this attempt, so that the outcome of its thread does not count."""
+        return self._job.is_cancelled or not self._job.remaining
+
+    def _run_task(self) -> None:
+        job, progress = self._job, self._progress
         try:
-            progress.value = self._call()
+            self._call()
         except BaseException as error:
-            if self._record_failure(error):
+            is_conflict = job._tx is not None and job.tx._maybe_note_conflict(error)
+            if not (is_conflict or self._is_over) and self._record_failure(error):
                 raise Drop(f"{type(error).__name__}: {error}") from error
             if isinstance(error, Exception):
                 raise
             raise RuntimeError(f"the task raised {error!r}") from error  # which would end the event loop
-        self._finish("SUCCESSFUL")
+        if self._is_over:
+            raise TimeoutError("the task has returned after its timeout or cancellation")
+        progress.outcome, progress.finished_at = "SUCCESSFUL", time.time()
+        if job._tx is None:
+            self._loop.run(self._save())
+            job._on_failure = None
+            self._announce()
+        else:
+            progress.store_in(job.tx, self._queue, job.payload.id, self._backend.keep_s)
+            job.tx._after_commit += (functools.partial(_like_a_request, self._announce),)
 
-    def _call(self) -> bytes:
-        result = to_result(self._progress, "RUNNING", self._backend.alias)
+    def _call(self) -> None:
+        progress, exact = self._progress, self._job.payload.exact
+        task = (result := to_result(progress, "RUNNING", self._backend.alias)).task
         close_old_connections()
         signals.task_started.send(type(self._backend), task_result=result)
-        context = [base.TaskContext(task_result=result)] if result.task.takes_context else []
-        return encode(normalize_json(result.task.call(*context, *result.args, **result.kwargs)), "the result")
+        context = [base.TaskContext(task_result=result)] if task.takes_context else []
+        args = [from_plain(task, str(at), value, exact) for at, value in enumerate(result.args)]
+        kwargs = {word: from_plain(task, f"={word}", value, exact) for word, value in result.kwargs.items()}
+        value = attempts.with_atomic_rows(task.func, task.call)(*context, *args, **kwargs)
+        progress.value = objects.encode_large(to_plain(task, RESULT, value, progress.exact), "the result")
+
+    def _fail_after(self, error: BaseException) -> None:
+        """Store the error of a commit or a time limit. Receivers of the signal find it in `sys.exc_info`."""
+        try:
+            raise error
+        except BaseException:  # noqa: BLE001
+            self._record_failure(error)
 
     def _record_failure(self, error: BaseException) -> bool:
         """Store an error. Return whether this was the last attempt."""
-        kind, text = type(error), "".join(traceback.format_exception(error))
+        kind, text, progress = type(error), "".join(traceback.format_exception(error)), self._progress
         text = text[-_TRACEBACK_COUNT_MAX:].encode(errors="backslashreplace").decode()
-        errors = self._progress.errors
-        errors[:] = [*errors, (f"{kind.__module__}.{kind.__qualname__}", text)][-_ERROR_COUNT_MAX:]
+        progress.errors = [*progress.errors, (f"{kind.__module__}.{kind.__qualname__}", text)][-_ERROR_COUNT_MAX:]
+        progress.outcome, progress.value, progress.exact, self._job._on_failure = "", b"null", {}, None
+        self._job.rollback()  # a receiver may need the rows that it has locked
         attempt_count_max = self._backend.options["ATTEMPTS"]
         is_last = attempt_count_max is not None and self._job.attempt >= attempt_count_max
         if is_last or isinstance(error, Drop) or is_final(error):
-            self._finish("FAILED")
-            return True
-        self._save()
-        return False
+            progress.outcome, progress.finished_at = "FAILED", time.time()
+        self._loop.run(self._save())
+        if progress.outcome:
+            self._announce()
+        return bool(progress.outcome)
 
-    def _finish(self, outcome: str) -> None:
-        self._progress.outcome, self._progress.finished_at = outcome, time.time()
-        self._save()
+    def _announce(self) -> None:
         with contextlib.suppress(InvalidTask):  # this version of the project does not have the task
-            result = to_result(self._progress, outcome, self._backend.alias)
+            result = to_result(self._progress, self._progress.outcome, self._backend.alias)
             # The error of a receiver is logged. It must not change an outcome that is stored.
             signals.task_finished.send_robust(type(self._backend), task_result=result)
 
-    def _load(self) -> Progress | None:
+    async def _save(self, *, is_first: bool = False) -> None:
+        async def write() -> None:
+            async with self._db.transaction(while_held=self._job.held) as tx:
+                if is_first:
+                    tx.expect(progress_key(self._queue, self._job.payload.id), 0)
+                self._progress.store_in(tx, self._queue, self._job.payload.id, self._backend.keep_s)
+
+        await self._patiently(write)
+
+    async def _patiently(self, request: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a request. An outage must not use an attempt, as long as the lease lasts."""
         while True:
             with contextlib.suppress(*OUTAGES):
-                return read_progress(self._db.get(self._key))
-            self._pause()
+                return await request()
+            if self._job.held.remaining <= 0:
+                raise Fenced("the lease of this worker has ended; another worker gets the task")
+            await asyncio.sleep(RETRY_S)
 
-    def _save(self) -> None:
-        data = msgspec.msgpack.encode(self._progress)
-        while True:
-            with contextlib.suppress(*OUTAGES):
-                self._db.put(self._key, data, ttl=self._backend.keep_s, while_held=self._job.held)
-                return
-            self._pause()
 
-    def _pause(self) -> None:
-        """Wait before a request is repeated. An outage must not use an attempt, as long as the lease lasts."""
-        if self._job.held.remaining <= 0:
-            raise Fenced("the lease of this worker has ended; another worker gets the task")
-        time.sleep(RETRY_S)
+def _like_a_request(function: Callable[..., None], *args: object) -> None:
+    try:
+        function(*args)
+    finally:
+        reset_queries()
+        close_old_connections()

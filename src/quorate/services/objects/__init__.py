@@ -15,7 +15,7 @@ from quorate.services.objects.bucket import (
     pieces_of,
 )
 from quorate.services.objects.chunks import CHUNK_BYTES
-from quorate.services.objects.payloads import Payloads
+from quorate.services.objects.payloads import Payloads, encode_large
 
 __all__ = [
     "CHUNK_BYTES",
@@ -28,5 +28,6 @@ __all__ = [
     "Payloads",
     "Upload",
     "downloads",
+    "encode_large",
     "pieces_of",
 ]

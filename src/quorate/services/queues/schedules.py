@@ -21,8 +21,9 @@ import cronsim
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services.queues.cron import NICKNAMES, next_match
+from quorate.services.queues.handlers import check_handler
 from quorate.services.queues.queue import ATTEMPT_COUNT_MAX, Queue
-from quorate.services.queues.worker import Drop, Job, Worker, check_handler
+from quorate.services.queues.worker import Drop, Job, Worker
 from quorate.services.running import RETRY_S, work_transaction
 from quorate.services.values import Span, check_integer, check_name, decode, encode, to_seconds
 from quorate.store import queue_messages as messages

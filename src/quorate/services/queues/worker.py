@@ -3,10 +3,8 @@
 import asyncio
 import contextlib
 import contextvars
-import inspect
 import logging
 import math
-import typing
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeVar
@@ -20,15 +18,15 @@ from quorate.kernel.errors import (
     Conflict,
     Fenced,
     QuorateError,
-    UsageError,
 )
-from quorate.services.executor_calls import ExecutorCalls
+from quorate.services.executor_calls import ExecutorCalls, run_after_commit
 from quorate.services.objects.payloads import encode_large
-from quorate.services.queues.lookup import NOT_RETURNED
+from quorate.services.queues.handlers import check_handler, payload_type, result_type
+from quorate.services.queues.lookup import NOT_RETURNED, stored_job
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import is_recorded, observe
-from quorate.services.values import PAYLOAD_BYTES_MAX, check_type, decode
+from quorate.services.values import PAYLOAD_BYTES_MAX, decode
 from quorate.store import queue_messages as messages
 
 if TYPE_CHECKING:
@@ -79,6 +77,11 @@ class Job(Generic[T]):
     _acknowledgement: tuple[bytes | int, ...] = field(default=(), init=False, repr=False)
     # Whether a transaction with its acknowledgement was applied, so that the queue needs no outcome.
     _is_acknowledged: bool = field(default=False, init=False, repr=False)
+    # Whether the handler runs again after a conflict.
+    _is_repeated: bool = field(default=False, init=False, repr=False)
+    _calls: ExecutorCalls | None = field(default=None, init=False, repr=False)
+    # Gets the error of a failed attempt, also that of its commit or its time limit.
+    _on_failure: Callable[[BaseException], Awaitable[None]] | None = field(default=None, init=False, repr=False)
 
     @property
     def remaining(self) -> float:
@@ -103,48 +106,14 @@ class Job(Generic[T]):
         self._tx = None
 
 
-def check_handler(handler: Callable[..., object], argument_count: int) -> None:
-    """Raise UsageError unless a handler is asynchronous and accepts this many arguments."""
-    if not inspect.iscoroutinefunction(handler):
-        raise UsageError(f"the handler must be an `async def` function, got {handler!r}; or use quorate.sync")
-    try:
-        inspect.signature(handler).bind(*range(argument_count))
-    except TypeError as cause:
-        raise UsageError(f"the handler {handler!r} must take the job or event as its only argument") from cause
-
-
-def payload_type(handler: Callable[..., object]) -> Any:
-    """Return the T of a handler's `job: Job[T]`, or Any."""
-    try:
-        job, *_ = inspect.signature(handler, eval_str=True).parameters.values()
-    except NameError as cause:
-        raise UsageError(f"the module of the handler must define the types of its annotations: {cause}") from cause
-    # A job and an event are generic classes. Any other class was meant as the payload.
-    if (
-        isinstance(kind := job.annotation, type)
-        and Generic not in kind.__mro__
-        and kind not in (Any, object, job.empty)
-    ):
-        raise UsageError(f"the handler gets a job or an event, not its payload; annotate it like Job[{kind.__name__}]")
-    payload = (*typing.get_args(job.annotation), Any)[0]
-    check_type(payload, f"the payload of {handler!r}", is_known_to_sender=False)
-    return payload
-
-
-def result_type(handler: Callable[..., object]) -> Any:
-    """Return the annotation of a handler's result, or Any. Call `payload_type` first."""
-    kind = inspect.signature(handler, eval_str=True).return_annotation
-    kind = Any if kind is inspect.Signature.empty else type(None) if kind is None else kind
-    check_type(kind, f"the result of {handler!r}")
-    return kind
-
-
 class Worker(Stoppable):
     """Runs jobs in the background, through any outage, until `stop` or until the database is closed."""
 
     # What follows an error that `is_final`: a dead letter, a run of the handler that skips the work, or the next
     # attempt. Services that depend on their own jobs must not lose one.
     on_refusal: Literal["drop", "skip", "retry"] = "drop"
+    # False if the handler is that of a service, which makes attempts of its own.
+    _is_overseen = True
 
     def __init__(
         self, queue: "Queue", handler: Handler, concurrency: int, lease_s: float, timeout_s: float | None = None
@@ -311,7 +280,10 @@ class _Shift:
         worker = self._worker
         worker.wake.clear()
         answered = self._answered
-        taken = await self._step(max(0, worker.concurrency - len(self._tasks)))
+        free_count = worker.concurrency - len(self._tasks)
+        if worker.threads.overseer is not None:
+            free_count = min(free_count, worker.threads.overseer.left_count)
+        taken = await self._step(max(0, free_count))
         self._follow_notes(taken)
         if (now := asyncio.get_running_loop().time()) - self._collected_at > messages.BLOB_GRACE_MS / 1000:
             self._collected_at = now
@@ -348,6 +320,8 @@ class _Shift:
             if job.id in taken.cancelled and not job.is_cancelled:
                 job.is_cancelled = True
                 self._tasks[delivered].cancel()
+                if job._calls is not None:
+                    job._calls.note_cancellation()
                 if job._tx is not None and job._tx.participants:  # a thread may run on; SQL writers must not wait
                     asyncio.get_running_loop().call_later(1, job._tx.leave)
         if taken.undeclared and taken.undeclared != self._undeclared:
@@ -400,7 +374,7 @@ class _Shift:
                     payload = decode(data, self._worker.payload_type, "the payload", find_subclasses=True)
                     job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
                     self._jobs[delivery.id, step], job._was_refused = job, was_refused
-                    job._acknowledgement = acknowledgement
+                    job._acknowledgement, job._is_repeated = acknowledgement, contender.has_waited
                     try:
                         is_ended = await self._maybe_end(job, outcome, contender)
                     except QuorateError as refusal:
@@ -409,18 +383,12 @@ class _Shift:
                         log.warning("job %d in %r was refused", job.id, self._queue.name, exc_info=True)
                         job.rollback()
                         was_refused = True
-        except (Exception, asyncio.CancelledError) as error:
+            if job._tx and job._tx._after_commit and await self._has_committed(job):
+                await run_after_commit(job.tx, self._worker.timeout_s)
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  (it becomes the outcome)
             if self._is_over:
                 return
-            if self._is_interrupted or ((last := self._jobs.get((delivery.id, step))) and last.is_cancelled):
-                outcome.verdict = "conflict"  # uses no attempt; the queue returns the job, or removes a cancelled one
-            else:
-                is_dropped = isinstance(error, Drop) or (self._worker.on_refusal == "drop" and is_final(error))
-                outcome.verdict = "dropped" if is_dropped else "failed"
-                outcome.error = f"{type(error).__name__}: {error}".encode(errors="replace")[: messages.ERROR_BYTES_MAX]
-                log.warning(
-                    "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=True
-                )
+            await self._note_failure(delivery, outcome, error)
         finally:
             running_job.set(None)  # the task and its context would refer to each other until a garbage collection
             if (last := self._jobs.pop((delivery.id, step), None)) and last._tx:
@@ -432,6 +400,32 @@ class _Shift:
         if outcome.verdict != "conflict" or not self._is_interrupted or self._worker.threads:
             self._outcomes.append(outcome)
         self._worker.wake.set()
+
+    async def _note_failure(self, delivery: messages.Delivery, outcome: messages.Outcome, error: BaseException) -> None:
+        job = self._jobs.get((delivery.id, outcome.step))
+        has_hung = job and job._calls and job._calls.hang
+        if (self._is_interrupted and not has_hung) or (job and job.is_cancelled):
+            outcome.verdict = "conflict"  # uses no attempt; the queue returns the job, or removes a cancelled one
+            return
+        is_dropped = isinstance(error, Drop) or (self._worker.on_refusal == "drop" and is_final(error))
+        outcome.verdict = "dropped" if is_dropped else "failed"
+        outcome.error = f"{type(error).__name__}: {error}".encode(errors="replace")[: messages.ERROR_BYTES_MAX]
+        log.warning(
+            "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=error
+        )
+        if job and job._on_failure and not job._is_acknowledged:
+            job.rollback()
+            with contextlib.suppress(Exception, asyncio.CancelledError):  # the queue must still get the outcome
+                await job._on_failure(error)
+
+    async def _has_committed(self, job: Job[Any]) -> bool:
+        """Return whether `tx` was applied. While the lease lasts, nothing else can have ended the job."""
+        while not job.tx._is_applied:
+            with contextlib.suppress(*OUTAGES):
+                found = await stored_job(self._queue, job.id)
+                return (found is None or found.state == "done") and self._held.remaining > 0
+            await asyncio.sleep(RETRY_S)
+        return True
 
     async def _maybe_end(self, job: Job[Any], outcome: messages.Outcome, contender: Contender) -> bool:
         """Run the handler and apply its transaction; return False if it should run again."""
@@ -453,8 +447,11 @@ class _Shift:
 
     async def _call_handler(self, job: Job[Any]) -> object:
         """Run the handler within its time limit. The end is delayed until its threads have ended."""
+        calls = job._calls = ExecutorCalls(self._loop, job, self._worker.timeout_s)
+        if not self._worker._is_overseen:
+            calls.overseer = None
         if (timeout_s := self._worker.timeout_s) is None:
-            async with ExecutorCalls(self._loop):
+            async with calls:
                 return await self._worker.handler(job)
         now = self._db.executor.env.clock.now
         ends_at = now() / SECOND + timeout_s
@@ -466,18 +463,18 @@ class _Shift:
             job.tx.leave()  # it will not be applied, so SQL writers must not wait for it
 
         warning = asyncio.get_running_loop().call_later(timeout_s + 1, on_overdue)
-        too_late = TimeoutError(f"the job took longer than its timeout of {timeout_s:g} s")
+        too_late = f"the job took longer than its timeout of {timeout_s:g} s"
         try:
-            async with asyncio.timeout(timeout_s) as limit, ExecutorCalls():
+            async with asyncio.timeout(timeout_s) as limit, calls:
                 result = await self._worker.handler(job)
         except TimeoutError as cause:
             if limit.expired():
-                raise too_late from cause
+                raise TimeoutError(too_late + calls.hang) from cause
             raise
         finally:
             warning.cancel()
         if limit.expired():  # the handler has caught the cancellation
-            raise too_late
+            raise TimeoutError(too_late + calls.hang)
         return result
 
     def _encode_result(self, result: object) -> bytes:

@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from quorate.client import Contender, Held, Transaction, current_work
 from quorate.env import restarted
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
-from quorate.services.executor_calls import ExecutorCalls
-from quorate.services.queues.worker import Drop, check_handler, payload_type
+from quorate.services.executor_calls import ExecutorCalls, run_after_commit
+from quorate.services.queues.handlers import check_handler, payload_type
+from quorate.services.queues.worker import Drop
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import Stoppable, worker_threads
 from quorate.services.streams.events import Event, Record, read_page
@@ -207,7 +208,7 @@ class _Reader:
 
     async def _handle(self, event: Event[Any]) -> None:
         current_work.set(f"stream {self._consumer.stream.name}")
-        async with ExecutorCalls():
+        async with ExecutorCalls(work=event):
             await self._consumer.handler(event)
 
     async def _commit(self, tx: Transaction) -> None:
@@ -248,7 +249,8 @@ class _Reader:
                 if event._tx is not None:
                     if not event.tx.replies:  # else the handler has committed it
                         await self._commit(event.tx)
-                    self._saved = record.position
+                    self._saved = self._position = record.position
+                    await run_after_commit(event.tx, None)
             except Conflict as error:
                 if not contender.may_repeat(event.tx):
                     return error

@@ -23,6 +23,7 @@ import msgspec
 from quorate.client import Contender, Transaction
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, DefiniteError, Refused, TooLarge, UsageError
+from quorate.services.executor_calls import run_after_commit
 from quorate.services.queues.worker import Job
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT
@@ -214,6 +215,8 @@ class Activation:
         for call, running in self._attempts.items():
             if self._is_abandoned(call):
                 running.pulse.stop("the run was cancelled or timed out" if self._is_cancelled else "it was abandoned")
+                if self._is_cancelled:
+                    running.pulse.attempt.note_cancellation()
                 # A thread cannot be cancelled, and what it returns must be recorded.
                 is_async = inspect.iscoroutinefunction(call.step.function) and not awaits_thread(running.task)
                 if self._is_cancelled and not running.is_cancelled and (is_async or not running.has_begun):
@@ -280,7 +283,7 @@ class Activation:
         if is_repeatable and running.tx.has_conflict and running.contender.may_repeat(running.tx):
             self._launch(call, running)
             return
-        if event.type == "succeeded" and not running.tx.is_empty:
+        if event.type == "succeeded" and (running.tx._after_commit or not running.tx.is_empty):
             command_count = len(running.tx._commands)
             try:
                 await self._store(running.tx, event, is_deferred=is_stopping)
@@ -299,11 +302,15 @@ class Activation:
                 ):
                     event = failure(call, error, may_retry=not is_final(error))
                 elif await self._has_history_changed():
-                    raise  # an earlier request with this commit may have been applied
+                    if self._job.held.remaining:  # then an earlier request with this commit was applied
+                        await run_after_commit(running.tx, call.step.timeout_s)
+                    raise
                 else:
                     self._launch(call, running)
                     return
         self._forget(call)
+        if is_stored:
+            await run_after_commit(running.tx, call.step.timeout_s)
         if is_stopping and not is_stored:
             await self._store(self._with_progress(call, running, event), event, is_deferred=True)
         elif not is_stopping:
@@ -350,8 +357,8 @@ class Activation:
     def _outcome(self, call: Call[Any], running: _Running) -> Event:
         if not running.task.cancelled():
             event = running.task.result()
-        elif running.is_cancelled:
-            return cancellation(call, running.pulse.stop_reason or "")
+        elif running.is_cancelled or running.pulse.attempt.hang:
+            return cancellation(call, (running.pulse.stop_reason or "") + running.pulse.attempt.hang)
         else:
             event = failure(call, INTERRUPTED.to_exception())
         if self._is_interrupted and event.type != "succeeded":

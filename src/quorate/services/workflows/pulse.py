@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate.kernel.errors import TooLarge
+from quorate.services.attempts import WorkAttempt
 from quorate.services.values import encode
 
 if TYPE_CHECKING:
@@ -29,6 +30,8 @@ class Pulse:
         self.progress: bytes | None = None
         # Why the step should end.
         self.stop_reason: str | None = None
+        # Replaced when the function is called.
+        self.attempt = WorkAttempt(self._loop, None)
 
     def beat(self, progress: object) -> None:
         """See `Attempt.heartbeat`."""
@@ -61,6 +64,7 @@ class Pulse:
                 timer = loop.call_at(due_at, check, due_at)
             else:
                 self.stop(reason := text)
+                self.attempt.ends_at = due_at
                 scope.reschedule(loop.time())
                 if on_overdue is not None:
                     on_overdue()
@@ -74,7 +78,7 @@ class Pulse:
                     timer.cancel()
         except (TimeoutError, StepCancelled) as cause:
             if reason:
-                raise TimeoutError(reason) from cause
+                raise TimeoutError(reason + self.attempt.hang) from cause
             raise
 
 

@@ -5,7 +5,7 @@ import contextlib
 import copy
 import functools
 from collections import deque
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
@@ -189,7 +189,27 @@ class Run(Generic[T]):
         """
         await self._signal(name, value, key, None)
 
+    async def signal_in(
+        self,
+        tx: Transaction | SqlConnection,
+        name: str,
+        value: object = True,  # noqa: FBT002
+        *,
+        key: str | None = None,
+    ) -> None:
+        """Like `signal`, when a transaction is applied. If the run has ended, none of the transaction is applied."""
+        send = await self._sender(name, value, key, None)
+        if hasattr(tx, "_join"):
+            tx._join(send)
+        else:
+            await send(tx)
+
     async def _signal(self, name: str, value: object, key: str | None, start: Start | None) -> None:
+        await self._db.run(await self._sender(name, value, key, start))
+
+    async def _sender(
+        self, name: str, value: object, key: str | None, start: Start | None
+    ) -> Callable[[Transaction], Awaitable[None]]:
         error = Error.from_exception(value) if isinstance(value, Exception) else None
         event = Event(
             "signalled",
@@ -206,7 +226,7 @@ class Run(Generic[T]):
             await self._read(tx, "running", "paused")
             self._records.post(tx, self.id, event)
 
-        await self._db.run(send)
+        return send
 
     async def _check_inbox(self) -> None:
         if await self._records.read(b"LLEN", self._records.key(self.id, "inbox")) >= INBOX_COUNT_MAX:

@@ -8,6 +8,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 from quorate.client import Database, Transaction, current_work
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
+from quorate.services.attempts import with_atomic_rows
 from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.running import is_final, run_function
 from quorate.services.telemetry import observe
@@ -122,12 +123,13 @@ async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pul
     _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, own, original, loop, pulse, db))
     current_work.set(f"workflow {run.workflow}")
     args, options = copied(*call.arguments)  # a replay would not repeat the step's changes to them
+    calls = pulse.attempt = ExecutorCalls(loop, _current.get(), step.timeout_s)
     try:
         with observe(f"workflow.{call.kind}", step.name):
             # A thread runs on after its time limit. Its writes are not applied, so SQL writers must not wait for it.
-            async with pulse.limit(step, None if own is tx else tx.leave), ExecutorCalls():
+            async with pulse.limit(step, None if own is tx else tx.leave), calls:
                 try:
-                    result = await run_function(step.function, *args, **options)
+                    result = await run_function(with_atomic_rows(step.function), *args, **options)
                 except Exception:
                     watched.require_awaited()  # it is the likely cause
                     raise

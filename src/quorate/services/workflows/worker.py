@@ -64,7 +64,7 @@ class _Runner:
         self._sweep_at = 0.0
         self._warnings = ChildWarnings(db, workflow.name)
         self.worker = self._records.queue.worker(concurrency=concurrency, lease=lease)(self._handle)
-        self.worker.on_refusal = "retry"
+        self.worker.on_refusal, self.worker._is_overseen = "retry", False
         self.offered: eager.EagerRun | None = None
         eager.runners_of(db)[workflow.name] = self
 

@@ -2,6 +2,7 @@
 
 from quorate.sql.alchemy.asynchronous import AsyncDialect
 from quorate.sql.alchemy.dialect import Dialect
+from quorate.sql.alchemy.handlers import exactly_once, on_commit
 from quorate.sql.alchemy.sessions import connection_of
 
-__all__ = ["AsyncDialect", "Dialect", "connection_of"]
+__all__ = ["AsyncDialect", "Dialect", "connection_of", "exactly_once", "on_commit"]

@@ -56,8 +56,9 @@ class RowParticipant:
         driver.clock.may_hide_deadlock = partial(_is_out_of_order, self._outer, self._store)
 
     def has_raised(self, error: BaseException) -> bool:
-        """Return whether an error is a conflict of one of its statements, also inside an error of SQLAlchemy."""
-        cause, holder = getattr(error, "orig", error), self._tx.holder
+        """Return whether an error is a conflict of one of its statements, also inside an error of an ORM."""
+        is_of_django = type(error).__module__ == "django.db.utils"
+        cause, holder = error.__cause__ if is_of_django else getattr(error, "orig", error), self._tx.holder
         return isinstance(cause, SerializationFailure) and holder is not None and cause._transaction == holder.id
 
     async def prepare(self) -> Transaction:

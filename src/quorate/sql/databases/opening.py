@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, ParamSpec, TypeAlias, TypeVar
 from quorate import client
 from quorate.api import (
     App,
+    BorrowedLoop,
     SyncDatabase,
     SyncRangeKeyspace,
     SyncRangeTransaction,
@@ -19,6 +20,7 @@ from quorate.api import (
 )
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, UsageError
+from quorate.services import attempts
 from quorate.sql import dbapi
 from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions, checked_timeout
 from quorate.sql.concurrent.participant import RowParticipant
@@ -27,6 +29,7 @@ from quorate.sql.databases.connection import Database
 from quorate.sql.databases.errors import to_sqlite
 from quorate.sql.databases.joined import JoinedSession, Participant
 from quorate.sql.databases.joined_connection import EngineOwner, JoinedDatabase
+from quorate.sql.databases.joined_sources import check_cluster, joined_attempt
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store, cache_of, list_names, store_of
 
@@ -70,6 +73,13 @@ def _place_of(source: Source, name: str | None) -> _Place:
         "a database needs a client of quorate.sync, its db.ranges(…), a transaction such as job.tx, or a URL; got "
         f"{type(source).__name__}. In asyncio programs, use quorate.sql.open_async"
     )
+
+
+def joined_place(attempt: attempts.WorkAttempt, source: Source, name: str | None) -> _Place:
+    """Return the database of a source, on the transaction of an attempt."""
+    place, outer = _place_of(source, name), SyncTransaction(BorrowedLoop(attempt.loop), attempt.tx)
+    check_cluster(attempt, outer._loop, place.db, place.runner)
+    return _place_of(outer.tx_in(place.keyspace) if place.keyspace else outer, place.name)
 
 
 def _with_options_of_url(function: Callable[P, Database]) -> Callable[P, Database]:
@@ -124,6 +134,8 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     if isolation is None and dialect == "postgresql":
         isolation = READ_COMMITTED
     place = _place_of(source, name)
+    if place.tx is None and (attempt := joined_attempt.get()):
+        place = joined_place(attempt, source, name)
     is_handler = place.tx is not None and place.tx._handler_lock is not None
     if timeout is None:
         timeout = 5.0 if isolation is None else math.inf if is_handler else 30.0

@@ -26,6 +26,9 @@ class Command(BaseCommand):
         parser.add_argument("--processes", type=int, default=1, help="How many processes run tasks.")
         parser.add_argument("--min-processes", type=int, help="Scale with the backlog, from this number; may be 0.")
         parser.add_argument("--grace", type=float, default=20, help="Seconds that running tasks get at a stop.")
+        parser.add_argument("--max-jobs", type=int, default=0, help="Replace a process after this many tasks.")
+        parser.add_argument("--max-memory", type=int, default=0, help="Replace a process above this many MiB.")
+        parser.add_argument("--steps", action="append", default=[], help="Also run the steps that name these workers.")
         parser.add_argument("--reload", action="store_true", help="Restart when a Python file below here changes.")
 
     def handle(
@@ -47,7 +50,16 @@ class Command(BaseCommand):
             create_app(backend, queue)  # reports wrong settings without a traceback
             target, count_min = "quorate.django.worker:app", options.get("min_processes")
             status = run_workers(
-                WorkerOptions(target, processes, grace, is_reloading=reload, process_count_min=count_min)
+                WorkerOptions(
+                    target,
+                    processes,
+                    grace,
+                    is_reloading=reload,
+                    process_count_min=count_min,
+                    job_count_max=options.get("max_jobs", 0),
+                    memory_mib_max=options.get("max_memory", 0),
+                    steps=tuple(options.get("steps", ())),
+                )
             )
         except QuorateError as cause:
             raise CommandError(str(cause)) from cause

@@ -1,0 +1,100 @@
+"""Commits the decorator `atomic` of a task, a handler or a step together with the acknowledgement.
+
+From the beginning of that block until the handler returns, the thread has a connection on the handler's transaction.
+Django's commit there only keeps the rows for the worker, so the functions of `on_commit` are passed on with them.
+"""
+
+import contextlib
+import contextvars
+import functools
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, TypeVar
+
+from django.db import close_old_connections, connections, transaction
+
+from quorate.django.base import DatabaseWrapper
+from quorate.services import attempts
+from quorate.sql import _joined_sources
+
+log = logging.getLogger("quorate.workers")
+
+T = TypeVar("T")
+
+# The blocks around the running handler, and what ends when it returns.
+_handler: Final[contextvars.ContextVar[tuple[Sequence[Any], contextlib.ExitStack] | None]] = contextvars.ContextVar(
+    "quorate_atomic_handler", default=None
+)
+# The attributes of a DatabaseWrapper that describe its connection outside of a block.
+_OWN_STATE: Final = ("connection", "autocommit", "close_at", "errors_occurred", "closed_in_transaction")
+
+
+def joining(function: Callable[..., T], blocks: Sequence[Any]) -> Callable[..., T]:
+    """Return a function for a worker, given the objects of its decorators `atomic`. Other callers notice no change."""
+    for block in blocks:
+        block._recreate_cm = functools.partial(_entered, block)  # what a ContextDecorator enters at each call
+
+    def call(*args: object, **options: object) -> T:
+        with contextlib.ExitStack() as ending:
+            ending.callback(_handler.reset, _handler.set((blocks, ending)))
+            return function(*args, **options)
+
+    return call
+
+
+@contextlib.contextmanager
+def _entered(block: Any) -> Iterator[None]:
+    handler, attempt, wrapper = _handler.get(), attempts.uncommitted(), transaction.get_connection(block.using)
+    with contextlib.ExitStack() as joined:
+        ending = None
+        is_outermost = isinstance(wrapper, DatabaseWrapper) and not wrapper.in_atomic_block
+        if handler and attempt and block in handler[0] and is_outermost:
+            try:
+                joined.enter_context(_connection_on(attempt, wrapper))
+                ending = handler[1]
+            except _joined_sources.OtherClusterError as error:
+                _warn_once(f"atomic({wrapper.alias!r}) commits at its end, and may be repeated: {error}")
+        with block:
+            yield
+        if ending is not None:
+            # What other decorators write or enqueue from now on may depend on these rows, so it commits with them.
+            rest = transaction.atomic(block.using)
+            rest._from_testcase = True  # allows durable blocks inside it
+            joined.enter_context(rest)
+            ending.push(joined.pop_all())
+
+
+@functools.cache
+def _warn_once(text: str) -> None:
+    log.warning("%s", text)
+
+
+@contextlib.contextmanager
+def _connection_on(attempt: attempts.WorkAttempt, wrapper: Any) -> Iterator[None]:
+    def pass_on_hooks() -> None:
+        hooks, wrapper.run_on_commit = wrapper.run_on_commit, []
+        if hooks:
+            attempt.tx._after_commit += (functools.partial(_run_hooks, wrapper.alias, hooks),)
+
+    own = {name: getattr(wrapper, name) for name in _OWN_STATE}
+    wrapper.run_and_clear_commit_hooks = pass_on_hooks
+    try:
+        with _joined_sources.joining(attempt), wrapper.wrap_database_errors:
+            wrapper.connect()
+        connection = wrapper.connection
+        try:
+            yield
+        finally:
+            if connection.in_transaction:  # it was closed inside the block, which must undo its rows
+                connection.rollback()
+    finally:
+        del wrapper.run_and_clear_commit_hooks
+        vars(wrapper).update(own)
+
+
+def _run_hooks(alias: str, hooks: list[Any]) -> None:
+    try:
+        connections[alias].run_on_commit = hooks
+        connections[alias].run_and_clear_commit_hooks()
+    finally:
+        close_old_connections()

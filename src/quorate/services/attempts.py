@@ -1,0 +1,96 @@
+"""The running attempt of a job, step or event, as an ORM and the process of `quorate worker` see it."""
+
+import asyncio
+import contextvars
+import importlib
+import math
+import threading
+from collections.abc import Callable
+from typing import Any, Final, Protocol, TypeVar
+
+from quorate.client import Transaction, fork_count
+
+T = TypeVar("T")
+
+OVERSEER: Final = "overseer"
+"""The key of an `Overseer` in `Database.extensions`."""
+
+
+class Overseer(Protocol):
+    """Ends its process when an attempt hangs, or after some number of them."""
+
+    # How many more may begin.
+    left_count: int
+
+    def on_begin(self, attempt: "WorkAttempt") -> None:
+        """Follow an attempt."""
+
+    def on_end(self, attempt: "WorkAttempt") -> None:
+        """Forget an attempt."""
+
+
+class WorkAttempt:
+    """One call of a function of the user. Times are those of the event loop."""
+
+    ends_at = cancelled_at = math.inf
+    # Where it hung, to be appended to its error. An overseer sets it before it cancels `waits`.
+    hang = ""
+    is_open = False
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, work: Any) -> None:
+        self.loop = loop
+        # Has the transaction as `tx`. None after the commit.
+        self.work = work
+        self.thread_ids: dict[int, None] = {}
+        # The futures with which it waits for its threads.
+        self.waits: dict[asyncio.Future[Any], None] = {}
+        self.fork_count = fork_count()
+
+    def call(self, function: Callable[..., T], *args: object) -> T:
+        """Call a function, and count the calling thread as one of the attempt meanwhile."""
+        self.thread_ids[own := threading.get_ident()] = None
+        try:
+            return function(*args)
+        finally:
+            self.thread_ids.pop(own, None)
+
+    def note_wait(self, future: asyncio.Future[Any]) -> None:
+        """Keep a future in `waits` until it is done."""
+        self.waits[future] = None
+        future.add_done_callback(self.waits.pop)
+
+    def note_cancellation(self) -> None:
+        """Begin the time within which it has to end."""
+        self.cancelled_at = min(self.cancelled_at, self.loop.time())
+
+    @property
+    def tx(self) -> Transaction:
+        """The transaction that commits with the acknowledgement."""
+        tx: Transaction = getattr(self.work.tx, "_inner", self.work.tx)
+        return tx
+
+
+latest: Final[contextvars.ContextVar[WorkAttempt | None]] = contextvars.ContextVar("attempt", default=None)
+"""Set in a handler and in all that it starts, also after its end."""
+
+
+def uncommitted() -> WorkAttempt | None:
+    """Return the attempt of the calling code, if rows can join its transaction."""
+    attempt = latest.get()
+    if attempt is None or attempt.work is None or attempt.fork_count != fork_count():
+        return None
+    return attempt if attempt.is_open or threading.get_ident() in attempt.thread_ids else None
+
+
+def with_atomic_rows(function: Callable[..., T], caller: Callable[..., T] | None = None) -> Callable[..., T]:
+    """Return a handler, or its `caller`. If it has Django's `atomic`, that block commits with the acknowledgement."""
+    layer: Any = getattr(function, "func", function)  # of a partial
+    blocks = []
+    while hasattr(layer, "__wrapped__"):
+        if getattr(layer, "__globals__", {}).get("__name__") == "contextlib":
+            found = (cell.cell_contents for cell in layer.__closure__)
+            blocks += [one for one in found if "django.db.transaction" in (k.__module__ for k in type(one).__mro__)]
+        layer = layer.__wrapped__
+    if blocks:  # by name, because this layer does not depend on Django
+        caller = importlib.import_module("quorate.django.handlers").joining(caller or function, blocks)
+    return caller or function
