@@ -327,7 +327,7 @@ class Database:
                         raise
                 await contender.wait(attempt)
 
-    async def execute(self, *args: Key | int) -> Any:
+    async def execute(self, *args: Key | float) -> Any:
         """Run any Redis command through the log and return its reply as plain values."""
         return await self.executor.write(to_command(args))
 

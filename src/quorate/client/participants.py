@@ -34,7 +34,7 @@ class SqlConnection(Protocol):
         """Call a function at the commit, with the transaction of the store that makes it."""
 
 
-def add_command(tx: "Transaction | SqlConnection", *args: str | bytes | int) -> None:
+def add_command(tx: "Transaction | SqlConnection", *args: str | bytes | float) -> None:
     """Run a command when a transaction is applied."""
 
     async def add(own: "Transaction") -> None:

@@ -36,11 +36,13 @@ current_work = ContextVar("quorate_work", default="")
 """The queue, stream or workflow whose handler the calling code belongs to. Its SQL transactions report that."""
 
 
-def to_command(args: tuple[Key | int, ...]) -> list[bytes]:
+def to_command(args: tuple[Key | float, ...]) -> list[bytes]:
     """Return the arguments of `execute` as a command."""
     if not args:
         raise UsageError("execute() needs a command")
-    return [to_bytes(args[0]).upper(), *map(to_bytes, args[1:])]
+    # Not `repr`, which a subclass such as that of NumPy changes.
+    name, *rest = [float.__repr__(arg).encode() if isinstance(arg, float) else to_bytes(arg) for arg in args]
+    return [name.upper(), *rest]
 
 
 async def read_each(executor: Executor, keys: list[bytes], consistency: Consistency) -> list[Any]:
@@ -202,7 +204,7 @@ class Transaction:
         self._values[name] = None
         self._origins.forget(name)
 
-    def execute(self, *args: Key | int) -> None:
+    def execute(self, *args: Key | float) -> None:
         """Run any Redis command when the transaction is applied. `get` does not see its effect.
 
         Its reply is in `replies`. If it fails, nothing is applied and the transaction raises its error.

@@ -98,7 +98,7 @@ class Group:
         self.counters = Counters()
         self.role = "follower"
         self.leader: NodeId | None = None
-        self.epoch = self.commit_index = self.applied_epoch = 0
+        self.epoch = self.commit_index = self.applied_epoch = self.epoch_start_index = 0
         # The configuration in force at the applied index.
         self.configuration = Configuration(())
         self.is_stopped = False
@@ -514,7 +514,7 @@ class Group:
                 waiting.commands, waiting.deadline, waiting.proposed_at, replication=replication_ns, apply=apply_ns
             )
         if entry.epoch != self.applied_epoch:
-            self.applied_epoch = entry.epoch
+            self.applied_epoch, self.epoch_start_index = entry.epoch, entry.index
             if self._waiting:
                 self._lose(before_epoch=entry.epoch)
         if self._failed_count:

@@ -16,10 +16,10 @@ Key = tuple[Literal["tenure"], bytes, bytes] | tuple[Literal["etcd"], int]
 _RETRY_DELAY: Final = seconds(1)
 
 
-def _ending(key: Key, index: int) -> Command:
+def _ending(key: Key, index: int, *, is_unheard: bool) -> Command:
     """Return the command that ends a lease, unless it was renewed after this index."""
     if key[0] == "tenure":
-        return Command(SYSTEM_DB, [b"QUORATE.RELEASE", key[1], key[2], str(index).encode()])
+        return Command(SYSTEM_DB, [b"QUORATE.RELEASE", key[1], key[2], str(index).encode(), *[b"UNHEARD"] * is_unheard])
     from quorate.store import etcd
 
     return etcd.command_of(SYSTEM_DB, "Expire", etcd.messages.Expire(key[1], index))
@@ -68,7 +68,8 @@ class Leases:
                 # The write may be refused, so try again until the state machine reports the end.
                 self._plan(key, Instant(now + _RETRY_DELAY), index)
                 if key[0] != "tenure" or not is_relied_on(key[2]):
-                    self._group.write(_ending(key, index), Answer())
+                    is_unheard = index < self._group.epoch_start_index and self._state.format >= 4
+                    self._group.write(_ending(key, index, is_unheard=is_unheard), Answer())
         if len(self._queue) > 1024 + 4 * len(self._ends):  # long leases that are renewed often must not fill it
             self._queue = sorted((end, index, key) for key, (end, index) in self._ends.items())
 

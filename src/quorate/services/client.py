@@ -27,7 +27,7 @@ from quorate.services.registry.service import Service
 from quorate.services.streams.stream import Stream
 from quorate.services.values import Span
 from quorate.services.wide_rows import WideRows
-from quorate.services.workflows import AnyWorkflow, Startable, Workflow, WorkflowWorker
+from quorate.services.workflows import AnyWorkflow, Startable, Step, Workflow, WorkflowWorker
 from quorate.services.workflows.listing import workflow_counts, workflow_page, workflow_runs
 from quorate.services.workflows.runs import Run, bound, signal_run, start_run
 
@@ -126,7 +126,9 @@ class Client(Database):
     workflow_page = workflow_page
     workflow_counts = workflow_counts
 
-    def workflow_worker(self, *workflows: AnyWorkflow, concurrency: int = 100, lease: Span = 15) -> WorkflowWorker:
+    def workflow_worker(
+        self, *workflows: AnyWorkflow | Step[..., Any], concurrency: int = 100, lease: Span = 15
+    ) -> WorkflowWorker:
         """Run these workflows in the background, up to `concurrency` runs of each. Runs that wait do not count."""
         return WorkflowWorker(self, workflows, concurrency, lease)
 

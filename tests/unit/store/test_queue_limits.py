@@ -89,10 +89,12 @@ def test_one_worker_has_the_timer_of_a_rate_and_a_new_limit_applies_at_once(scop
     cluster.wall_ms += 59_999
     assert first.end(1, 2) == []
     cluster.wall_ms += 1
-    assert first.take() == [3, 4]
+    assert first.take() + second.take() == [3, 4]
+    assert first.take(0) == second.take(0) == []  # so that no jobs are left for them
     assert LimitedWorker(cluster, Limits(**{scope: Limit(rate=3, per_ms=60_000)})).take() == [5]
-    assert Worker(cluster).take() == []
-    assert LimitedWorker(cluster, Declared(**{scope: Limit()})).take() == [6, 7]
+    plain = Worker(cluster)
+    assert plain.take() == []
+    assert LimitedWorker(cluster, Declared(**{scope: Limit()})).take() + plain.take() == [6, 7]
 
 
 def test_a_worker_changes_only_the_limits_that_it_declares_and_is_told_of_the_others():

@@ -175,8 +175,8 @@ def test_only_the_job_that_kills_its_workers_becomes_a_dead_letter(cluster: Clus
 def test_only_as_many_workers_are_woken_as_the_jobs_need(cluster: Cluster) -> None:
     first, second, third = workers = [Worker(cluster) for _ in range(3)]
     assert [one.take(2) for one in workers] == [[], [], []]
-    cluster.put(2)
-    first.take(2)
+    cluster.put()
+    first.take(1)
     cluster.put(delay_ms=500)
     assert cluster.woken == [first.name, second.name]
     assert [(one.take(2), one.taken.wait_ms) for one in (second, third)] == [([], 500), ([], None)]

@@ -5,6 +5,7 @@ import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from operator import methodcaller
 from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -14,7 +15,7 @@ from quorate.api.blocking.database import SyncDatabase
 from quorate.api.blocking.queues import SyncJob
 from quorate.client import CLOSE_GRACE_S
 from quorate.kernel.errors import UsageError
-from quorate.services import Actor, AnyWorkflow, Client, Plan, Span, Workflow, to_seconds
+from quorate.services import Actor, AnyWorkflow, Client, Plan, Span, Step, Workflow, to_seconds
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -90,6 +91,16 @@ class App:
             if not isinstance(workflow, Workflow):
                 raise UsageError(f"expected a function with the decorator @workflow, got {workflow!r}")
             self._declare("workflow", workflow.name, functools.partial(start, workflow))
+
+    def steps(self, *steps: Step[..., Any], concurrency: int = 1, lease: Span = 15) -> None:
+        """Declare all steps that name some `workers`. A process runs `concurrency` of them for each such name."""
+        by_workers: dict[str, list[Step[..., Any]]] = {}
+        for step in steps:
+            if not isinstance(step, Step) or step.workers is None:
+                raise UsageError(f'expected a function with a decorator like @step(workers="gpu"), got {step!r}')
+            by_workers.setdefault(step.workers, []).append(step)
+        for name, own in by_workers.items():
+            self._declare("steps", name, methodcaller("workflow_worker", *own, concurrency=concurrency, lease=lease))
 
     def actors(self, *kinds: type[Actor], **options: Any) -> None:
         """Declare classes of actors, with the options of `Client.host_actors`."""

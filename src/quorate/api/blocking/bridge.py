@@ -257,6 +257,21 @@ def direct(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Cal
     return run
 
 
+def reading_first(
+    method: Callable[Concatenate[Any, P], T], name: str, read: Callable[[Any], object]
+) -> Callable[Concatenate[Any, P], T]:
+    """Return a method that reads its first argument in the caller's thread. An iterable may block, or run a query."""
+
+    @functools.wraps(method)
+    def run(self: Any, /, *args: Any, **options: Any) -> T:
+        if name in options:
+            options[name] = read(options[name])
+        args = (*map(read, args[:1]), *args[1:])
+        return method(self, *args, **options)
+
+    return run
+
+
 def wrapped(
     method: Callable[Concatenate[Any, P], Any], kind: Callable[[Loop, Any], T]
 ) -> Callable[Concatenate[Any, P], T]:

@@ -25,7 +25,17 @@ from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
 from quorate.api.process_client import ProcessClient
 from quorate.client import CLOSE_GRACE_S, CONFLICT_COUNT_MAX, Held, RemoteExecutor, SqlConnection
 from quorate.kernel.errors import Conflict, UsageError
-from quorate.services import Actor, AnyWorkflow, Client, Span, Startable, Workflow, WorkflowWorker, stop_on_sigterm
+from quorate.services import (
+    Actor,
+    AnyWorkflow,
+    Client,
+    Span,
+    Startable,
+    Step,
+    Workflow,
+    WorkflowWorker,
+    stop_on_sigterm,
+)
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -140,7 +150,9 @@ class SyncDatabase(SyncStateServices):
         """Return a run that was started earlier. The name of the workflow is enough."""
         return SyncRun(self._loop, self._inner.workflow_run(workflow, run_id))
 
-    def workflow_worker(self, *workflows: AnyWorkflow, concurrency: int = 100, lease: Span = 15) -> SyncWorkflowWorker:
+    def workflow_worker(
+        self, *workflows: AnyWorkflow | Step[..., Any], concurrency: int = 100, lease: Span = 15
+    ) -> SyncWorkflowWorker:
         """Run these workflows in the background, up to `concurrency` runs of each. Runs that wait do not count."""
 
         async def start() -> WorkflowWorker:

@@ -50,7 +50,7 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
         """Remove a key when the transaction commits."""
         self._inner.delete(key)
 
-    def execute(self, *args: Key | int) -> None:
+    def execute(self, *args: Key | float) -> None:
         """Run any Redis command with the commit; see `RangeTransaction.execute`."""
         self._inner.execute(*args)
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
 
-from quorate.api.blocking.bridge import blocking, iterated
+from quorate.api.blocking.bridge import blocking, iterated, reading_first
 from quorate.client import Item, Key, Siblings, Term, Versioned, signatures
 
 P = ParamSpec("P")
@@ -106,7 +106,11 @@ def get(method: signatures.Get[P], wrap: Callable[[Any], Any] = blocking) -> Syn
 
 def get_many(method: signatures.GetMany[P], wrap: Callable[[Any], Any] = blocking) -> SyncGetMany[P]:
     """Return the synchronous version of a method."""
-    return cast("SyncGetMany[P]", wrap(method))
+    return cast("SyncGetMany[P]", reading_first(wrap(method), "keys", _listed))
+
+
+def _listed(keys: Iterable[Key]) -> Iterable[Key]:
+    return keys if isinstance(keys, str | bytes | list) else list(keys)  # the method refuses a single key
 
 
 def get_versioned(method: signatures.GetVersioned[P], wrap: Callable[[Any], Any] = blocking) -> SyncGetVersioned[P]:

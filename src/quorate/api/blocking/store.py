@@ -41,7 +41,7 @@ class SyncTransaction(Twin[Transaction]):
         """Remove a key when the transaction is applied."""
         self._inner.delete(key)
 
-    def execute(self, *args: Key | int) -> None:
+    def execute(self, *args: Key | float) -> None:
         """Run any Redis command when the transaction is applied."""
         self._inner.execute(*args)
 

@@ -2,11 +2,11 @@
 
 from typing import TypeVar
 
-from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
+from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated, reading_first
 from quorate.api.blocking.queues import in_transaction, threaded
 from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.api.blocking.store import SyncTransaction
-from quorate.services import Event, StoredEvent, Stream
+from quorate.services import Event, EventBatch, StoredEvent, Stream
 
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ class SyncStream(Twin[Stream]):
 
     declare = blocking(Stream.declare)
     append = blocking(Stream.append)
-    append_many = blocking(Stream.append_many)
+    append_many = reading_first(blocking(Stream.append_many), "payloads", EventBatch.of)
     append_in = in_transaction(Stream.append_in)
     read = iterated(Stream.read)
     counts = blocking(Stream.counts)

@@ -195,7 +195,7 @@ class RangeTransaction(RangeReads):
         self._writes[to_key(key)] = None
         self._origins.forget(to_key(key))
 
-    def execute(self, *args: Key | int) -> None:
+    def execute(self, *args: Key | float) -> None:
         """Run any Redis command with the commit, as `Transaction.execute` does. Its keys have their prefixes."""
         add_command(self, *args)
 

@@ -10,10 +10,11 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils.crypto import get_random_string
 
+from quorate.client import Transaction
 from quorate.django.db.base import DatabaseWrapper
 from quorate.django.locations import Location, locate_service
 from quorate.django.tasks.framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, signals
-from quorate.django.tasks.records import Call, Progress, find_task, read_progress, to_result
+from quorate.django.tasks.records import Call, Progress, find_task, progress_key, read_progress, to_result
 from quorate.django.tasks.values import to_plain
 from quorate.kernel.errors import UsageError
 from quorate.services import Queue, to_seconds
@@ -92,14 +93,14 @@ class QuorateBackend(BaseTaskBackend):
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Put a task. Inside a transaction, it is put if and when that commits."""
-        call = self.call_of(task, args, kwargs)
+        call = self._call_of(task, args, kwargs)
         progress = Progress.of(call)
         result = to_result(progress, "READY", self.alias)
         self._put(call, progress)
         signals.task_enqueued.send(type(self), task_result=result)
         return result
 
-    def call_of(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+    def _call_of(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
         """Return the payload of a new job."""
         self.validate_task(task)
         find_task(task.module_path)
@@ -161,3 +162,32 @@ class QuorateBackend(BaseTaskBackend):
             progress.errors.append(("quorate.services.JobFailed", job.error))
             progress.outcome, progress.finished_at = "FAILED", progress.last_attempted_at
         return progress, "FAILED"
+
+    # For the admin.
+
+    def _call_in(self, queue_name: str, payload: object) -> Call | None:
+        """Return the payload of a job as a call; None if it is not a task of this backend."""
+        try:
+            call = msgspec.convert(payload, Call)
+        except msgspec.ValidationError:
+            return None
+        return call if self.location.queue_name(call.queue_name) == queue_name else None
+
+    def _progress_of(self, call: Call) -> Progress:
+        """Return the attempts of a task."""
+        found = self._find(call.id, call.queue_name)
+        return found[0] if found else Progress.of(call)
+
+    def _note_cancellation(self, call: Call) -> None:
+        """Make a task FAILED whose job was removed, unless it has finished."""
+        queue = self.location.client.queue(self.location.queue_name(call.queue_name))
+
+        async def fail(tx: Transaction) -> None:
+            await tx.get(progress_key(queue._inner, call.id))  # for a conflict with its worker
+            progress = await read_progress(queue._inner, call.id) or Progress.of(call)
+            if not progress.outcome:
+                progress.errors.append(("quorate.services.JobFailed", "the task was cancelled"))
+                progress.outcome, progress.finished_at = "FAILED", time.time()
+                progress.store_in(tx, queue._inner, call.id, self.keep_s)
+
+        queue._loop.run(queue._inner.db.run(fail))

@@ -20,7 +20,7 @@ from quorate.django.tasks.records import Call, Progress, progress_key, read_prog
 from quorate.django.tasks.schedules import declare_schedules
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
 from quorate.kernel.errors import Conflict, Fenced, UsageError
-from quorate.services import OUTAGES, RETRY_S, Drop, Job, attempts, is_final, objects, run_function
+from quorate.services import OUTAGES, RETRY_S, Drop, Job, Step, attempts, is_final, objects, run_function
 
 T = TypeVar("T")
 
@@ -42,8 +42,10 @@ def create_app(alias: str, queue_names: Sequence[str] = ()) -> App:
     for name in names:
         _declare(app.queue(location.queue_name(name), **backend.queue_options), backend)
     declare_schedules(app, backend, names)
+    found, lease = list(map(_find_workflow, backend.options["WORKFLOWS"])), backend.options["LEASE"]
+    app.steps(*(one for one in found if isinstance(one, Step)), concurrency=backend.options["CONCURRENCY"], lease=lease)
     if not queue_names or "default" in names:
-        app.workflows(*map(_find_workflow, backend.options["WORKFLOWS"]), lease=backend.options["LEASE"])
+        app.workflows(*(one for one in found if not isinstance(one, Step)), lease=lease)
     return app
 
 

@@ -33,7 +33,7 @@ def declare_schedules(app: App, backend: QuorateBackend, queue_names: list[str])
                 raise UsageError(f"its task belongs to TASKS[{task.backend!r}]")
             signature = inspect.signature(task.func, follow_wrapped=False)
             signature.bind(*[None] * task.takes_context, *entry.args, **entry.kwargs)
-            backend.call_of(task, entry.args, entry.kwargs)
+            backend._call_of(task, entry.args, entry.kwargs)
             if task.queue_name in queue_names:
                 _declare(app, backend, name, entry, task)
         except (msgspec.ValidationError, InvalidTask, TypeError, UsageError) as cause:
@@ -47,7 +47,7 @@ def _declare(app: App, backend: QuorateBackend, name: str, entry: _Entry, task: 
 
     @app.every(entry.every, name=name, timezone=entry.timezone or settings.TIME_ZONE, lease=backend.options["LEASE"])
     def enqueue(tick: SyncJob[Any]) -> None:
-        call, tx = backend.call_of(task, entry.args, entry.kwargs), tick._inner.tx
+        call, tx = backend._call_of(task, entry.args, entry.kwargs), tick._inner.tx
         queue.put_in(tx, call, key=call.id, priority=call.priority)
         result = to_result(Progress.of(call), "READY", backend.alias)
         tx._after_commit += (lambda: signals.task_enqueued.send(type(backend), task_result=result),)

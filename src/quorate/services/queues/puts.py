@@ -40,7 +40,7 @@ async def send_put(db: Database, args: list[bytes]) -> list[int]:
     """Run a command that puts jobs, and return their ids."""
     ids: list[int]
     if len(args[2]) <= _BYTES_MAX and len((put := _decode(args[2])).jobs) <= _JOB_COUNT_MAX:
-        ids = await db._combiner.write(args, _PUTS, (args[1], put.capacity, *args[3:]))
+        ids = await db._combiner.write(args, _PUTS, (*args[:2], put.capacity, *args[3:]))
     else:
         ids = await db.executor.write(args)
     return ids

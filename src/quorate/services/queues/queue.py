@@ -2,15 +2,16 @@
 
 import functools
 import hashlib
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final, NamedTuple, TypeVar, overload
 
 import msgspec
 
 from quorate.client import Database, SqlConnection, Transaction, add_command
-from quorate.kernel.errors import TooLarge, UsageError
-from quorate.services.objects.payloads import Payloads, encode_large
+from quorate.kernel.errors import UsageError
+from quorate.services.batches import PayloadBatch
+from quorate.services.objects.payloads import Payloads
 from quorate.services.queues.lookup import JobInfo, JobPage, find_job, list_jobs, wait_for_result
 from quorate.services.queues.puts import send_put
 from quorate.services.queues.worker import Handler, Worker
@@ -165,6 +166,7 @@ class Queue:
         turn: str | None = None,
         priority: int = 0,
         group: str | None = None,
+        again: bool = False,
     ) -> int:
         """Add a job and return its id.
 
@@ -175,12 +177,14 @@ class Queue:
             turn: Jobs with the same turn run one at a time, in the order in which they become due.
             priority: Among the jobs that are ready, higher priorities run first.
             group: Jobs with the same group, such as the name of a customer, share the `group_limit`.
+            again: Make sure that a job with this `key` begins after this call. One that waits gets this payload, and
+                one that runs or has finished is followed by another.
         """
-        return (await self._put_now([payload], delay, key, turn, priority, group))[0]
+        return (await self._put_now([payload], delay, key, turn, priority, group, again=again))[0]
 
     async def put_many(
         self,
-        payloads: Iterable[object],
+        payloads: Iterable[object] | AsyncIterable[object],
         *,
         delay: Span = 0,
         turn: str | None = None,
@@ -188,12 +192,12 @@ class Queue:
         group: str | None = None,
     ) -> list[int]:
         """Add up to 1,000 jobs, all or none, and return their ids. Those up to 1 MiB may have 1 MiB in total."""
-        return await self._put_now(payloads, delay, None, turn, priority, group)
+        return await self._put_now(await PayloadBatch.of_any(payloads), delay, None, turn, priority, group)
 
-    async def _put_now(self, payloads: Iterable[object], *options: Any) -> list[int]:
+    async def _put_now(self, payloads: Iterable[object], *options: Any, again: bool = False) -> list[int]:
         ids: list[int]
         with observe("queue.put", self.name):
-            command = self._put(tx := self.db.transaction(), payloads, *options)
+            command = self._put(tx := self.db.transaction(), payloads, *options, again=again)
             if tx.is_empty:  # no payload is large
                 ids = await send_put(self.db, command)
             else:
@@ -211,9 +215,10 @@ class Queue:
         turn: str | None = None,
         priority: int = 0,
         group: str | None = None,
+        again: bool = False,
     ) -> None:
         """Add a job when a transaction is applied. If the queue is full, none of the transaction is applied."""
-        add_command(tx, *self._put(tx, [payload], delay, key, turn, priority, group))
+        add_command(tx, *self._put(tx, [payload], delay, key, turn, priority, group, again=again))
 
     def _put(
         self,
@@ -224,19 +229,19 @@ class Queue:
         turn: str | None,
         priority: int,
         group: str | None,
+        *,
+        again: bool = False,
     ) -> list[bytes]:
+        if again and key is None:
+            raise UsageError("again=True needs a key")
         check_integer(priority, "priority", -messages.PRIORITY_MAX, messages.PRIORITY_MAX)
         options = (_to_ms(delay, "delay"), _digest(key, "key"), _digest(turn, "turn"), priority, traceparent().encode())
-        encoded = (encode_large(payload, "the payload") for payload in payloads)
+        encoded = PayloadBatch.of(payloads)
         stored = (self.payloads.store(tx, data) if len(data) > PAYLOAD_BYTES_MAX else data for data in encoded)
         jobs = [messages.NewJob(data, *options) for data in stored]
-        size_bytes = sum(len(job.payload) for job in jobs)
-        if len(jobs) > messages.BATCH_COUNT_MAX or size_bytes > messages.BATCH_BYTES_MAX:
-            raise TooLarge(
-                f"one call may put {messages.BATCH_COUNT_MAX:,} jobs with {messages.BATCH_BYTES_MAX:,} bytes, "
-                f"got {len(jobs):,} with {size_bytes:,}; split them"
-            )
         body = msgspec.msgpack.encode(messages.Put(self._capacity, jobs))
+        if again:
+            return [b"QUORATE.QPUTAGAIN", self.key, body, b"" if group is None else check_name(group, "group").encode()]
         if group is None:
             return [b"QUORATE.QPUT", self.key, body]
         return [b"QUORATE.QGROUPPUT", self.key, body, check_name(group, "group").encode()]
@@ -333,7 +338,8 @@ class Queue:
         Args:
             concurrency: How many jobs this worker runs at the same time.
             lease: After this time its jobs go to other workers if this process is gone. Jobs may take longer.
-            timeout: Then the handler is cancelled, and the attempt fails. A thread keeps its job until it has ended.
+            timeout: Then the handler is cancelled, and the attempt fails. A thread keeps its job until it has ended,
+                or until `quorate worker` has replaced its process.
         """
         check_integer(concurrency, "concurrency", 1, messages.BATCH_COUNT_MAX)
         timeout_s = None if timeout is None else to_seconds(timeout, "timeout", least=0.001)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeV
 
 import msgspec
 
-from quorate.client import Contender, Held, RangeKeyspace, RangeTransaction, Transaction, current_work
+from quorate.client import Contender, Held, RangeKeyspace, RangeTransaction, RemoteExecutor, Transaction, current_work
 from quorate.env import restarted
 from quorate.kernel import SECOND
 from quorate.kernel.errors import (
@@ -179,6 +179,8 @@ class Worker(Stoppable):
         worker_threads.set(self.threads)
         while self.concurrency and not db.is_closed:
             name = b"%016x" % db.executor.rng.getrandbits(64)
+            if isinstance(db.executor, RemoteExecutor):
+                name = messages.REMOTE_WORKER + name[1:]
             try:
                 async with db.lock(messages.worker_tenure(key, name), lease=lease_s) as held:
                     await db.execute("QUORATE.ATEND", held.name, held.fencing_token, "QUORATE.QLEAVE", key, name)
@@ -252,10 +254,23 @@ class _Shift:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks, timeout=LEAVE_S_MAX)
+            # After a lost lease the jobs stay under suspicion: one of them may have blocked the event loop.
+            is_last, is_unheard = self._held.remaining > 0, True
             with contextlib.suppress(QuorateError, TimeoutError):
                 async with asyncio.timeout(LEAVE_S_MAX):
-                    # After a lost lease the jobs stay under suspicion: one of them may have blocked the event loop.
-                    await self._step(0, is_last=self._held.remaining > 0)
+                    await self._step(0, is_last=is_last)
+                is_unheard = False
+            if is_last and is_unheard and not (self._worker.concurrency or self._db.is_closed):
+                self._db.spawn(self._leave_later(), "report the stop of a worker")
+
+    async def _leave_later(self) -> None:
+        """Repeat the last step until the cluster is back, so that the stop does not count as a crash."""
+        with contextlib.suppress(QuorateError):
+            while True:
+                with contextlib.suppress(*OUTAGES):
+                    await self._step(0, is_last=True)
+                    return
+                await asyncio.sleep(RETRY_S)
 
     @restarted
     async def _listen(self) -> None:

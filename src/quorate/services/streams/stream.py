@@ -2,15 +2,16 @@
 
 # ruff: noqa: A002  `id` is the usual name of this argument
 
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 from quorate.client import Database, SqlConnection, Transaction, add_command
-from quorate.kernel.errors import TooLarge, UsageError
+from quorate.kernel.errors import UsageError
+from quorate.services.batches import PayloadBatch
 from quorate.services.streams.consumer import Consumer, Handler
 from quorate.services.streams.events import StoredEvent, read_page
 from quorate.services.telemetry import observe, traceparent
-from quorate.services.values import PAYLOAD_BYTES_MAX, Span, check_integer, check_name, encode, to_seconds
+from quorate.services.values import Span, check_integer, check_name, encode, to_seconds
 
 PARTITION_COUNT_MAX: Final = 256
 BATCH_COUNT_MAX: Final = 1_000
@@ -27,6 +28,17 @@ class GroupCounts(NamedTuple):
 
 def _optional(name: str | None, what: str) -> str:
     return "" if name is None else check_name(name, what)
+
+
+class EventBatch(PayloadBatch):
+    """The encoded payloads of events."""
+
+    count_max, too_many = BATCH_COUNT_MAX, UsageError
+
+    @staticmethod
+    def encode(payload: object) -> bytes:
+        """Return a payload as JSON."""
+        return encode(payload, "the payload")
 
 
 class Stream:
@@ -78,11 +90,16 @@ class Stream:
         return await self.append_many([payload], key=key, id=id, expected=expected)
 
     async def append_many(
-        self, payloads: Iterable[object], *, key: str | None = None, id: str | None = None, expected: int | None = None
+        self,
+        payloads: Iterable[object] | AsyncIterable[object],
+        *,
+        key: str | None = None,
+        id: str | None = None,
+        expected: int | None = None,
     ) -> int:
         """Like `append`, for several events: all or nothing, one after the other. Return the position of the last."""
         with observe("stream.append", self.name):
-            command = self._command(payloads, key, id, expected)
+            command = self._command(await EventBatch.of_any(payloads), key, id, expected)
             await self.declare()
             position: int = await self.db.execute(*command)
             return position
@@ -98,10 +115,8 @@ class Stream:
     ) -> list[bytes | str | int]:
         if expected is not None and (key is None or self._keep_ms):
             raise UsageError("expected needs a key, and a stream with keep=None")
-        data = [encode(payload, "the payload") for payload in payloads]
+        data = EventBatch.of(payloads)
         check_integer(len(data), "the number of payloads", 1, BATCH_COUNT_MAX)
-        if (size_bytes := sum(map(len, data))) > PAYLOAD_BYTES_MAX:
-            raise TooLarge(f"the payloads may have at most {PAYLOAD_BYTES_MAX:,} bytes together, got {size_bytes:,}")
         condition = "" if expected is None else check_integer(expected, "expected", 0)
         settings = (self.prefix, self._layout, self._keep_ms, self._keep_ids_ms)
         about = (_optional(key, "key"), _optional(id, "id"), condition, traceparent())

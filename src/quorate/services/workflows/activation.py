@@ -14,7 +14,7 @@ import contextlib
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import islice
+from itertools import islice, takewhile
 from operator import methodcaller
 from typing import Any, Final
 
@@ -27,20 +27,15 @@ from quorate.services.executor_calls import run_after_commit
 from quorate.services.queues.worker import Job
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT
-from quorate.services.telemetry import traceparent, tracestate
-from quorate.services.workflows.definitions import Child
+from quorate.services.workflows.event_jobs import put_jobs
 from quorate.services.workflows.history import INTERRUPTED, NULL, STOPPED, VALUE_BYTES_MAX, Error, Event, RunInfo
 from quorate.services.workflows.live import LiveRun
 from quorate.services.workflows.observers import notify
 from quorate.services.workflows.operations import Call
 from quorate.services.workflows.pulse import Pulse, awaits_thread
 from quorate.services.workflows.records import (
-    Deliver,
+    PAGE_ROW_COUNT,
     Records,
-    Start,
-    child_address,
-    heartbeat_timer_of,
-    key_of,
     timer_of,
     to_events,
 )
@@ -53,9 +48,9 @@ _INBOX_S: Final = 0.5
 _SUSPECT_WAIT_S: Final = 0.5
 _CHECKPOINT_EVENT_COUNT_MAX: Final = 100
 _PROGRESS_COUNT_MAX: Final = 64
+# Steps that one commit hands on or resumes.
+_RESUMED_COUNT_MAX: Final = 1_024
 _REFUSED_FOR: Final = seconds(60)
-# Delays between attempts are longer by up to this share, so that runs that failed together do not retry together.
-_JITTER_SHARE: Final = 0.25
 
 
 @dataclass(slots=True)
@@ -140,7 +135,7 @@ class Activation:
                     continue
                 if not is_stopping and self._inbox_head is None and former:
                     # Only now: a worker that has stopped leaves the outcomes of its steps in the inbox.
-                    await self._record_if_lost(former.pop())
+                    await self._record_lost(former)
                 elif self._attempts:
                     await self._wait()
                 elif self._overflow is not None:
@@ -192,9 +187,14 @@ class Activation:
 
     async def _maybe_take_input(self, data: bytes) -> bool:
         [event] = await self._records.load(to_events([data]), is_patient=True)
+        if len(self._interpreter.pending) > 1 and self._is_resumption(event):
+            await self._resume_steps()
+            return True
         tx = self._transaction()
         tx.execute("LPOP", self._inbox)
         if self._interpreter.accepts(event):
+            if (operation := self._interpreter.pending.get(event.path)) and operation._sent:
+                event = msgspec.structs.replace(event, name=operation.name)  # the child has given only its workflow
             if event.type == "retried" and isinstance(call := self._interpreter.pending[event.path], Call):
                 if (release := maybe_admit(self._db, call)) is None:
                     return False
@@ -210,6 +210,32 @@ class Activation:
             self._stop_abandoned()
         return True
 
+    def _is_resumption(self, event: Event) -> bool:
+        """Return whether an input only leads to the next attempt of a step. It runs no code, and needs no timer."""
+        call = self._interpreter.pending.get(event.path)
+        if not isinstance(call, Call) or call.is_done or not self._interpreter.accepts(event):
+            return False
+        return not call.loss_count if event.type == "retried" else (event.type, event.error) == ("delayed", STOPPED)
+
+    async def _resume_steps(self) -> None:
+        """Take all such inputs at the head of the inbox with one commit."""
+        tx, start, count = self._transaction(), self._run.saved_count, 0
+        for first in range(0, _RESUMED_COUNT_MAX, PAGE_ROW_COUNT):
+            page = [b"LRANGE", self._inbox, b"%d" % first, b"%d" % (first + PAGE_ROW_COUNT - 1)]
+            for event in takewhile(self._is_resumption, to_events(await tx._executor.read(page, "linearizable"))):
+                self._interpreter.apply(event)
+                count += 1
+                if event.type == "delayed":  # through the inbox, so that it does not overtake a cancellation
+                    self._defer(tx, timer_of(event))
+            if count < first + PAGE_ROW_COUNT:
+                break
+        tx.execute("LTRIM", self._inbox, count, -1)
+        try:
+            await self._append(tx, self._interpreter.history[start:])
+        except TooLarge as error:
+            self._overflow = error
+        self._launch_from(start)
+
     def _stop_abandoned(self) -> None:
         """Ask the steps that the code has abandoned to end. If the run is cancelled, also cancel their tasks."""
         for call, running in self._attempts.items():
@@ -223,9 +249,19 @@ class Activation:
                     running.is_cancelled = True
                     running.task.cancel()
 
-    async def _record_if_lost(self, call: Call[Any]) -> None:
-        if call.is_running and call not in self._attempts and call.path in self._interpreter.pending:
-            self._interpreter.apply(failure(call, INTERRUPTED.to_exception()))
+    async def _record_lost(self, former: list[Call[Any]]) -> None:
+        """Take some steps that an earlier worker has run, and record those that have no outcome."""
+        # The queue counts each worker that crashes or fails against the job. So if it has not, that one has stopped.
+        has_stopped, pending = self._job.attempt == 1, self._interpreter.pending
+        calls = [former.pop() for _ in former[: _RESUMED_COUNT_MAX if has_stopped else 1]]
+        calls = [one for one in calls if one.is_running and one not in self._attempts and one.path in pending]
+        if calls and has_stopped:
+            self._touch(tx := self._transaction())
+            for call in calls:
+                self._defer(tx, call._event("delayed", error=STOPPED, delay_s=0.0))
+            await self._commit(tx)
+        elif calls:
+            self._interpreter.apply(failure(calls[0], INTERRUPTED.to_exception()))
             await self._checkpoint(self._transaction())
 
     async def _wait(self) -> None:
@@ -248,8 +284,18 @@ class Activation:
         with contextlib.suppress(*OUTAGES):  # a short outage must not interrupt the steps
             await self._read_inbox()
             await self._save_progress(list(self._attempts))
+            if self._inbox_head is not None and self._is_stopping() and not (self._is_halted or self._is_cancelled):
+                await self._maybe_anticipate_cancellation()
         # All runs with slow steps tick at the same moments, so that their reads share one barrier.
         self._tick_at = (round(asyncio.get_running_loop().time() / _INBOX_S) + 1) * _INBOX_S
+
+    async def _maybe_anticipate_cancellation(self) -> None:
+        """Take no input, but ask the steps to end. A process that is replaced waits for them without a time limit."""
+        events = to_events(await self._records.read(b"LRANGE", self._inbox, -PAGE_ROW_COUNT, -1))
+        self._is_cancelled = any(one.type == "cancelled" and self._interpreter.accepts(one) for one in events)
+        for running in self._attempts.values() if self._is_cancelled else ():
+            running.pulse.stop("the run was cancelled or timed out")
+            running.pulse.attempt.note_cancellation()
 
     async def _save_progress(self, calls: list[Call[Any]]) -> None:
         """Store new progress. A request that arrives late stores an older one, from which more work is repeated."""
@@ -333,8 +379,10 @@ class Activation:
             for call, running in ({first: self._attempts[first]} | self._attempts).items()
             if running.task.done()
         )
-        tx = self._transaction()
-        for call, running, event in islice((one for one in ended if one[2].error == STOPPED), _PROGRESS_COUNT_MAX):
+        tx, progress_bytes = self._transaction(), 0
+        for call, running, event in islice((one for one in ended if one[2].error == STOPPED), _RESUMED_COUNT_MAX):
+            if (progress_bytes := progress_bytes + len(running.pulse.progress or b"")) > 2 * VALUE_BYTES_MAX:
+                break
             self._forget(call)
             self._defer(self._with_progress(call, running, event, tx), event)
         self._touch(tx)
@@ -456,6 +504,9 @@ class Activation:
             await self._save(tx, self._interpreter.history[start:])
         except TooLarge as error:
             self._overflow = error
+        self._launch_from(start)
+
+    def _launch_from(self, start: int) -> None:
         for event in self._interpreter.history[start : self._run.saved_count]:
             if event.type in {"started", "retried"} and isinstance(
                 call := self._interpreter.pending.get(event.path), Call
@@ -474,7 +525,7 @@ class Activation:
             if len(batch) == _CHECKPOINT_EVENT_COUNT_MAX or data_bytes + size_bytes > VALUE_BYTES_MAX:
                 await self._append(tx, batch)
                 tx, batch, data_bytes = self._transaction(), [], 0
-            self._put_jobs(tx, event)
+            put_jobs(self._records, self._interpreter, self._info.address, tx, event)
             batch.append(event)
             data_bytes += size_bytes
         status, result, error = self._interpreter.outcome()
@@ -495,7 +546,11 @@ class Activation:
             elif call._attempt > 1:
                 running.pulse.inherited = await self._read_progress(call)
             running.has_begun = True
-            return await run_attempt(self._info.address, call, running.tx, running.pulse, self._db)
+            run, path = self._info.address, call.path
+            if self._interpreter.workflow._runs_sent_steps and self._info.parent:
+                run, path = self._info.parent
+                path = "".join(path.partition("-undo")[:2])  # an undo step keeps its key after `resume`
+            return await run_attempt(run, path, call, running.tx, running.pulse, self._db)
 
         task = asyncio.create_task(attempt(), name=f"step {call.name}", context=self._run.context_for(call))
         task.add_done_callback(lambda _: self._ended.put_nowait(call))
@@ -503,34 +558,3 @@ class Activation:
         running = self._attempts[call] = _Running(task, self._transaction(), contender, Pulse())
         if self._is_interrupted:
             task.cancel(INTERRUPT)
-
-    def _put_jobs(self, tx: Transaction, event: Event) -> None:
-        """Start or cancel the timers or the child of an event, or store the reply to an update."""
-        queue, address = self._records.queue, self._info.address
-        operation, key = self._interpreter.pending.get(event.path), key_of(address, event.path)
-        if operation and event.heartbeat_s:
-            self._records.expect_heartbeat(tx, address, event, event.heartbeat_s)
-        elif event.kind == "signal" and self._interpreter.operations[event.path]._heartbeat_s:
-            queue.cancel_in(tx, heartbeat_timer_of(address, event.path))
-        if event.kind == "update":
-            if event.type not in {"signalled", "started"}:
-                self._records.reply(tx, address, event.key, event)
-        elif isinstance(operation, Child):
-            child = child_address(address, event)
-            info = RunInfo(
-                child,
-                operation.keep_s,
-                parent=(address, event.path),
-                traceparent=traceparent(),
-                tracestate=tracestate(),
-                timeout_s=operation.timeout_s,
-            )
-            message = Start(info, event.data) if event.type == "started" else Deliver(child, Event("cancelled"))
-            queue.put_in(tx, message, turn=child.token)  # the cancellation must not overtake the start
-        elif operation and event.delay_s is not None:
-            delay_s = event.delay_s
-            if event.type == "delayed":
-                delay_s *= 1 + _JITTER_SHARE * self._db.executor.rng.random()
-            queue.put_in(tx, Deliver(address, timer_of(event)), delay=delay_s, key=key)
-        elif event.type == "abandoned" or (event.kind in {"signal", "condition"} and event.type != "started"):
-            queue.cancel_in(tx, key)

@@ -30,7 +30,7 @@ from quorate.services.values import Span, check_integer, check_name, check_type,
 from quorate.services.workflows import arguments
 from quorate.services.workflows.argument_digests import digest_of
 from quorate.services.workflows.code_digests import code_digest
-from quorate.services.workflows.history import Event, Paused, to_data
+from quorate.services.workflows.history import NULL, Event, Paused, to_data
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.observers import Observer, check_observers
 from quorate.services.workflows.operations import (
@@ -43,7 +43,7 @@ from quorate.services.workflows.operations import (
     current,
     is_replaying,
 )
-from quorate.services.workflows.records import HEARTBEAT_S_MAX, check_workflow_name
+from quorate.services.workflows.records import HEARTBEAT_S_MAX, STEPS_PREFIX, check_workflow_name
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -103,6 +103,17 @@ class _Definition:
             raise UsageError(f"the arguments do not fit {self.name}{self._signature}: {cause}") from None
         self._fitting_shape = shape
 
+    def _encode_call(self, args: Sequence[object], kwargs: Mapping[str, object] | None) -> msgspec.Raw:
+        what = f"the arguments of {self.name!r}"
+
+        def to_json(value: object, name: str) -> msgspec.Raw:
+            return to_data(value, what, self._types.get(name, Any))
+
+        self._check_arguments(*args, **(kwargs or {}))
+        data = to_data(arguments.pack(*arguments.convert(self._signature, args, kwargs or {}, to_json)), what)
+        self._decode_call(data)
+        return data
+
     def _decode_call(self, data: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
         def from_json(value: msgspec.Raw, name: str) -> Any:
             return decode(value, self._types.get(name, Any), f"the argument {name!r} of {self.name!r}")
@@ -122,6 +133,7 @@ class StepOptions(TypedDict, total=False):
     timeout: Span
     heartbeat: Span
     undo: Callable[..., object]
+    workers: str
 
 
 class Step(_Definition, Generic[P, T]):
@@ -138,8 +150,12 @@ class Step(_Definition, Generic[P, T]):
         timeout: Span = "1h",
         heartbeat: Span | None = None,
         undo: Callable[..., object] | None = None,
+        workers: str | None = None,
     ) -> None:
         super().__init__(function, name)
+        self.workers = workers
+        if workers is not None:
+            check_workflow_name(STEPS_PREFIX + check_name(workers, "workers"))
         if not isinstance(delays, list | tuple) or not delays:
             raise UsageError(f'delays must be a list of time spans, such as [1, "5m"], got {delays!r}')
         self.attempts = check_integer(attempts, "attempts", 1, _COUNT_MAX)
@@ -147,7 +163,9 @@ class Step(_Definition, Generic[P, T]):
         self.retry_on = retry_on
         self.timeout_s = to_seconds(timeout, "timeout", least=0.001)
         self.heartbeat_s = None if heartbeat is None else to_seconds(heartbeat, "heartbeat", least=0.001)
-        self.undo: Step[..., Any] | None = undo if undo is None or isinstance(undo, Step) else Step(undo)
+        self.undo: Step[..., Any] | None = (
+            undo if undo is None or isinstance(undo, Step) else Step(undo, workers=workers)
+        )
         # The variables of a workflow that a step inside it uses are arguments too.
         self._is_nested = _current.get() is not None
 
@@ -160,7 +178,23 @@ class Step(_Definition, Generic[P, T]):
         current().require(self._check_result_type)
         captured = [self.function] if self._is_nested else []
         digest = digest_of(*captured, *args, sorted(options.items()))
-        return current().start(Call(self, arguments.copied(args, options)), digest)
+        operation, data = self._place(Call(self, arguments.copied(args, options)))
+        return current().start(operation, digest, data=data)
+
+    def _place(self, call: Call[Any]) -> tuple[Operation[Any], msgspec.Raw]:
+        """Return the operation that runs a call, and the data of its first event; see `sent_steps.py`."""
+        suffix, recorded = f"{{{self.name}}}", current()._next_recorded()
+        if recorded is not None:  # the code may have changed since, but the call stays where it began
+            is_sent = recorded.kind == "child" and recorded.name.endswith(suffix)
+            return (SentStep(recorded.name, call) if is_sent else call), NULL
+        if self.workers is None:
+            return call, NULL
+        data, original = self._encode_call(*call.arguments), None
+        if undone := call.undoes:
+            result = to_data(undone._value, "a result", undone._result_type) if undone.has_succeeded else None
+            original = (undone.name, undone.path, result and bytes(result).decode())
+        sent = to_data([self.name, bytes(data).decode(), original], f"the arguments of {self.name!r}")
+        return SentStep(f"{STEPS_PREFIX}{self.workers}{suffix}", call), sent
 
 
 class _StepDecorator(Protocol):
@@ -187,12 +221,15 @@ def step(function: Any = None, /, **options: Any) -> Any:
         timeout: An attempt fails after this time (1 hour).
         heartbeat: An attempt fails if it does not call `current_step().heartbeat()` for this long.
         undo: A function or step with the same parameters. It runs if the run fails after this step has started.
+        workers: A name such as "gpu". Only workers that were given this step run it, and it gets its arguments as JSON.
     """
     return functools.partial(Step, **options) if function is None else Step(function, **options)
 
 
 class Workflow(_Definition, Generic[T, P]):
     """A function that continues after its process has stopped."""
+
+    _runs_sent_steps = False
 
     def __init__(
         self,
@@ -239,15 +276,7 @@ class Workflow(_Definition, Generic[T, P]):
 
     def encode_arguments(self, args: Sequence[object], kwargs: Mapping[str, object] | None = None) -> msgspec.Raw:
         """Return arguments as JSON. Raise an error if a worker with this code could not read them."""
-        what = f"the arguments of {self.name!r}"
-
-        def to_json(value: object, name: str) -> msgspec.Raw:
-            return to_data(value, what, self._types.get(name, Any))
-
-        self._check_arguments(*args, **(kwargs or {}))
-        data = to_data(arguments.pack(*arguments.convert(self._signature, args, kwargs or {}, to_json)), what)
-        self._decode_call(data)
-        return data
+        return self._encode_call(args, kwargs)
 
     def _encode_in_run(self, args: Sequence[object], kwargs: Mapping[str, object]) -> msgspec.Raw:
         return current().checked(self.encode_arguments(args, kwargs), f"the arguments of {self.name!r}")
@@ -304,6 +333,14 @@ class Child(Operation[Any]):
         # The job that starts it may be repeated after a crash, and must still find the run.
         self.keep_s = max(definition.keep_s, _CHILD_KEEP_S_MIN)
         self.timeout_s = definition.timeout_s
+
+
+class SentStep(Child):
+    """The call of a step that names its workers."""
+
+    def __init__(self, name: str, call: Call[Any]) -> None:
+        Operation.__init__(self, "child", name, call._result_type)
+        self.keep_s, self.timeout_s, self._sent = _CHILD_KEEP_S_MIN, None, call
 
 
 class _WorkflowDecorator(Protocol):

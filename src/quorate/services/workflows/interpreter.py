@@ -138,6 +138,8 @@ class Interpreter:
             return "paused", None, reason
         if not self._saga.is_done or self._next_arguments is not None:
             return "running", None, None
+        if self.workflow._runs_sent_steps and (done := [one for one in self.history if one.type == "succeeded"]):
+            return "succeeded", done[0].data, None  # also after a cancellation, because its transaction was applied
         if self._main.error is None:
             return "succeeded", self._main._value, None
         return "cancelled" if self._is_cancelled else "failed", None, Error.from_exception(self._main.error)
@@ -226,6 +228,8 @@ class Interpreter:
                 value = decode(event.data, operation._result_type, f"the result of {operation.name!r}")
             except BadPayload as error:
                 self._report("BadPayload", str(error))
+        if sent := operation._sent:
+            sent.path, sent.has_succeeded, sent._value = operation.path, event.type == "succeeded", value
         self._end(operation, value, event.error.to_exception() if event.error else None)
 
     def _forget(self, operation: Operation[Any]) -> None:
@@ -235,7 +239,7 @@ class Interpreter:
         elif isinstance(operation, Condition):
             del self._conditions[operation]
         elif operation.kind == "child":
-            self.child_counts[operation.name] -= 1
+            self.child_counts[operation.name.partition("{")[0]] -= 1
 
     def _on_signal(self, event: Event) -> None:
         if event.key:
@@ -293,7 +297,7 @@ class Interpreter:
         elif isinstance(operation, Condition):
             self._conditions[operation] = None
         elif operation.kind == "child":
-            self.child_counts[operation.name] += 1
+            self.child_counts[operation.name.partition("{")[0]] += 1
         if operation.kind == "signal" and self._signals[operation.name]:
             self._receive(operation)
         return operation
@@ -487,15 +491,17 @@ class Interpreter:
         await Wait([self._main])
         while self.pending:  # an undo step must not overtake a step that is still running
             await Wait([next(iter(self.pending.values()))])
-        if self._main.error is not None:
-            for call in reversed(list(self.operations.values())):
+        if self._main.error is not None and not self.workflow._runs_sent_steps:
+            for call in [one._sent or one for one in reversed(self.operations.values())]:
                 if isinstance(call, Call) and call.step.undo:
                     await self._undo(call, call.step.undo)
 
     async def _undo(self, call: Call[Any], undo: "Step[..., Any]") -> None:
-        while True:
+        for count in itertools.count():
+            operation, data = undo._place(Call(undo, call.arguments, call))
+            again = f"-{count}" if count and operation._sent else ""  # the run of the child that has failed is kept
             try:
-                await self._start_at(f"{call.path}-undo", Call(undo, call.arguments, call))
+                await self._start_at(f"{call.path}-undo{again}", operation, data=data)
             except Failed as error:
                 is_skipped: Operation[bool] = Operation("undo", undo.name)
                 self._pause = Error("UndoFailed", f"{undo.name!r} failed with {error}"), is_skipped

@@ -6,7 +6,7 @@ from typing import Final
 
 from quorate.client import Database
 from quorate.kernel.errors import Denied, QuorateError
-from quorate.services.workflows.records import Records, log
+from quorate.services.workflows.records import STEPS_PREFIX, Records, log
 
 # Workers that start together do not register at the same moment.
 _WARN_AFTER_S: Final = 10
@@ -20,6 +20,8 @@ async def reason_of(records: Records, workflow: str, run_id: str) -> str:
     for name in dict.fromkeys([workflow, *await records.children(run_id)]):
         with contextlib.suppress(Denied):  # the user may not read that queue
             if not (await Records(records.db, name).queue.counts()).workers:
+                if (workers := name.removeprefix(STEPS_PREFIX)) != name:
+                    return f"no worker runs the steps for {workers!r}; start `quorate worker --steps {workers}`"
                 return f"no worker runs the {'workflow' if name == workflow else 'child workflow'} {name!r}; {_ADVICE}"
     return ""
 

@@ -43,6 +43,9 @@ class Continued(BaseException):
 class Operation(Generic[T_co]):
     """A step, sleep, signal, child workflow or branch. It starts when it is created; `await` returns its result."""
 
+    # Of a child that stands for a step on other workers.
+    _sent: "Call[Any] | None" = None
+
     def __init__(self, kind: Kind, name: str, result_type: Any = Any) -> None:
         self.kind: Kind = kind
         self.name = name

@@ -31,6 +31,8 @@ from quorate.store import queue_messages as messages
 log = logging.getLogger("quorate.workflows")
 
 _PREFIX: Final = "quorate:workflow:"
+STEPS_PREFIX: Final = "@"
+"""With the name of some workers, the workflow that runs their steps; see `sent_steps.py`."""
 _NAME_BYTES_MAX: Final = 100
 # Events and states in one reply. Each may have 512 KiB.
 PAGE_ROW_COUNT: Final = 64
@@ -330,7 +332,7 @@ def _digest(run: Address, name: str) -> bytes:
 def child_address(parent: Address, event: Event) -> Address:
     """Return the child that an event is about."""
     key = key_of(parent, event.path)
-    return Address(event.name, key, hashlib.blake2b(key.encode(), digest_size=16).hexdigest())
+    return Address(event.name.partition("{")[0], key, hashlib.blake2b(key.encode(), digest_size=16).hexdigest())
 
 
 def timer_of(event: Event) -> Event:

@@ -54,8 +54,8 @@ class Cut:
         return self._history[self.index].path if self.index < len(self._history) else ""
 
     def _find(self, step: str) -> int:
-        starts = {path: index for path, index in self._starts.items() if self._history[index].kind != "undo"}
-        named = [path for path, index in starts.items() if self._history[index].name == step]
+        starts = {path: index for path, index in self._starts.items() if _UNDO not in path}
+        named = [path for path, index in starts.items() if _has_name(self._history[index], step)]
         if step in starts or len(named) == 1:
             return starts[step if step in starts else named[0]]
         if named:
@@ -127,6 +127,10 @@ class Cut:
 
     def _is_open(self, path: str) -> bool:
         return self._starts[path] == self._ends[path]
+
+
+def _has_name(event: Event, name: str) -> bool:
+    return event.name == name or (event.kind == "child" and event.name.endswith(f"{{{name}}}"))
 
 
 def _is_end(event: Event) -> bool:

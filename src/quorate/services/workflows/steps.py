@@ -113,14 +113,14 @@ def current_step() -> Attempt[Transaction]:
     return attempt
 
 
-async def run_attempt(run: Address, call: Call[Any], tx: Transaction, pulse: Pulse, db: Database) -> Event:
+async def run_attempt(run: Address, path: str, call: Call[Any], tx: Transaction, pulse: Pulse, db: Database) -> Event:
     """Run the current attempt of a call, and return its outcome."""
     step, undone = call.step, call.undoes
     original = Original(key_of(run, undone.path), undone.has_succeeded, undone._value) if undone else None
     watched = _ThreadTransaction(tx)
     own = tx if inspect.iscoroutinefunction(step.function) else cast("Transaction", watched)
     loop = asyncio.get_running_loop()
-    _current.set(Attempt(run.id, key_of(run, call.path), call._attempt, own, original, loop, pulse, db))
+    _current.set(Attempt(run.id, key_of(run, path), call._attempt, own, original, loop, pulse, db))
     current_work.set(f"workflow {run.workflow}")
     args, options = copied(*call.arguments)  # a replay would not repeat the step's changes to them
     calls = pulse.attempt = ExecutorCalls(loop, _current.get(), step.timeout_s)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -21,6 +21,7 @@ from quorate.services.workflows.records import Message, Records, Start, Wake, lo
 from quorate.services.workflows.repair import Sweep, adopt
 from quorate.services.workflows.replay_check import OTHER_ARGUMENTS
 from quorate.services.workflows.runs import check_workflow
+from quorate.services.workflows.sent_steps import as_workflows
 
 # A worker that has jobs checks a page of the index this often.
 _SWEEP_S: Final = 10
@@ -32,7 +33,8 @@ _RETURN_COUNT_MAX: Final = 8
 class WorkflowWorker:
     """Continues runs in the background, through any outage, until `stop` or until the database is closed."""
 
-    def __init__(self, db: Database, workflows: Sequence[AnyWorkflow], concurrency: int, lease: Span) -> None:
+    def __init__(self, db: Database, workflows: Sequence[Any], concurrency: int, lease: Span) -> None:
+        workflows = as_workflows(workflows)
         names = [check_workflow(workflow).name for workflow in workflows]
         if not names or len(set(names)) < len(names):
             raise UsageError(f"a worker needs one or more workflows with different names, got {names}")

@@ -61,14 +61,23 @@ def _checked_ack(queue: Dispatch, args: list[bytes]) -> Outcome:
 
 @command("QUORATE.QPUT queue body: adds jobs, all or none; returns their ids", 3, "write denyoom", ONE)
 @command("QUORATE.QGROUPPUT queue body group: adds jobs to a group", 4, "write denyoom", ONE, since=3)
-def _put(space: Space, args: list[bytes]) -> Reply:
+@command(
+    "QUORATE.QPUTAGAIN queue body group: adds jobs unless their keys wait",
+    4,
+    "write denyoom",
+    ONE,
+    since=4,
+    is_again=True,
+)
+def _put(space: Space, args: list[bytes], *, is_again: bool = False) -> Reply:
     queue, group = Dispatch(space, args[1]), b"".join(args[3:])
     if len(group) > GROUP_BYTES_MAX:
         raise CommandError("ERR", f"a group may have at most {GROUP_BYTES_MAX} bytes, got {len(group)}")
     put = _checked_put(queue, args)
     queue.advance(2 * len(put.jobs))
     is_bundled = space.store.format >= 3 and not group and may_bundle(put.jobs)
-    ids: list[Reply] = list(queue.put_bundled(put.jobs) if is_bundled else (queue.put(job, group) for job in put.jobs))
+    add = queue.put_again if is_again else queue.put
+    ids: list[Reply] = list(queue.put_bundled(put.jobs) if is_bundled else (add(job, group) for job in put.jobs))
     queue.save()
     return ids
 
@@ -94,11 +103,12 @@ def _ack(space: Space, args: list[bytes]) -> Reply:
 
 
 @command("QUORATE.QLEAVE queue worker: returns the jobs of a worker whose tenure has ended", 3, "write", ONE)
-def _leave(space: Space, args: list[bytes]) -> Reply:
+@command("QUORATE.QEXCUSE queue worker: the same after an outage", 3, "write", ONE, since=4, is_unheard=True)
+def _leave(space: Space, args: list[bytes], *, is_unheard: bool = False) -> Reply:
     queue = Dispatch(space, args[1])
     if args[2] in queue.header.seats:
         queue.advance(0)
-        queue.leave(args[2])
+        queue.leave(args[2], is_unheard=is_unheard)
         queue.save()
     return OK
 

@@ -187,11 +187,16 @@ def _take(space: Space, args: list[bytes]) -> Reply:
 
 
 @command(
-    "QUORATE.RELEASE name holder [renewal]: gives up a tenure, or the wait for it; returns 1 or 0", -3, "write", ONE
+    "QUORATE.RELEASE name holder [renewal [UNHEARD]]: gives up a tenure, or the wait for it; returns 1 or 0",
+    -3,
+    "write",
+    ONE,
 )
 def _release(space: Space, args: list[bytes]) -> Reply:
     name, client = args[1], args[2]
     renewed_index = integer(args[3]) if len(args) > 3 else None
+    # The holder has never reached this leader, so it may have stopped on purpose without being able to say so.
+    is_unheard = args[4:] == [b"UNHEARD"] and space.store.format >= 4
     tenure = _find(space, name)
     for holders in (tenure.holders, tenure.waiting):
         for holder in holders:
@@ -201,6 +206,8 @@ def _release(space: Space, args: list[bytes]) -> Reply:
                 _grant(space, name, tenure)
                 _save(space, name, tenure)
                 for cleanup in holder.cleanups:
+                    if is_unheard and cleanup.args[0] == b"QUORATE.QLEAVE":
+                        cleanup.args[0] = b"QUORATE.QEXCUSE"
                     space.store.run(cleanup)
                 return 1
     return 0

@@ -16,6 +16,7 @@ from quorate.store.queues.jobs import FREE_LOSS_COUNT, JOB_COST, Jobs, Record, S
 from quorate.store.queues.messages import (
     BATCH_BYTES_MAX,
     BATCH_COUNT_MAX,
+    REMOTE_WORKER,
     Declared,
     Delivery,
     Limit,
@@ -26,10 +27,13 @@ from quorate.store.queues.messages import (
     TakenWithNotes,
     worker_tenure,
 )
+from quorate.store.queues.shares import PATIENCE_MS, shares_of
 from quorate.store.reply import CommandError
 
 WORKER_COUNT_MAX: Final = 1_000
 _CONFLICT_DELAY_MS: Final = 50
+_EXCUSE_COUNT_MAX: Final = 3
+_EXCUSE_KEEP_MS: Final = 86_400_000
 # The value of a cancelled job in the set of its worker. From format 3.
 _CANCELLED: Final = b"cancelled"
 
@@ -58,11 +62,14 @@ class Dispatch(Jobs):
                     self.admit(job)
         for outcome in self._finish_bundled(step.worker, step.outcomes):
             self.settle(step.worker, outcome)
-        deliveries = self._deliver(step, seat)
+        share = self._share_of(step)
+        deliveries = self._deliver(step, seat, share)
         seat.step, seat.is_leaving = step.number, step.is_last
         seat.free_count, seat.alarm_ms = step.free_count - len(deliveries), 0
         if seat.free_count and (due_ms := self._unattended_due_ms()):
             seat.alarm_ms = due_ms
+        if share < step.free_count:
+            seat.alarm_ms = min(filter(None, (seat.alarm_ms, header.now_ms + PATIENCE_MS)))
         wait_ms = max(0, seat.alarm_ms - header.now_ms) if seat.alarm_ms else None
         return self._with_notes(Taken(deliveries, wait_ms, self.space.store.stamp_ms), step.worker, declared)
 
@@ -95,9 +102,38 @@ class Dispatch(Jobs):
     def _is_alive(self, worker: bytes) -> bool:
         return is_held(self.space, worker_tenure(self.key, worker), self.header.seats[worker].epoch)
 
-    def _deliver(self, step: Step, seat: Seat) -> list[Delivery]:
+    def _takers(self) -> dict[bytes, int]:
+        """Return the free places of the workers that were just woken, and then of those that wait."""
+        seats, now_ms = self.header.seats.items(), self.header.now_ms
+        woken = {worker: -seat.free_count for worker, seat in seats if -seat.alarm_ms > now_ms}
+        return woken | {worker: seat.free_count for worker, seat in seats if seat.free_count > 0}
+
+    def _shares(self, count: int, takers: dict[bytes, int]) -> list[int]:
+        if len(takers) == 1 or count >= sum(takers.values()):
+            return [min(count, free_count) for free_count in takers.values()]
+        loads, idle_count = [], 0
+        for worker, free_count in takers.items():
+            loads.append((len(self.running.read(worker)), free_count))
+            idle_count += not loads[-1][0]
+            if idle_count == count:  # later ones get nothing
+                break
+        return shares_of(count, loads)
+
+    def _share_of(self, step: Step) -> int:
+        """Return how many jobs a step may take. That is less than it asks for only if it leaves some to others."""
+        counts = self.header.counts
+        count = min(counts["ready"], self._room()) if self.header.limiting else counts["ready"]
+        if self.space.store.format < 4 or counts["suspect"] or not (count and step.free_count):
+            return step.free_count
+        if self.header.limiting and not self._offered_counts()[0]:
+            return step.free_count
+        own = {step.worker: step.free_count}
+        share = self._shares(count, own | self._takers() | own)[0]
+        return share if share < count else step.free_count
+
+    def _deliver(self, step: Step, seat: Seat, share: int) -> list[Delivery]:
         running = self.running[step.worker]
-        count = max(0, min(step.free_count, BATCH_COUNT_MAX - len(running)))
+        count = max(0, min(share, BATCH_COUNT_MAX - len(running)))
         deliveries = [] if self.header.limiting or self.header.counts["suspect"] else self._deliver_bundled(step, count)
         count, size_bytes = count - len(deliveries), sum(len(one.payload) for one in deliveries)
         jobs = self._within_limits(seat, count) if self.header.limiting else self._first(seat, count)
@@ -199,12 +235,12 @@ class Dispatch(Jobs):
         else:
             self.fail(job, outcome.error, is_final=outcome.verdict == "dropped")
 
-    def leave(self, worker: bytes) -> None:
+    def leave(self, worker: bytes, *, is_unheard: bool = False) -> None:
         """Remove a worker and return its jobs to the queue."""
         for job in self._running(worker):
             if not self._maybe_take_back(job):
                 continue
-            if self.header.seats[worker].is_leaving:
+            if self.header.seats[worker].is_leaving or (is_unheard and self._maybe_excuse(job)):
                 self.admit(job)
             elif job.loss_count < FREE_LOSS_COUNT:
                 job.loss_count += 1
@@ -212,6 +248,15 @@ class Dispatch(Jobs):
             else:
                 self.fail(job, b"the worker crashed or lost its lease")
         del self.header.seats[worker]
+
+    def _maybe_excuse(self, job: Record) -> bool:
+        """Return whether to forget that a job has lost its worker in an outage. The job may also be its cause."""
+        key = b"%bexcused:%b" % (self.prefix, job.given.turn or b"%d" % job.id)  # all jobs of a run have one turn
+        marks = self.space.value(key, bytes)
+        if not job.worker.startswith(REMOTE_WORKER) or len(marks) >= _EXCUSE_COUNT_MAX:
+            return False
+        self.space.put(key, marks + b"x", self.space.store.time_ms + _EXCUSE_KEEP_MS)
+        return True
 
     def cancel_delivery(self, job: Record) -> None:
         """Cancel a running job, free its key, and wake its worker."""
@@ -249,6 +294,19 @@ class Dispatch(Jobs):
             due_ms = min(filter(None, (due_ms, opens_ms, self.groups.next_due_ms(now_ms))), default=None)
         return None if due_ms and any(0 < seat.alarm_ms <= due_ms for seat in self.header.seats.values()) else due_ms
 
+    def _wake_for(self, count: int) -> None:
+        """Wake the workers that have a share of some jobs."""
+        seats, takers, until_ms = self.header.seats, self._takers(), self.header.now_ms + PATIENCE_MS
+        if not (waiting := [worker for worker in takers if seats[worker].free_count > 0]):
+            return
+        shares = dict(zip(takers, self._shares(count, takers), strict=False))
+        chosen = [worker for worker in waiting if shares.get(worker)]
+        if not chosen and not any(0 < seats[worker].alarm_ms <= until_ms for worker in waiting):
+            chosen = waiting[:1]  # those that were woken before may be dead
+        for worker in chosen:
+            seats[worker].free_count, seats[worker].alarm_ms = -takers[worker], -until_ms
+            self.space.signal(worker_tenure(self.key, worker))
+
     def save(self) -> None:
         """Wake as many workers as the jobs need, and store the header."""
         counts = self.header.counts
@@ -257,8 +315,11 @@ class Dispatch(Jobs):
             self.groups.refresh(self.header.now_ms)
             ready_count, suspect_count = (min(count, self._room()) for count in self._offered_counts())
         ready_count = ready_count or int(bool(self._unattended_due_ms()))
+        if ready_count and self.space.store.format >= 4:
+            self._wake_for(ready_count)
+            ready_count = 0
         for worker, seat in self.header.seats.items():
-            if seat.free_count and (ready_count > 0 or (suspect_count > 0 and not seat.suspect)):
+            if seat.free_count > 0 and (ready_count > 0 or (suspect_count > 0 and not seat.suspect)):
                 ready_count -= seat.free_count
                 suspect_count -= not seat.suspect
                 seat.free_count = seat.alarm_ms = 0

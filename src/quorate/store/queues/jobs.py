@@ -94,7 +94,8 @@ class Seat(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
 
     epoch: int
     step: int = 0
-    # How many jobs it waits for; 0 once it has been woken.
+    # How many jobs it waits for; 0 once it has been woken. From format 4, waking it for a share makes this negative
+    # instead, and `alarm_ms` the negative time until which the share is kept.
     free_count: int = 0
     # When it will ask again for a delayed job; 0: it has no timer.
     alarm_ms: int = 0
@@ -309,10 +310,7 @@ class Jobs:
         job = Record(self.header.last_id, given, self.header.now_ms + given.delay_ms, group=group)
         if given.key:
             self.space.put(self.prefix + b"key:" + given.key, job.id.to_bytes(8))
-        self._keep_blob(job, 0)
-        if len(given.payload) > _INLINE_BYTES_MAX:
-            self.space.put(self._payload_key(job), given.payload)
-            given.payload = b""
+        self._store_payload(job)
         # A job must not overtake a job of its turn that is due but not admitted yet.
         if given.delay_ms or (given.turn and self._due("delayed", 1)):
             self._note_provisional(job.id)
@@ -320,6 +318,36 @@ class Jobs:
         else:
             self.admit(job)
         return job.id
+
+    def _store_payload(self, job: Record) -> None:
+        self._keep_blob(job, 0)
+        if len(job.given.payload) > _INLINE_BYTES_MAX:
+            self.space.put(self._payload_key(job), job.given.payload)
+            job.given.payload = b""
+
+    def _drop_payload(self, job: Record) -> None:
+        if not job.given.payload:
+            self.space.delete(self._payload_key(job))
+        self._keep_blob(job, self.space.store.time_ms + BLOB_GRACE_MS)
+
+    def put_again(self, given: NewJob, group: bytes) -> int:
+        """Return the id of a job with this key and payload that has yet to begin. From format 4."""
+        given.turn = given.turn or b"=" + given.key[:32]
+        earlier = self.find(self.id_of(given.key))
+        if earlier is not None and earlier.given.key and earlier.state != "running":
+            self._drop_payload(earlier)
+            earlier.given.payload = given.payload
+            self._store_payload(earlier)
+            self._write(earlier)
+            return earlier.id
+        if earlier is not None and earlier.state == "running":  # it passes its key on, and has the turn until its end
+            earlier.given.key = b""
+            if not earlier.given.turn and not self.turns.first(bytes((len(given.turn),)) + given.turn):
+                earlier.given.turn = given.turn
+                self.turns.add(earlier.turn_prefix + _PAIR.pack(earlier.rank, earlier.id))
+            self._write(earlier)
+        self.space.delete(self.prefix + b"key:" + given.key)
+        return self.put(given, group)
 
     def put_bundled(self, jobs: list[NewJob]) -> range:
         """Add jobs for which `may_bundle` holds, and return their ids."""
@@ -380,9 +408,7 @@ class Jobs:
             return
         self._release(job, keep_key_ms)
         self.space.remove(b"%bjob:%d" % (self.prefix, job.id))
-        if not job.given.payload:
-            self.space.delete(self._payload_key(job))
-        self._keep_blob(job, self.space.store.time_ms + BLOB_GRACE_MS)
+        self._drop_payload(job)
 
     def _report_removal(self, job: Record) -> None:
         """Wake the clients that wait for the end of a job that had no key of its own."""

@@ -14,6 +14,8 @@ CAPACITY_MAX: Final = 10_000_000
 PRIORITY_MAX: Final = 1_000
 ERROR_BYTES_MAX: Final = 1_000
 GROUP_BYTES_MAX: Final = 128
+REMOTE_WORKER: Final = b"r"
+"""Begins the name of a worker whose process has no node. The crash of another one is always an outage too."""
 BLOB_GRACE_MS: Final = 600_000
 """How long a large payload outlasts its job, for clients that are reading it."""
 

@@ -107,7 +107,7 @@ class Enqueue(TransactionTestCase):
 
     def test_bad_input_is_refused_before_anything_is_put(self):
         self.assertRaises(TypeError, tasks.echo.enqueue, object())
-        self.assertRaises(TooLarge, tasks.echo.enqueue, "x" * (1 << 20))
+        self.assertRaises(TooLarge, tasks.echo.enqueue, "x" * (64 << 20))
         self.assertRaisesMessage(InvalidTask, "use @task as a decorator", base.task(tasks.plain).enqueue)
         for result_id in ("", "1", None, "x" * 22 + "-default", "x" * 22 + "-}", "\ud800" * 22 + "-default"):
             self.assertRaises(TaskResultDoesNotExist, tasks.echo.get_result, result_id)

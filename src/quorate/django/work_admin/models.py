@@ -1,0 +1,28 @@
+"""Models without tables. Django needs them for permissions, the index of the admin, and its log."""
+
+from typing import Any
+
+from django.db import models
+
+
+class _NoRows(models.Manager):
+    """Keeps commands that read all models, such as `dumpdata`, from looking for a table."""
+
+    def get_queryset(self) -> Any:
+        return super().get_queryset().none()
+
+
+class _Work(models.Model):
+    objects = _NoRows()
+
+    class Meta:
+        abstract, managed, base_manager_name = True, False, "objects"
+        default_permissions = ("view", "retry", "cancel")
+
+
+class Job(_Work):
+    """A task, or a job of another queue."""
+
+
+class Run(_Work):
+    """A run of a workflow."""

@@ -1,0 +1,53 @@
+"""The jobs that a checkpoint puts and cancels together with its events."""
+
+from typing import Final
+
+from quorate.client import Transaction
+from quorate.services.telemetry import traceparent, tracestate
+from quorate.services.workflows.definitions import Child
+from quorate.services.workflows.history import Address, Event, RunInfo
+from quorate.services.workflows.interpreter import Interpreter
+from quorate.services.workflows.records import (
+    Deliver,
+    Records,
+    Start,
+    child_address,
+    heartbeat_timer_of,
+    key_of,
+    timer_of,
+)
+
+# Delays between attempts are longer by up to this share, so that runs that failed together do not retry together.
+_JITTER_SHARE: Final = 0.25
+
+
+def put_jobs(records: Records, interpreter: Interpreter, address: Address, tx: Transaction, event: Event) -> None:
+    """Start or cancel the timers or the child of an event, or store the reply to an update."""
+    queue = records.queue
+    operation, key = interpreter.pending.get(event.path), key_of(address, event.path)
+    if operation and event.heartbeat_s:
+        records.expect_heartbeat(tx, address, event, event.heartbeat_s)
+    elif event.kind == "signal" and interpreter.operations[event.path]._heartbeat_s:
+        queue.cancel_in(tx, heartbeat_timer_of(address, event.path))
+    if event.kind == "update":
+        if event.type not in {"signalled", "started"}:
+            records.reply(tx, address, event.key, event)
+    elif isinstance(operation, Child):
+        child = child_address(address, event)
+        info = RunInfo(
+            child,
+            operation.keep_s,
+            parent=(address, event.path),
+            traceparent=traceparent(),
+            tracestate=tracestate(),
+            timeout_s=operation.timeout_s,
+        )
+        message = Start(info, event.data) if event.type == "started" else Deliver(child, Event("cancelled"))
+        queue.put_in(tx, message, turn=child.token)  # the cancellation must not overtake the start
+    elif operation and event.delay_s is not None:
+        delay_s = event.delay_s
+        if event.type == "delayed":
+            delay_s *= 1 + _JITTER_SHARE * records.db.executor.rng.random()
+        queue.put_in(tx, Deliver(address, timer_of(event)), delay=delay_s, key=key)
+    elif event.type == "abandoned" or (event.kind in {"signal", "condition"} and event.type != "started"):
+        queue.cancel_in(tx, key)

@@ -1,0 +1,176 @@
+import contextlib
+import dataclasses
+import functools
+import queue
+import time
+from datetime import UTC, datetime
+from decimal import Decimal
+from unittest import mock
+
+from django.db import connection, connections, transaction
+from django.db.models import F
+from django.test import TransactionTestCase
+
+from probe import tasks
+from probe.check_tasks import finished, queue_of, working
+from probe.models import Post, Row
+from probe.threads import in_threads
+from quorate.django import client
+from quorate.django.tasks.framework import base, task_backends
+from quorate.django.tasks.runner import create_app
+from quorate.kernel.errors import Refused, TooLarge, UsageError
+from quorate.services.workflows import signal, step, workflow
+
+SEEN = queue.Queue()
+
+
+def values():
+    return sorted(Row.objects.values_list("value", flat=True))
+
+
+def options(**given):
+    """The thread of a worker makes its own backend."""
+    return mock.patch.dict(task_backends.settings["default"]["OPTIONS"], given)
+
+
+def noting_failures(function):
+    @functools.wraps(function)
+    def call(*args):
+        try:
+            return function(*args), *in_threads(values)
+        except ZeroDivisionError:
+            Row.objects.create(value=-1)
+            raise
+
+    return call
+
+
+@base.task(takes_context=True)
+@noting_failures
+@transaction.atomic(durable=True)
+def pay(context, code):
+    Row.objects.create(value=1)
+    with contextlib.suppress(KeyError), transaction.atomic():
+        Row.objects.create(value=2)
+        transaction.on_commit(lambda: SEEN.put("undone"))
+        raise KeyError
+    transaction.on_commit(lambda: SEEN.put((values(), pay.get_result(context.task_result.id).status)))
+    return eval(code, {**globals(), "Post": Post, "time": time})
+
+
+@base.task
+def use_blocks():
+    transaction.atomic(Row.objects.create)(value=1)
+    return in_threads(values)
+
+
+@base.task
+@transaction.atomic(using="mirror")
+def double():
+    row = Row.objects.using("mirror").get()
+    in_threads(lambda: Row.objects.filter(value=1).update(value=F("value") + 1))
+    row.value *= 2
+    row.save()
+
+
+@dataclasses.dataclass
+class Line:
+    price: Decimal
+    at: datetime
+
+
+@base.task
+def first(line: Line, *more: bytes, **words: set[int]) -> tuple[Line, bytes, set[int]]:
+    return Line(line.price * 2, line.at), more[1] + b"!", words["ids"] | {0}
+
+
+@step(delays=[0], attempts=1)
+@transaction.atomic
+def book(value: int) -> int:
+    Row.objects.create(value=value)
+    transaction.on_commit(lambda: SEEN.put(values()))
+    return value or object()
+
+
+@workflow
+async def order() -> int:
+    with contextlib.suppress(Exception):
+        await book(0)
+    return await book(await signal("paid", int))
+
+
+class Atomic(TransactionTestCase):
+    databases = "__all__"
+
+    def tearDown(self):
+        queue_of().delete()
+        assert SEEN.empty(), SEEN.get()
+
+    def test_rows_tasks_and_the_result_commit_together_and_on_commit_follows(self):
+        with working():
+            following, seen_by_others = finished(pay.enqueue("tasks.echo.enqueue(7).id")).return_value
+            assert finished(tasks.echo.get_result(following)).return_value == [[7], {}]
+        assert (seen_by_others, SEEN.get_nowait()) == ([], ([1], "SUCCESSFUL"))
+
+    def test_a_task_that_fails_or_rolls_back_leaves_no_rows(self):
+        errors = {"1 / 0": "ZeroDivision", "object()": "TypeError", "Post.objects.create(row_id=-1).id": "foreign key"}
+        with working():
+            for code, error in errors.items():
+                assert error.lower() in finished(pay.enqueue(code)).errors[0].traceback.lower()
+            for code in ("transaction.set_rollback(True)", "connection.close()"):
+                assert finished(pay.enqueue(code)).status == "SUCCESSFUL"
+        with options(TIMEOUT=0.05), working():
+            assert finished(pay.enqueue("time.sleep(0.3)")).errors[0].exception_class is TimeoutError
+        assert values() == [-1]
+
+    def test_other_blocks_commit_at_their_end(self):
+        with working():
+            assert finished(use_blocks.enqueue()).return_value == [[1]]
+
+    def test_a_serialization_failure_uses_no_attempt(self):
+        Row.objects.create(value=1)
+        with mock.patch.dict(connections.settings["mirror"]["OPTIONS"], isolation_level="repeatable read"), working():
+            result = finished(double.enqueue())
+        assert (result.status, result.attempts, result.errors, values()) == ("SUCCESSFUL", 1, [], [4])
+
+    def test_tasks_take_the_values_and_sizes_of_jobs(self):
+        now, text = datetime(2026, 1, 2, tzinfo=UTC), "x" * (3 << 20)
+        typed = first.enqueue(Line(Decimal("0.10"), now), b"a", b"\xff", ids={1})
+        large = transaction.atomic(tasks.echo.enqueue)(text)
+        with working():
+            assert finished(typed).return_value == (Line(Decimal("0.20"), now), b"\xff!", {0, 1})
+        with working():
+            assert finished(large).return_value == [[text], {}]
+        self.assertRaises(TypeError, tasks.echo.enqueue, now)
+
+    def test_put_many_reads_only_the_first_rows_of_a_queryset(self):
+        Row.objects.bulk_create(Row() for _ in range(1_002))
+        with self.assertNumQueries(1) as queries:
+            self.assertRaises(TooLarge, queue_of().put_many, Row.objects.values("id"))
+        assert "LIMIT 1001" in queries[0]["sql"]
+
+    def test_a_schedule_enqueues_its_task(self):
+        entry, name = {"task": "probe.tasks.add_row", "every": "1s", "args": [7]}, "rows"
+        self.addCleanup(client().queue("schedule." + connection.location.queue_name(name, prefix="schedule.")).delete)
+        with options(SCHEDULES={name: entry}), working():
+            deadline = time.monotonic() + 120
+            while not values() and time.monotonic() < deadline:
+                time.sleep(0.1)
+        assert set(values()) == {7}
+        for wrong in ({"task": "probe.tasks.plain"}, {"every": "often"}, {"args": []}, {"arg": 1}, {"timezone": "?"}):
+            with mock.patch.dict(task_backends["default"].options, SCHEDULES={name: entry | wrong}):
+                self.assertRaisesMessage(UsageError, "the schedule 'rows'", create_app, "default")
+
+    def test_a_run_starts_and_gets_a_signal_with_a_block_and_its_steps_commit_once(self):
+        if connection.location._group_count > 1:
+            self.skipTest("a workflow is in a group of its own")
+        self.addCleanup(client().queue("workflow.order").delete)
+        with transaction.atomic():
+            run = client().start_in(connection, order)
+            with transaction.atomic():
+                run.signal_in(connection, "paid", 1)
+                transaction.set_rollback(True)
+            run.signal_in(connection, "paid", 2)
+            self.assertRaises(Refused, run.status)
+        with options(WORKFLOWS=["probe.check_atomic.order"]), working():
+            assert (run.result(timeout=120), SEEN.get_nowait()) == (2, [2])

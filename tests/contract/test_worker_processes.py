@@ -1,0 +1,147 @@
+"""`quorate worker` with functions that hang, grow or start processes."""
+
+import contextlib
+import os
+import signal
+
+import pytest
+
+import quorate.sync
+from quorate.services import JobFailed
+from tests.contract.test_django import wait_until
+from tests.contract.test_worker_command import Command
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+SHOP = """
+import asyncio, contextlib, multiprocessing, os, re, signal, subprocess, threading, time
+import quorate
+from quorate.services import step, workflow
+
+app, kept = quorate.App(), []
+
+def hang():
+    print("hanging", flush=True)
+    threading.Event().wait()
+
+def wait():
+    subprocess.Popen(["sleep", "600"])
+    print("waiting in", os.getpid(), flush=True)
+    while not os.path.exists("go"):
+        time.sleep(0.02)
+
+def child():
+    import psutil
+    assert not psutil.Process().net_connections("tcp")
+    assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+    app.sync.increment("children")
+
+def fork(method):
+    (process := multiprocessing.get_context(method).Process(target=child)).start()
+    process.join()
+    assert process.exitcode == 0
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        pool.apply_async(time.sleep, [600])
+
+def run(job):
+    exec(job.payload)
+    return os.getpid()
+
+app.queue("plain", attempts=1, keep_results="1h").worker()(run)
+app.queue("timed", attempts=1, keep_results="1h").worker(timeout=0.5)(run)
+barrier = threading.Barrier(50)
+
+@app.queue("async", attempts=1, keep_results="1h").worker(concurrency=50)
+async def meet(job):
+    return await asyncio.to_thread(barrier.wait, 60)
+
+async def hang_in_thread():
+    await asyncio.to_thread(hang)
+
+on_gpu = step(workers="gpu")(lambda: 1)
+STEPS = [step(attempts=1, timeout=timeout)(one) for timeout in (0.5, 600) for one in (hang, hang_in_thread)]
+
+@workflow
+async def stuck(number: int):
+    await STEPS[number]()
+
+app.workflows(stuck)
+app.steps(on_gpu)
+"""
+
+
+@pytest.fixture
+def start(tmp_path, make_cluster):
+    (cluster := make_cluster(1)).start()
+    (tmp_path / "shop.py").write_text(SHOP.replace("App()", f"App({cluster.url!r})"))
+    with contextlib.ExitStack() as stack:
+
+        def start(*args):
+            command = Command(tmp_path, "shop", "--grace", "1", *args)
+            stack.callback(command.close)
+            assert ("gpu" in command.until("runs plain")) == ("gpu" in args)
+            return command, stack.enter_context(quorate.sync.connect(cluster.url))
+
+        yield start
+
+
+def test_hung_functions_fail_with_their_stacks_after_the_others_have_finished(start, tmp_path):
+    @quorate.services.workflow
+    async def stuck(number: int): ...
+
+    command, db = start()
+    plain, timed = db.queue("plain"), db.queue("timed")
+    with db.transaction() as tx:
+        for queue, code in [(plain, "wait()"), (plain, "hang()"), (timed, "hang()")]:
+            queue.put_in(tx, code)
+        runs = [db.start_in(tx, stuck, number) for number in range(4)]
+    for _ in range(6):
+        command.until("hanging")
+    command.until("is replaced, because a function hangs")
+    plain.cancel(2, running=True)
+    for run in runs[2:]:
+        run.cancel()
+    successor = plain.result(plain.put("pass"), timeout=60)
+    assert timed.job(1).state == "running"  # its thread still exists
+    (tmp_path / "go").touch()
+
+    first = plain.result(1, timeout=60)
+    assert first != successor
+    with pytest.raises(JobFailed, match=r"(?s)timeout of 0.5 s; it hung at .*shop.py:\d+ in hang"):
+        timed.result(1, timeout=60)
+    command.until(f"process {first} has exited with status 0")
+    wait_until(lambda: all(run.status() != "running" for run in runs))
+    assert [run.status() for run in runs] == ["failed", "failed", "cancelled", "cancelled"]
+    assert all(" in hang" in run.steps()[0].error.message for run in runs)
+    assert plain.job(2) is None
+
+
+@pytest.mark.soak
+def test_a_function_that_keeps_the_interpreter_ends_its_process(start):
+    command, db = start()
+    db.queue("timed").put("re.match('(a+)+b', 'a' * 99)")
+    command.until("in match")
+    command.until("starting another one")
+
+
+def test_a_process_is_replaced_after_its_jobs_and_above_its_memory(start):
+    command, db = start("--max-jobs", "3", "--max-memory", "250", "--steps", "gpu")
+    plain = db.queue("plain")
+    ids = [plain.result(one, timeout=60) for one in plain.put_many(["pass"] * 4)]
+    ids.append(plain.result(plain.put("kept.append(b'x' * (250 << 20))"), timeout=60))
+    command.until("MiB (--max-memory)")
+    ids.append(plain.result(plain.put("pass"), timeout=60))
+    assert list(map(ids.index, ids)) == [0, 0, 0, 3, 3, 5]
+
+
+def test_children_are_separate_from_their_worker_and_end_with_it(start):
+    command, db = start()
+    plain, meeting = db.queue("plain"), db.queue("async")
+    assert {meeting.result(one, timeout=90) for one in meeting.put_many(range(50))} == set(range(50))
+    ids = {plain.result(plain.put(f"fork({method!r})"), timeout=60) for method in ("fork", "spawn")}
+    plain.put("os.fork() or time.sleep(600); wait()")
+    assert (ids, db.get("children")) == ({int(command.until("waiting in").split()[-1])}, b"2")
+    command.process.send_signal(signal.SIGSTOP)
+    os.kill(*ids, signal.SIGKILL)
+    command.process.kill()
+    assert "Error" not in command.rest()  # it returns when no process has the output
